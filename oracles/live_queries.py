@@ -36,14 +36,16 @@ ROLES = ["nodedb", "ann", "bob"]
 SECRET = "classified"
 ITEMS, ACCOUNTS, GROUPS = 120, 8, 6
 PATIENCE_S = 30
-WORDS = ["memory", "memories", "kernel", "debug", "debugging", "tea", "teapot", "leak", "fast", "東京都", "Größe"]
+WORDS = ["memory", "memories", "kernel", "debug", "debugging", "tea", "teapot", "leak", "fast", "東京都", "Größe", "Äpfel", "apfel", "the"]
+TEXT_OPTIONS = ["analyzer = 'english'", "analyzer = 'german', stopwords = 'a, the', synonyms = 'tea, leak, fast kernel'",
+                "analyzer = 'english', fold_accents = true, stopwords = true", "analyzer = 'keyword'"]
 
 CHEAP = "SELECT id, grp, price, score, title, body, code, note FROM items WHERE price"
 SCHEMA = f"""
 CREATE ROLE ann LOGIN; CREATE ROLE bob LOGIN;
 CREATE TABLE items (id INT PRIMARY KEY, owner TEXT, grp INT, price NUMERIC(8, 2), score FLOAT8, title TEXT, body TEXT,
     place GEOGRAPHY(POINT), shape GEOMETRY, v VECTOR(3), day DATE, code CHAR(4), note TEXT);
-CREATE INDEX items_text ON items USING fulltext (title, body);
+CREATE INDEX items_text ON items USING fulltext (title, body) WITH (TEXT_OPTIONS);
 CREATE TABLE groups (grp INT PRIMARY KEY, name TEXT, is_open BOOL);
 CREATE TABLE log (n INT, line TEXT);
 CREATE TABLE series (at TIMESTAMPTZ NOT NULL, n INT, line TEXT) WITH (engine = 'timeseries');
@@ -101,7 +103,7 @@ class Draw(random.Random):
     def text_query(self):
         a, b, c = self.choices(WORDS, k=3)
         return self.choice([a, f"{a} {b}", f"{a} OR {b}", f"{a[:3]}*", f'"{a} {b}"', f"title:{a}", f"{a} AND NOT {b}",
-                            f"NOT {a}", f"({a} OR {b[:2]}*) {c}", "京", "..."])
+                            f"NOT {a}", f"({a} OR {b[:2]}*) {c}", "京", "...", f"{a[1:]}~1", f"{a[1:]}~2 {b}", f'"{a} {b}"~2'])
 
     def condition(self, depth=2):
         if depth and self.random() < 0.45:
@@ -318,7 +320,7 @@ class Run:
         self.writers = [psycopg.connect(f"postgres://nodedb@{server.pg}/nodedb", autocommit=True) for _ in range(2)]
         self.http = http.client.HTTPConnection(server.http)
         self.compared = self.writes = 0
-        for sql in SCHEMA.split(";"):
+        for sql in SCHEMA.replace("TEXT_OPTIONS", TEXT_OPTIONS[options.seed % len(TEXT_OPTIONS)]).split(";"):
             self.must(sql)
         self.write(0, [self.draw.write() for _ in range(ITEMS * 2)])
         self.sockets = {role: Socket(server, role) for role in ROLES}

@@ -228,6 +228,9 @@ def create_engine_index(draw):
     method, operators = methods[column.type]
     start = f"CREATE INDEX {quote(draw.numbered(method))} ON {table.sql}"
     options = ""
+    if method == "fulltext":
+        options = draw.choice(["", " WITH (analyzer = 'ngram')", " WITH (analyzer = 'french', fold_accents = true, boosts = '1.5')",
+                               " WITH (stopwords = true, synonyms = 'l''eau, water; tv, television')"])
     if method == "hnsw":
         method, options = draw.choice([("hnsw", ""), ("hnsw", " WITH (m = 4, ef_construction = 8)"), ("ivfflat", " WITH (lists = 2)")])
     return Statement(f"{start} USING {method} ({column.sql}{operators}){options}", f"{start} ({column.sql})")

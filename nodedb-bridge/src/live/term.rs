@@ -4,6 +4,7 @@
 //! its positions is in the region. A term may admit more rows than its condition does, but never fewer.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use nodedb_types::geo::ewkb;
 use nodedb_types::row::RowView;
@@ -11,7 +12,6 @@ use nodedb_types::{DataType, Value, key};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::op::text::analyze::Analyzer;
-use crate::op::text::words::Cursor;
 
 /// A longer value is not analyzed on the event plane, bytes. Its row counts as being everywhere in the dimension.
 const VALUE_BYTES_MAX: usize = 256 << 10;
@@ -27,9 +27,9 @@ pub enum Dimension {
     /// The first bytes of the value's key form, which has the order of the values.
     Order(usize, DataType),
     /// The hash of each word's stem.
-    Stems(Vec<usize>, Analyzer),
+    Stems(Vec<usize>, Arc<Analyzer>),
     /// The first bytes of each word.
-    Words(Vec<usize>),
+    Words(Vec<usize>, Arc<Analyzer>),
     /// The bounding box of a geometry.
     Plane(usize),
     /// Longitude and latitude of a point.
@@ -103,18 +103,18 @@ impl Term {
     }
 
     /// One of the columns has a word with this stem.
-    pub fn stem(columns: &[usize], analyzer: Analyzer, stem: &str) -> Term {
+    pub fn stem(columns: &[usize], analyzer: &Arc<Analyzer>, stem: &str) -> Term {
         Term {
-            dimension: Dimension::Stems(columns.to_vec(), analyzer),
+            dimension: Dimension::Stems(columns.to_vec(), analyzer.clone()),
             region: hashed(stem.as_bytes()),
         }
     }
 
     /// One of the columns has a word with this prefix.
-    pub fn prefix(columns: &[usize], prefix: &str) -> Term {
+    pub fn prefix(columns: &[usize], analyzer: &Arc<Analyzer>, prefix: &str) -> Term {
         let bytes = prefix.as_bytes();
         Term {
-            dimension: Dimension::Words(columns.to_vec()),
+            dimension: Dimension::Words(columns.to_vec(), analyzer.clone()),
             region: Region::Interval(leading(bytes, 0), leading(bytes, u8::MAX)),
         }
     }
@@ -135,10 +135,12 @@ impl Dimension {
         let points = match self {
             Dimension::Hash(column, data_type) => vec![xxh3_128(&key_of(*column, data_type)?)],
             Dimension::Order(column, data_type) => vec![leading(&key_of(*column, data_type)?, 0)],
-            Dimension::Stems(columns, analyzer) => words(row, columns, |word| {
+            Dimension::Stems(columns, analyzer) => words(row, columns, analyzer, |word| {
                 xxh3_128(analyzer.stem(word).as_bytes())
             })?,
-            Dimension::Words(columns) => words(row, columns, |word| leading(word.as_bytes(), 0))?,
+            Dimension::Words(columns, analyzer) => {
+                words(row, columns, analyzer, |word| leading(word.as_bytes(), 0))?
+            }
             Dimension::Plane(column) => match stored(row, *column)? {
                 Some(shape) => return ewkb::bbox(shape).map(Position::Area),
                 None => Vec::new(),
@@ -163,14 +165,16 @@ fn stored<'a>(row: &RowView<'a>, column: usize) -> Option<Option<&'a [u8]>> {
 }
 
 /// The distinct points of the words in some columns.
-fn words(row: &RowView<'_>, columns: &[usize], point: impl Fn(&str) -> u128) -> Option<Vec<u128>> {
-    let (mut points, mut buffer) = (Vec::new(), String::new());
+fn words(
+    row: &RowView<'_>,
+    columns: &[usize],
+    analyzer: &Analyzer,
+    point: impl Fn(&str) -> u128,
+) -> Option<Vec<u128>> {
+    let mut points = Vec::new();
     for column in columns {
         let text = std::str::from_utf8(stored(row, *column)?.unwrap_or_default()).ok()?;
-        let mut cursor = Cursor::default();
-        while let Some(token) = cursor.next(text, &mut buffer) {
-            points.push(point(token.text));
-        }
+        analyzer.each_token(text, |token| points.push(point(token.text)));
     }
     points.sort_unstable();
     points.dedup();

@@ -5,11 +5,14 @@
 //! from a search box.
 //!
 //! The tokenizer ([`words`]), the analyzer ([`analyze`]) and the test of one row against a query ([`compiled`]) are here
-//! because all planes use them: the index on the cores, and live queries in the other two.
+//! because all planes use them: the index on the cores, and live queries and [`highlight`] in the other two.
 
 pub mod analyze;
 pub mod compiled;
+pub mod fuzzy;
+pub mod highlight;
 mod parse;
+pub mod slop;
 mod stem;
 pub mod words;
 
@@ -33,6 +36,12 @@ pub enum Query {
     Prefix(String),
     /// Words that must follow each other.
     Phrase(String),
+    /// `word~1`: also the words within so many edits of it.
+    Fuzzy(String, u32),
+    /// `"a b"~2`: a phrase whose words may be so many positions out of place.
+    Near(String, u32),
+    /// `query^2`: its terms score so many times as much.
+    Boost(f64, Box<Query>),
     /// Within one column, by its place among those of the index, and its name.
     In(usize, String, Box<Query>),
     And(Vec<Query>),
@@ -132,6 +141,9 @@ impl fmt::Display for Query {
             Query::Word(word) => f.write_str(word),
             Query::Prefix(start) => write!(f, "{start}*"),
             Query::Phrase(words) => write!(f, "\"{words}\""),
+            Query::Fuzzy(word, edits) => write!(f, "{word}~{edits}"),
+            Query::Near(words, slop) => write!(f, "\"{words}\"~{slop}"),
+            Query::Boost(boost, inner) => write!(f, "{inner}^{boost}"),
             Query::Not(inner) => write!(f, "NOT {inner}"),
             Query::In(_, column, inner) => write!(f, "{column}:{inner}"),
         }
@@ -157,27 +169,15 @@ fn check_index(collection: &Collection, index: &Index) -> Result<IndexOptions> {
             "operator class \"{class}\" of a fulltext index"
         )));
     }
-    let mut analyzer = "english".to_owned();
+    analyze::Analyzer::of(index)?;
+    let mut options = vec![("analyzer".to_owned(), "english".to_owned())];
     for (name, value) in &index.options {
-        match (name.as_str(), value.as_str()) {
-            ("analyzer", "english" | "simple") => analyzer = value.clone(),
-            ("analyzer", other) => {
-                return Err(Failure::new(
-                    SqlState::InvalidParameterValue,
-                    format!("unknown analyzer \"{other}\""),
-                )
-                .with_hint("The analyzers are english and simple."));
-            }
-            _ => {
-                return Err(Failure::new(
-                    SqlState::InvalidParameterValue,
-                    format!("unrecognized parameter \"{name}\""),
-                )
-                .with_hint("A fulltext index accepts the parameter analyzer."));
-            }
+        match options.iter_mut().find(|(known, _)| known == name) {
+            Some((_, known)) => known.clone_from(value),
+            None => options.push((name.clone(), value.clone())),
         }
     }
-    Ok(vec![("analyzer".to_owned(), analyzer)])
+    Ok(options)
 }
 
 /// The query of a call that gives scores, or truths; none for other calls, or where it is NULL.

@@ -164,6 +164,9 @@ impl Schema {
         all.write_owners(&mut before)?;
         all.write_late_defaults(&mut before)?;
         let mut after = String::new();
+        for table in &all.tables {
+            all.write_text_indexes(table.text(0), &mut after)?;
+        }
         all.write_views(&mut routines, &mut after)?;
         after.extend(defaults);
         for name in routines.left_out() {
@@ -414,12 +417,22 @@ impl Definitions {
         Ok(())
     }
 
-    /// Those that no constraint makes.
+    /// The full-text indexes of a table or materialized view. A view that searches it needs them.
+    fn write_text_indexes(&self, relation: &str, out: &mut String) -> Result<()> {
+        let own = self.indexes.iter().filter(|i| i.text(0) == relation);
+        for index in own.filter(|index| is_text_index(index)) {
+            writeln!(out, "\n{};", index.text(2))?;
+        }
+        Ok(())
+    }
+
+    /// The other indexes that no constraint makes.
     fn write_indexes(&self, out: &mut String) -> Result<()> {
         // Foreign keys name the index that they refer to, which is not theirs.
         let makes = self.constraints.iter().filter(|c| c.text(1) != "f");
         let made: BTreeSet<&str> = makes.map(|c| c.text(4)).collect();
-        for index in self.indexes.iter().filter(|i| !made.contains(i.text(1))) {
+        let is_left = |index: &&Row| !made.contains(index.text(1)) && !is_text_index(index);
+        for index in self.indexes.iter().filter(is_left) {
             writeln!(out, "\n{};", index.text(2))?;
         }
         Ok(())
@@ -457,6 +470,7 @@ impl Definitions {
                 "\nCREATE {kind} {name} ({columns}){with} AS {query}{end}{data};"
             )?;
             routines.after(of_view[0].text(4), out)?;
+            self.write_text_indexes(of_view[0].text(4), out)?;
             let has_retention = |table: &Row| table.text(1).contains("retention");
             if of_view[0].text(7) == INCREMENTAL && self.engines.iter().any(has_retention) {
                 eprintln!("left out: the frozen buckets of {name}, if it has any");
@@ -554,6 +568,10 @@ pub(super) fn plain(constraint: &str) -> String {
         Some(condition) => format!("CHECK ({condition})"),
         None => constraint.to_owned(),
     }
+}
+
+fn is_text_index(index: &Row) -> bool {
+    index.text(2).contains(" USING fulltext (")
 }
 
 fn sequence_options(sequence: &Row) -> String {

@@ -91,6 +91,7 @@ pub trait DynIndexMethod {
     fn matches(&self, source: &Source, row: &RowView<'_>) -> Result<Option<bool>>;
     fn ranking(&self, rank: &IndexRank) -> Result<Ranking>;
     fn confine(&self, ranking: &mut Ranking, score: f64);
+    fn restrict(&self, ranking: &mut Ranking, source: &Source) -> bool;
     fn poll_rank(
         &self,
         ranking: &mut Ranking,
@@ -221,6 +222,10 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
 
     fn confine(&self, ranking: &mut Ranking, score: f64) {
         self.0.confine(own_mut(&mut *ranking.0), score);
+    }
+
+    fn restrict(&self, ranking: &mut Ranking, source: &Source) -> bool {
+        self.0.restrict(own_mut(&mut *ranking.0), own(&*source.0))
     }
 
     fn poll_rank(

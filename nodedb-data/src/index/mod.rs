@@ -239,6 +239,14 @@ pub trait IndexMethod: 'static {
         let _ = (ranking, score);
     }
 
+    /// Makes the ranking leave out the rows for which a predicate of this index is not true, if it can do
+    /// that without the predicate's set. Returns whether it does. All other rows then have a score. Told
+    /// before the ranking begins, if at all.
+    fn restrict(&self, ranking: &mut Self::Ranking, source: &Self::Source) -> bool {
+        let _ = (ranking, source);
+        false
+    }
+
     /// The best `k` rows inside `allowed`, which hold rows alive that have not changed since the
     /// ranking was prepared, and perhaps some that have: those are corrected by the caller.
     /// `allowed` and `k` are the same in all calls of one ranking.

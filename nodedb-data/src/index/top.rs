@@ -85,6 +85,18 @@ impl Top {
         }
     }
 
+    /// The k-th score, once there are k rows.
+    pub(in crate::index) fn kth(&self) -> Option<f64> {
+        let worst = self.best.peek().filter(|_| self.best.len() >= self.k);
+        worst.map(|(score, _)| score.0)
+    }
+
+    /// The rows so far, in any order.
+    pub(in crate::index) fn rows(&self) -> impl Iterator<Item = u32> {
+        let best = self.best.iter().map(|(_, row)| *row);
+        best.chain(self.ties.iter().map(|(_, row)| *row))
+    }
+
     /// Whether there is a score to compare others with: of the k-th row, or one that was given.
     pub(in crate::index) fn has_bound(&self) -> bool {
         self.bound.is_some() || self.best.len() >= self.k

@@ -279,6 +279,23 @@ impl BlockSet {
         }
     }
 
+    /// Fills `to` with a bit for each id from 64 times `first` on, the lowest bit for the first.
+    pub fn copy_words(&self, first: usize, to: &mut [u64]) {
+        match &self.0 {
+            Form::Sparse(list) => {
+                to.fill(0);
+                let from = list.partition_point(|id| bit(*id).0 < first);
+                for (word, mask) in list[from..].iter().map(|id| bit(*id)) {
+                    let Some(word) = to.get_mut(word - first) else {
+                        break;
+                    };
+                    *word |= mask;
+                }
+            }
+            Form::Dense { words, .. } => to.copy_from_slice(&words[first..first + to.len()]),
+        }
+    }
+
     /// Appends the first `most` ids at or above `low` to `to`, as surrogates of `block`.
     pub fn surrogates_from(&self, block: u16, low: u16, most: usize, to: &mut Vec<u32>) {
         let whole = |low: u16| u32::from(block) << 16 | u32::from(low);

@@ -41,6 +41,8 @@ pub(super) struct Part {
     pub(super) hints: Hints,
     /// A scan took the set from an earlier query.
     pub(super) is_set_reused: Cell<bool>,
+    /// The set is reported or shared, so it must be built whole.
+    pub(super) needs_whole_set: bool,
 }
 
 /// A source made ready on one shard.
@@ -157,6 +159,7 @@ impl Part {
             examined: Cell::new(0),
             hints: query.hints.clone(),
             is_set_reused: Cell::new(false),
+            needs_whole_set: query.explain || query.hints.shared.is_some(),
         };
         if is_deeper(&query.set, STATEMENT_DEPTH_MAX) {
             return Err(Failure::new(

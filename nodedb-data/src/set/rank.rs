@@ -5,14 +5,18 @@
 //! among the results, the ranking runs again without them; each round makes the allowed set
 //! smaller.
 //!
+//! A ranker may test a condition on its own index itself, as it ranks. If that condition would be
+//! evaluated last, its set is not built at all.
+//!
 //! Equal scores are ordered by key, which costs reading the rows that are equal. Rows without a
 //! score come last, by key.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use nodedb_bridge::op::IndexRank;
-use nodedb_bridge::plan::RankSpec;
+use nodedb_bridge::plan::{RankSpec, SetExpr};
 use nodedb_types::row::{RowView, ValueRef};
 use nodedb_types::vector::{Probe, check_dimensions};
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState};
@@ -20,7 +24,7 @@ use nodedb_types::{Collection, DataType, Failure, Result, SqlState};
 use super::changes::Mark;
 use super::context::Context;
 use super::ordered::finish;
-use super::part::{Part, index_of};
+use super::part::{Form, Part, index_of};
 use super::row_set::RowSet;
 use super::scan::Scan;
 use super::send::{MemoryCharge, Sender};
@@ -253,7 +257,31 @@ async fn send_equal(
     Ok(())
 }
 
-/// Ranks one part; gives the size of its set.
+/// Lets a ranking test the conditions that it can. Returns the part's expression without the last of its
+/// conditions, if the ranking tests that one.
+fn restrict(part: &Part, method: &SharedIndex, ranking: &mut Ranking) -> Option<SetExpr> {
+    let terms = match &part.set {
+        SetExpr::And(terms) => &terms[..],
+        one => std::slice::from_ref(one),
+    };
+    let mut is_last_tested = false;
+    for term in terms {
+        let leaf = match term {
+            SetExpr::Source(at) => part.leaf(*at).ok(),
+            _ => None,
+        };
+        is_last_tested = match leaf.map(|leaf| leaf.form()) {
+            Some(Form::Index { method: of, source }) if Rc::ptr_eq(of, method) => {
+                method.borrow().restrict(ranking, &source.borrow())
+            }
+            _ => false,
+        };
+    }
+    let (_, others) = terms.split_last()?;
+    (is_last_tested && !part.needs_whole_set).then(|| SetExpr::And(others.to_vec()))
+}
+
+/// Ranks one part. Returns the size of its set, or of what was found of it if it was not built.
 async fn rank_part(
     cx: &Context,
     at: usize,
@@ -265,13 +293,25 @@ async fn rank_part(
     let mark = part.rows.mark();
     let mut set = MatchingRows::default();
     let mut held = MemoryCharge::new(cx);
-    let mut scan = Scan::new(part, cx, false);
+    let ranker = spec.index.map(|index| {
+        let method = index_of(&*part.rows, index)?;
+        let ranking = method.borrow().ranking(&spec.rank)?;
+        Ok::<_, Failure>((method, ranking))
+    });
+    let mut ranker = ranker.transpose()?;
+    let remaining = ranker
+        .as_mut()
+        .and_then(|(method, ranking)| restrict(part, method, ranking));
+    let mut scan = match &remaining {
+        Some(remaining) => Scan::of_set(part, cx, remaining),
+        None => Scan::new(part, cx, false),
+    };
     while let Some(piece) = scan.next().await? {
         set.steady.add_block(piece.block, piece.steady);
         set.changed.add_block(piece.block, piece.changed);
         held.set(set.steady.heap_bytes() + set.changed.heap_bytes())?;
     }
-    let rows = set.steady.len() + set.changed.len();
+    let mut rows = set.steady.len() + set.changed.len();
     let smallest_first = smallest_first(&spec.rank);
     let scored = |score, row| Scored {
         score,
@@ -279,10 +319,8 @@ async fn rank_part(
         part: at,
         row,
     };
-    let scorer = match spec.index {
-        Some(index) => {
-            let method = index_of(&*part.rows, index)?;
-            let ranking = method.borrow().ranking(&spec.rank)?;
+    let scorer = match ranker {
+        Some((method, ranking)) => {
             let k = limit.map_or(usize::MAX, |k| usize::try_from(k).unwrap_or(usize::MAX));
             let wanted = RankRequest {
                 k,
@@ -292,6 +330,10 @@ async fn rank_part(
                 .rank(cx, part, &method, &spec.rank, wanted, mark)
                 .await?;
             found.note(&ranked, k, smallest_first);
+            if remaining.is_some() {
+                set.keep_matching_changed(cx, part).await?;
+                rows = ranked.rows.len() as u64 + set.changed.len();
+            }
             for (score, row) in ranked.rows {
                 set.steady.remove(row);
                 found.add(cx, scored(score, row))?;
@@ -342,6 +384,16 @@ struct RankRequest {
 }
 
 impl MatchingRows {
+    /// For after a ranking that tested a condition itself. Forgets the steady rows, which may not match, and
+    /// tests those that changed during the ranking.
+    async fn keep_matching_changed(&mut self, cx: &Context, part: &Part) -> Result<()> {
+        for (block, rows) in std::mem::take(self).changed.blocks() {
+            self.changed
+                .add_block(block, part.visible(cx, block, rows).await?);
+        }
+        Ok(())
+    }
+
     /// Ranks the steady rows, and moves those that changed meanwhile to the others. `mark` was
     /// taken before the set was built.
     async fn rank(
@@ -358,6 +410,7 @@ impl MatchingRows {
             if let Some(sure) = sure {
                 method.borrow().confine(&mut ranking, sure);
             }
+            restrict(part, method, &mut ranking);
             let allowed = &self.steady;
             let mut ranked = cx
                 .drive(|turn| method.borrow().poll_rank(&mut ranking, allowed, k, turn))

@@ -21,6 +21,8 @@ const PIECE_MIN: u32 = 1024;
 pub(super) struct Scan<'a> {
     part: &'a Part,
     cx: &'a Context,
+    /// What the rows that have not changed must satisfy.
+    set: &'a SetExpr,
     /// First surrogate of the next piece; 2^32 at the end.
     from: u64,
     /// Ids of the next piece; a whole block unless rows are evaluated and a limit may stop us.
@@ -65,8 +67,23 @@ impl<'a> Scan<'a> {
             found: is_first.then(RowSet::new),
             part,
             cx,
+            set: &part.set,
             from: 0,
             piece: if small { PIECE_MIN } else { 1 << 16 },
+        }
+    }
+
+    /// Tests the rows that have not changed against `set` only. The caller tests the rest of the predicate,
+    /// so the result may be larger than the part's set.
+    pub(super) fn of_set(part: &'a Part, cx: &'a Context, set: &'a SetExpr) -> Scan<'a> {
+        Scan {
+            part,
+            cx,
+            set,
+            from: 0,
+            piece: 1 << 16,
+            stored: None,
+            found: None,
         }
     }
 
@@ -116,7 +133,7 @@ impl<'a> Scan<'a> {
     async fn step(&mut self) -> Result<Option<ScanChunk>> {
         let (part, cx) = (self.part, self.cx);
         let from = (self.from >> 16) as u16;
-        let candidate = part.next_block(cx, &part.set, from).await?;
+        let candidate = part.next_block(cx, self.set, from).await?;
         let changed = part.rows.next_changed_block(cx.snapshot(), from)?;
         let Some(block) = candidate.into_iter().chain(changed).min() else {
             return Ok(None);
@@ -134,7 +151,7 @@ impl<'a> Scan<'a> {
                 inside
             });
             let truth = part
-                .evaluate_set(cx, &part.set, scope, inside.as_ref(), false)
+                .evaluate_set(cx, self.set, scope, inside.as_ref(), false)
                 .await?;
             steady = truth.yes;
         }

@@ -23,6 +23,7 @@ mod extension;
 mod frame;
 mod from;
 mod gaps;
+mod highlight;
 mod incremental;
 mod lock;
 mod name;

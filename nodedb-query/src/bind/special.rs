@@ -22,7 +22,7 @@ use crate::function::compare::require_comparison;
 use crate::function::extreme::{GREATEST, LEAST};
 use crate::function::resolve::undefined;
 use crate::function::set::is_set_function;
-use crate::function::{absent, overloads};
+use crate::function::{absent, highlight, overloads};
 use crate::rel::Extra;
 
 /// The type that a declaration or cast names.
@@ -405,6 +405,9 @@ impl Binder<'_> {
         {
             return self.index_call(function, relation, query);
         }
+        if let Some(function) = highlight::FUNCTIONS.iter().find(|f| f.name == name) {
+            return self.highlight_call(function, &arguments);
+        }
         match (name.as_str(), &arguments[..]) {
             ("coalesce", arguments) => {
                 let items = self.without_sets(|binder| binder.exprs(arguments))?;
@@ -470,7 +473,7 @@ impl Binder<'_> {
         }
     }
 
-    fn exprs(&mut self, list: &[&ast::Expr]) -> Result<Vec<Expr>> {
+    pub(super) fn exprs(&mut self, list: &[&ast::Expr]) -> Result<Vec<Expr>> {
         list.iter().map(|e| self.expr(e)).collect()
     }
 

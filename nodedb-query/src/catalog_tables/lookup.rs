@@ -273,7 +273,7 @@ pub fn index_definition(collection: &Collection, index: &Index) -> String {
         let options: Vec<String> = index
             .options
             .iter()
-            .map(|(name, value)| format!("{name}='{value}'"))
+            .map(|(name, value)| format!("{name}='{}'", value.replace('\'', "''")))
             .collect();
         text.push_str(&format!(" WITH ({})", options.join(", ")));
     }

@@ -17,6 +17,7 @@ pub(crate) mod decimal;
 pub(crate) mod document;
 pub(crate) mod extreme;
 mod hash;
+pub(crate) mod highlight;
 mod interval;
 mod json;
 mod json_edit;

@@ -26,7 +26,7 @@ use crate::rules::{Chain, extra_call, plan_chain};
 /// The test of one row against a text query.
 pub(super) struct TextTest {
     pub columns: Vec<usize>,
-    pub analyzer: Analyzer,
+    pub analyzer: Arc<Analyzer>,
     pub query: Compiled,
 }
 
@@ -37,7 +37,7 @@ impl TextTest {
         let Some(IndexOp::Text(op)) = op else {
             return Ok(None);
         };
-        let analyzer = Analyzer::of(&extra.index)?;
+        let analyzer = Arc::new(Analyzer::of(&extra.index)?);
         Ok(Some(TextTest {
             columns: extra.index.columns.clone(),
             query: Compiled::new(&op.query, &analyzer)?,

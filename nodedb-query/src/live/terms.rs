@@ -86,18 +86,18 @@ fn of_condition(scan: &Scan, e: &Expr) -> Vec<Clause> {
 }
 
 fn of_text(test: &TextTest, node: &Node) -> Vec<Clause> {
-    let word = |at: usize| {
-        vec![match &test.query.terms[at] {
-            compiled::Term::Stem(stem) => Term::stem(&test.columns, test.analyzer, stem),
-            compiled::Term::Prefix(prefix) => Term::prefix(&test.columns, prefix),
-        }]
+    let (columns, analyzer) = (&test.columns, &test.analyzer);
+    let word = |at: usize| match &test.query.terms[at] {
+        compiled::Term::Stem(stem) => Some(vec![Term::stem(columns, analyzer, stem)]),
+        compiled::Term::Prefix(prefix) => Some(vec![Term::prefix(columns, analyzer, prefix)]),
+        compiled::Term::Fuzzy(_) => None,
     };
     match node {
         Node::Nothing => vec![Vec::new()],
-        Node::Leaf(Leaf::Term(at)) => vec![word(*at)],
+        Node::Leaf(Leaf::Term(at)) => Vec::from_iter(word(*at)),
         Node::Leaf(Leaf::Phrase(at)) => {
             let words = test.query.phrases[*at].words.iter();
-            words.map(|(_, at)| word(*at)).collect()
+            words.filter_map(|(_, at)| word(*at)).collect()
         }
         Node::And(nodes) => nodes.iter().flat_map(|node| of_text(test, node)).collect(),
         Node::Or(nodes) => either(nodes.iter().map(|node| of_text(test, node))),

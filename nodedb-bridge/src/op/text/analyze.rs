@@ -1,54 +1,438 @@
-//! Text analysis: turns tokens ([`super::words`]) into stems, and numbers their positions in a
-//! document.
+//! Text analysis: the options of an index, the tokens of a text, their stems and their positions.
 //!
-//! `english` stems tokens (`super::stem`) and has no stop words; under `simple` a token is its own
-//! stem.
+//! A text goes through these steps. Documents and queries take the same ones.
+//!
+//! 1. It is cut into words ([`super::words`]). Under `keyword` it is one word.
+//! 2. With `fold_accents`, the words lose their accents.
+//! 3. Under `ngram`, each character of a word begins a token. Otherwise the word is the token.
+//! 4. Stop words are left out. They keep their positions, and do not add to the length.
+//!
+//! The index stores the tokens, and groups them by [stem](Analyzer::stem). All words of a group of
+//! synonyms have one stem, so they are one term in phrases and scores.
 
 use std::borrow::Cow;
+use std::collections::{HashMap, HashSet};
+use std::ops::{Range, RangeInclusive};
 
+use frostem::{Algorithm, Stemmer};
 use nodedb_types::limits::{COLUMNS_MAX, ROW_BYTES_MAX};
-use nodedb_types::{Failure, Index, Result};
+use nodedb_types::{DataType, Failure, Index, Result, SqlState, Value};
+use unicode_normalization::UnicodeNormalization;
 
 use super::stem;
-use super::words::TOKEN_BYTES_MAX;
+use super::words::{self, Cursor, Kind, TOKEN_BYTES_MAX, Token};
 
-/// Turns tokens into stems.
+/// Longest list of stop words or synonyms, bytes. A core analyzes it in one piece.
+const LIST_BYTES_MAX: usize = 16 << 10;
+/// Longest synonym, bytes.
+const SYNONYM_BYTES_MAX: usize = 256;
+const GRAM_SIZES: RangeInclusive<usize> = 2..=8;
+const GRAM_SIZE_DEFAULT: usize = 3;
+/// Boosts of columns, in tenths. Weighted frequencies fit 32 bits.
+const BOOST_TENTHS: RangeInclusive<f64> = 1.0..=1000.0;
+const _: () = assert!(ROW_BYTES_MAX * 1000 <= u32::MAX as usize);
+
+const OPTIONS: [&str; 6] = [
+    "analyzer",
+    "stopwords",
+    "fold_accents",
+    "synonyms",
+    "gram_size",
+    "boosts",
+];
+
+/// Each analyzer's name, its method, and the code of its language's stop words.
+const ANALYZERS: [(&str, Method, &str); 21] = [
+    ("simple", Method::Simple, ""),
+    ("keyword", Method::Keyword, ""),
+    ("ngram", Method::Grams(GRAM_SIZE_DEFAULT), ""),
+    ("arabic", Method::Snowball(Algorithm::Arabic), "ar"),
+    ("danish", Method::Snowball(Algorithm::Danish), "da"),
+    ("dutch", Method::Snowball(Algorithm::Dutch), "nl"),
+    ("english", Method::English, "en"),
+    ("finnish", Method::Snowball(Algorithm::Finnish), "fi"),
+    ("french", Method::Snowball(Algorithm::French), "fr"),
+    ("german", Method::Snowball(Algorithm::German), "de"),
+    ("greek", Method::Snowball(Algorithm::Greek), "el"),
+    ("hungarian", Method::Snowball(Algorithm::Hungarian), "hu"),
+    ("italian", Method::Snowball(Algorithm::Italian), "it"),
+    ("norwegian", Method::Snowball(Algorithm::Norwegian), "no"),
+    ("portuguese", Method::Snowball(Algorithm::Portuguese), "pt"),
+    ("romanian", Method::Snowball(Algorithm::Romanian), "ro"),
+    ("russian", Method::Snowball(Algorithm::Russian), "ru"),
+    ("spanish", Method::Snowball(Algorithm::Spanish), "es"),
+    ("swedish", Method::Snowball(Algorithm::Swedish), "sv"),
+    ("tamil", Method::Snowball(Algorithm::Tamil), "ta"),
+    ("turkish", Method::Snowball(Algorithm::Turkish), "tr"),
+];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Method {
+    Simple,
+    Keyword,
+    /// Of so many characters.
+    Grams(usize),
+    English,
+    Snowball(Algorithm),
+}
+
+/// How the texts of one index are analyzed.
+#[derive(Debug, PartialEq, Eq)]
 pub struct Analyzer {
-    is_english: bool,
+    method: Method,
+    folds_accents: bool,
+    stop_words: HashSet<Box<str>>,
+    /// The stem that stands for its group, by the stem of each other synonym of one word.
+    synonyms: HashMap<Box<str>, Box<str>>,
+    /// The groups that have a synonym of several words, and their positions by the stems of each synonym.
+    phrase_groups: Vec<Vec<Box<str>>>,
+    phrase_group_of: HashMap<Vec<String>, usize>,
+    /// What an occurrence in each column adds to a frequency. Empty without boosts.
+    boosts: Vec<u32>,
+    /// The frequency of one occurrence with a boost of 1.
+    pub frequency_unit: u32,
     /// Columns of the index.
     pub columns: u32,
 }
 
+fn invalid(message: impl Into<String>) -> Failure {
+    Failure::new(SqlState::InvalidParameterValue, message)
+}
+
+fn boolean(text: &str) -> Option<bool> {
+    match nodedb_types::text::parse(text, &DataType::Bool) {
+        Ok(Value::Bool(value)) => Some(value),
+        _ => None,
+    }
+}
+
 impl Analyzer {
-    /// The analyser that the index's options name.
+    /// The analyzer that the index's options describe.
     pub fn of(index: &Index) -> Result<Analyzer> {
-        let mut options = index.options.iter();
-        let name = options.find(|(name, _)| name == "analyzer");
-        let name = name.map_or("english", |(_, value)| value);
-        Analyzer::named(name, index.columns.len() as u32)
+        Analyzer::new(&index.options, index.columns.len() as u32)
     }
 
-    /// The analyzer with this name, for documents of so many columns.
+    /// The analyzer with this name and no other option, for documents of so many columns.
     pub fn named(name: &str, columns: u32) -> Result<Analyzer> {
-        let is_english = match name {
-            "english" => true,
-            "simple" => false,
-            other => return Err(Failure::internal(format!("unknown analyzer \"{other}\""))),
+        Analyzer::new(&[("analyzer".to_owned(), name.to_owned())], columns)
+    }
+
+    /// Fails with 22023 for invalid options, and with 54000 for a list that is too long.
+    pub fn new(options: &[(String, String)], columns: u32) -> Result<Analyzer> {
+        check_options(options)?;
+        let option = |name: &str| {
+            let found = options.iter().rfind(|(given, _)| given == name);
+            found.map(|(_, value)| value.as_str())
         };
-        Ok(Analyzer {
-            is_english,
+        let name = option("analyzer").unwrap_or("english");
+        let Some(&(_, method, language)) = ANALYZERS.iter().find(|known| known.0 == name) else {
+            let names = ANALYZERS.map(|known| known.0).join(", ");
+            let failure = invalid(format!("unknown analyzer \"{name}\""));
+            return Err(failure.with_hint(format!("The analyzers are {names}.")));
+        };
+        let foreign: &[&str] = match method {
+            Method::Grams(_) => &["stopwords", "synonyms"],
+            _ => &["gram_size"],
+        };
+        if let Some(foreign) = foreign.iter().find(|foreign| option(foreign).is_some()) {
+            return Err(invalid(format!(
+                "analyzer \"{name}\" has no parameter \"{foreign}\""
+            )));
+        }
+        let method = match option("gram_size").map(str::parse) {
+            None => method,
+            Some(Ok(size)) if GRAM_SIZES.contains(&size) => Method::Grams(size),
+            Some(_) => return Err(invalid("gram_size must be an integer from 2 to 8")),
+        };
+        let folds_accents = option("fold_accents").map_or(Some(false), boolean);
+        let (boosts, frequency_unit) = match option("boosts") {
+            Some(list) => read_boosts(list, columns)?,
+            None => (Vec::new(), 1),
+        };
+        let mut analyzer = Analyzer {
+            method,
+            folds_accents: folds_accents
+                .ok_or_else(|| invalid("fold_accents must be a Boolean value"))?,
+            stop_words: HashSet::new(),
+            synonyms: HashMap::new(),
+            phrase_groups: Vec::new(),
+            phrase_group_of: HashMap::new(),
+            boosts,
+            frequency_unit,
             columns,
+        };
+        if let Some(list) = option("stopwords") {
+            analyzer.stop_words = analyzer.read_stop_words(list, name, language)?;
+        }
+        if let Some(list) = option("synonyms") {
+            analyzer.read_synonyms(list)?;
+        }
+        Ok(analyzer)
+    }
+
+    /// `list` is a Boolean for the stop words of the language, or words between commas.
+    fn read_stop_words(&self, list: &str, name: &str, language: &str) -> Result<HashSet<Box<str>>> {
+        let mut found = HashSet::new();
+        match boolean(list) {
+            Some(false) => {}
+            Some(true) => {
+                let Some(words) = stop_words::lookup(language) else {
+                    let failure = invalid(format!("analyzer \"{name}\" has no stop words"));
+                    return Err(failure.with_hint("List them: stopwords = 'a, the'."));
+                };
+                for word in words {
+                    let mut tokens = Vec::new();
+                    self.each_token(word, |token| tokens.push(Box::from(token.text)));
+                    // An entry such as "don't" is no token.
+                    if tokens.len() == 1 {
+                        found.extend(tokens);
+                    }
+                }
+            }
+            None => {
+                for word in list.split(',') {
+                    self.each_token(word, |token| {
+                        found.insert(token.text.into());
+                    });
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// `list` has groups between semicolons or on lines, and their synonyms between commas.
+    fn read_synonyms(&mut self, list: &str) -> Result<()> {
+        let groups = list.split([';', '\n']);
+        let groups = groups.filter(|group| !group.trim().is_empty());
+        let groups: Vec<Vec<&str>> = groups
+            .map(|group| group.split(',').map(str::trim).collect())
+            .collect();
+        let (mut synonyms, mut group_of) = (HashMap::new(), HashMap::new());
+        for (at, group) in groups.iter().enumerate() {
+            let mut first: Option<Box<str>> = None;
+            for synonym in group {
+                let stems = self.stems(synonym);
+                let is_long = synonym.len() > SYNONYM_BYTES_MAX;
+                if stems.is_empty() || is_long || group.len() < 2 || synonym.contains("=>") {
+                    return Err(invalid(format!("invalid synonym \"{synonym}\""))
+                        .with_hint("Write groups such as 'tv, television; nyc, new york'."));
+                }
+                if let [stem] = &stems[..] {
+                    let first = first.get_or_insert_with(|| stem.as_str().into());
+                    synonyms.insert(stem.as_str().into(), first.clone());
+                }
+                if *group_of.entry(stems).or_insert(at) != at {
+                    return Err(invalid(format!("synonym \"{synonym}\" is in two groups")));
+                }
+            }
+        }
+        self.synonyms = synonyms;
+        for group in groups {
+            let mut distinct: Vec<(Vec<String>, &str)> =
+                group.iter().map(|text| (self.stems(text), *text)).collect();
+            distinct.sort_unstable();
+            distinct.dedup_by(|a, b| a.0 == b.0);
+            if distinct.len() > 1 {
+                let texts = distinct.iter().map(|(_, text)| Box::from(*text)).collect();
+                let at = self.phrase_groups.len();
+                self.phrase_groups.push(texts);
+                let keys = distinct.into_iter().map(|(stems, _)| (stems, at));
+                self.phrase_group_of.extend(keys);
+            }
+        }
+        Ok(())
+    }
+
+    fn stems(&self, text: &str) -> Vec<String> {
+        let mut stems = Vec::new();
+        self.each_token(text, |token| stems.push(self.stem(token.text).into_owned()));
+        stems
+    }
+
+    /// The synonyms that a word or phrase of a query stands for, if one of them has several words.
+    pub(super) fn alternatives(&self, text: &str) -> Option<&[Box<str>]> {
+        if self.phrase_groups.is_empty() || text.len() > 2 * SYNONYM_BYTES_MAX {
+            return None;
+        }
+        let at = self.phrase_group_of.get(&self.stems(text))?;
+        Some(&self.phrase_groups[*at])
+    }
+
+    /// The stem of a token.
+    #[inline]
+    pub fn stem<'a>(&'a self, token: &'a str) -> Cow<'a, str> {
+        let stem = match self.method {
+            // Its end is a hash.
+            _ if token.len() > TOKEN_BYTES_MAX => Cow::Borrowed(token),
+            Method::English => stem::english(token),
+            Method::Snowball(algorithm) => Stemmer::new(algorithm).stem(token),
+            Method::Simple | Method::Keyword | Method::Grams(_) => Cow::Borrowed(token),
+        };
+        match self.synonyms.get(&*stem) {
+            Some(shared) => Cow::Borrowed(shared),
+            None => stem,
+        }
+    }
+
+    /// Whether each stem begins with the first byte of its tokens. The German stem of `äpfel` does not.
+    pub(super) fn keeps_first_byte(&self) -> bool {
+        !matches!(self.method, Method::Snowball(_)) && self.synonyms.is_empty()
+    }
+
+    pub(super) fn has_grams(&self) -> bool {
+        matches!(self.method, Method::Grams(_))
+    }
+
+    /// Whether the columns have boosts. Without them a frequency is the number of occurrences.
+    pub fn has_boosts(&self) -> bool {
+        !self.boosts.is_empty()
+    }
+
+    /// What an occurrence at a position of a document adds to its token's frequency.
+    #[inline]
+    pub fn weight(&self, position: u32) -> u32 {
+        match self.has_boosts() {
+            true => self.boosts[(position % self.columns) as usize],
+            false => 1,
+        }
+    }
+
+    /// Shows the tokens of a text, without the stop words.
+    pub fn each_token(&self, text: &str, mut see: impl FnMut(&Token<'_>)) {
+        let mut tokenizer = Tokenizer::default();
+        while let Some(token) = tokenizer.next(text, self) {
+            if token.kind != Kind::Stop {
+                see(&token);
+            }
+        }
+    }
+}
+
+fn check_options(options: &[(String, String)]) -> Result<()> {
+    for (name, value) in options {
+        if !OPTIONS.contains(&name.as_str()) {
+            let names = OPTIONS.join(", ");
+            return Err(invalid(format!("unrecognized parameter \"{name}\""))
+                .with_hint(format!("A fulltext index accepts the parameters {names}.")));
+        }
+        if value.len() > LIST_BYTES_MAX {
+            return Err(Failure::new(
+                SqlState::ProgramLimitExceeded,
+                format!("parameter \"{name}\" may have at most {LIST_BYTES_MAX} bytes"),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The boosts as integers, and the integer that stands for 1.
+fn read_boosts(list: &str, columns: u32) -> Result<(Vec<u32>, u32)> {
+    let tenths = list.split(',').map(|boost| {
+        let tenths = boost.trim().parse::<f64>().ok()? * 10.0;
+        let is_valid = BOOST_TENTHS.contains(&tenths) && (tenths - tenths.round()).abs() < 1e-9;
+        is_valid.then_some(tenths.round() as u32)
+    });
+    let tenths = tenths.collect::<Option<Vec<u32>>>();
+    let Some(tenths) = tenths.filter(|tenths| tenths.len() == columns as usize) else {
+        return Err(invalid(format!("invalid boosts \"{list}\"")).with_hint(
+            "Give a number from 0.1 to 100, in steps of 0.1, for each column of the index: boosts = '3, 1'.",
+        ));
+    };
+    Ok(
+        match tenths.iter().all(|tenths| tenths.is_multiple_of(10)) {
+            true => (tenths.iter().map(|tenths| tenths / 10).collect(), 1),
+            false => (tenths, 10),
+        },
+    )
+}
+
+/// Reads the tokens of one text one by one, so a long text can be indexed in steps.
+#[derive(Debug, Default)]
+pub struct Tokenizer {
+    cursor: Cursor,
+    /// Of the next token.
+    position: u32,
+    /// The word that was read last, and where the text has it.
+    word: String,
+    span: Range<usize>,
+    /// Where the next n-gram of the word begins.
+    gram: Option<usize>,
+}
+
+impl Tokenizer {
+    /// Gets ready for another text, after the end of one.
+    pub fn restart(&mut self) {
+        (self.cursor, self.position) = (Cursor::default(), 0);
+    }
+
+    /// Bytes read.
+    pub fn at(&self) -> usize {
+        self.cursor.at()
+    }
+
+    /// The next token, which may be a [stop word](Kind::Stop).
+    #[inline]
+    pub fn next(&mut self, text: &str, analyzer: &Analyzer) -> Option<Token<'_>> {
+        let mut kind = Kind::Word;
+        if self.gram.is_none() {
+            kind = self.read_word(text, analyzer)?;
+        }
+        let mut token = self.word.as_str();
+        if let (Some(from), Method::Grams(size)) = (self.gram, analyzer.method) {
+            let rest = &self.word[from..];
+            let mut ends = rest.char_indices().map(|(at, c)| at + c.len_utf8());
+            self.gram = ends
+                .next()
+                .filter(|end| *end < rest.len())
+                .map(|end| from + end);
+            (token, kind) = match ends.nth(size - 2) {
+                Some(end) => (&rest[..end], Kind::Gram),
+                None => (rest, Kind::Suffix),
+            };
+        }
+        self.position += 1;
+        Some(Token {
+            position: self.position - 1,
+            text: token,
+            kind,
+            span: self.span.clone(),
         })
     }
 
-    /// The stem of a lower-cased token. It begins with the token's first byte.
     #[inline]
-    pub fn stem<'a>(&self, token: &'a str) -> Cow<'a, str> {
-        // Of a longer one the end is a hash.
-        match self.is_english && token.len() <= TOKEN_BYTES_MAX {
-            true => stem::english(token),
-            false => Cow::Borrowed(token),
+    fn read_word(&mut self, text: &str, analyzer: &Analyzer) -> Option<Kind> {
+        self.word
+            .reserve(TOKEN_BYTES_MAX.saturating_sub(self.word.len()));
+        let kind;
+        (kind, self.span) = match analyzer.method {
+            Method::Keyword => self.cursor.read_all(text, &mut self.word)?,
+            _ => self.cursor.read(text, &mut self.word)?,
+        };
+        if kind != Kind::Word {
+            return Some(kind);
+        }
+        if analyzer.method == Method::Snowball(Algorithm::Turkish) {
+            self.lower_turkish(text);
+        }
+        if analyzer.folds_accents && !self.word.is_ascii() {
+            self.word = words::without_accents(&self.word);
+        }
+        match analyzer.method {
+            Method::Grams(_) => self.gram = Some(0),
+            _ => words::shorten(&mut self.word),
+        }
+        Some(match analyzer.stop_words.contains(self.word.as_str()) {
+            true => Kind::Stop,
+            false => Kind::Word,
+        })
+    }
+
+    /// In Turkish the small letter of I is ı.
+    fn lower_turkish(&mut self, text: &str) {
+        let written = &text[self.span.clone()];
+        if written.contains('I') {
+            let dotless = written.nfc().map(|c| if c == 'I' { 'ı' } else { c });
+            Cursor::default().read(&dotless.collect::<String>(), &mut self.word);
         }
     }
 }
@@ -119,7 +503,8 @@ mod tests {
     proptest! {
         #[test]
         fn a_stem_keeps_the_first_byte(token in "([a-z]|[a-zà-ÿ0-9]|ing|ed|ly|ies|ation|y){1,12}") {
-            let stem = analyzer("english").stem(&token).into_owned();
+            let analyzer = analyzer("english");
+            let stem = analyzer.stem(&token);
             prop_assert_eq!(stem.bytes().next(), token.bytes().next());
         }
     }

@@ -1,30 +1,60 @@
 //! A compiled text query: its distinct terms, its phrases, its order of evaluation, and its
 //! row-wise form.
 //!
-//! A *term* selects the tokens with one stem, or with one prefix. A word with one token becomes a
-//! term, and a word with several a phrase. A word without a token is ignored, and a query with only
+//! A *term* selects the tokens with one stem, with one prefix, or near one word. A word with one
+//! token becomes a term, and a word with several a phrase. A word without a token is ignored, and a query with only
 //! such words matches nothing.
 //!
 //! Every term outside of NOT adds to the score, wherever it occurs in the document: a word's stem,
 //! each word of a phrase, and a prefix as one term. A term that the query has twice counts twice.
+//! A boost multiplies that. A term with both a boost and a column scores only where it occurs in that column.
 
 use std::collections::BTreeMap;
 
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Failure, Result, SqlState, budget};
 
 use super::Query;
-use super::analyze::{Analyzer, Positions};
-use super::words::{Cursor, Kind};
+use super::analyze::{Analyzer, Positions, Tokenizer};
+use super::fuzzy::{EDITS_MAX, Fuzzy};
+use super::slop::SlopSearch;
+use super::words::{Cursor, Kind, TOKEN_BYTES_MAX, Token};
 
 /// Nesting and words that a query may have, however it came here: it is made ready in one piece.
 /// Of more words that must all be there the first ones count.
 const DEPTH_MAX: usize = 64;
 const WORDS_MAX: usize = 2048;
+/// Fuzzy words of a query. Each is compared with every token of a row that is tested alone.
+const FUZZY_WORDS_MAX: usize = 32;
+/// Words of a phrase with slop. The positions of all of them are held at once.
+const SLOP_WORDS_MAX: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Term {
     Stem(Box<str>),
     Prefix(Box<str>),
+    Fuzzy(Box<Fuzzy>),
+}
+
+/// A term's part in the score.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Scored {
+    pub term: usize,
+    /// Only the occurrences in this column count.
+    pub column: Option<u32>,
+    /// The sum of its boosts, which are 1 unless the query gives them.
+    pub weight: f64,
+}
+
+impl Scored {
+    /// Its frequency in a document in which the term has these positions.
+    pub fn frequency(&self, positions: &[u32], analyzer: &Analyzer) -> u32 {
+        let counts = |at: &&u32| {
+            self.column
+                .is_none_or(|only| *at % analyzer.columns == only)
+        };
+        let counted = positions.iter().filter(counts);
+        counted.map(|at| analyzer.weight(*at)).sum()
+    }
 }
 
 /// What has a set of its own.
@@ -41,9 +71,22 @@ pub struct Phrase {
     pub words: Vec<(u32, usize)>,
     /// The column they must stand in, and how many there are.
     pub column: Option<(u32, u32)>,
+    /// How far the words may be out of place: see [`super::slop`].
+    pub slop: u32,
 }
 
 impl Phrase {
+    /// The positions at which it begins without slop.
+    pub(super) fn starts(&self, found: &Occurrences) -> Vec<u32> {
+        let mut starts = found.positions[self.words[0].1].clone();
+        self.keep_starts(&mut starts);
+        for (offset, term) in &self.words[1..] {
+            budget::spend(starts.len());
+            keep_followed(&mut starts, *offset, &found.positions[*term]);
+        }
+        starts
+    }
+
     /// Keeps the positions of the first word at which the phrase may begin.
     pub fn keep_starts(&self, positions: &mut Vec<u32>) {
         if let Some((column, columns)) = self.column {
@@ -85,8 +128,10 @@ pub struct Compiled {
     pub phrases: Vec<Phrase>,
     pub node: Node,
     pub steps: Vec<Step>,
-    /// Terms that score, ascending, with how often each stands in the query.
-    pub scored: Vec<(usize, u32)>,
+    /// Terms that score, ascending. Scores are added in this order.
+    pub scored: Vec<Scored>,
+    /// Columns of the index.
+    pub columns: u32,
     /// First bytes of the terms, ascending, each with the term; terms that any token may meet
     /// come first.
     first: Vec<(Option<u8>, usize)>,
@@ -103,10 +148,22 @@ pub struct Occurrences {
 struct Compiler<'a> {
     analyzer: &'a Analyzer,
     terms: BTreeMap<Term, usize>,
-    /// How often each term scores.
-    times: Vec<u32>,
+    /// By term and column.
+    weights: BTreeMap<(usize, Option<u32>), f64>,
     phrases: Vec<Phrase>,
     words: usize,
+    fuzzy_words: usize,
+}
+
+/// How the words of a text are looked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    /// With so much slop.
+    Phrase(u32),
+    /// The last one is a prefix.
+    Prefix,
+    /// Each within so many edits.
+    Fuzzy(u32),
 }
 
 /// Where a part of a query stands.
@@ -116,6 +173,7 @@ struct ParseContext {
     /// Every row of the answer satisfies the part, so leaving some of it out loses no row.
     is_required: bool,
     column: Option<u32>,
+    boost: Option<f64>,
     depth: usize,
 }
 
@@ -153,8 +211,14 @@ impl Compiler<'_> {
                 let column = (self.analyzer.columns > 1).then_some(*column as u32);
                 self.node(inner, ParseContext { column, ..below })?
             }
-            Query::Prefix(text) => self.words(text, true, place)?,
-            Query::Word(text) | Query::Phrase(text) => self.words(text, false, place)?,
+            Query::Boost(boost, inner) => {
+                let boost = Some(boost * place.boost.unwrap_or(1.0));
+                self.node(inner, ParseContext { boost, ..below })?
+            }
+            Query::Prefix(text) => self.words(text, Form::Prefix, place)?,
+            Query::Fuzzy(text, edits) => self.words(text, Form::Fuzzy(*edits), place)?,
+            Query::Word(text) | Query::Phrase(text) => self.with_synonyms(text, 0, place)?,
+            Query::Near(text, slop) => self.with_synonyms(text, *slop, place)?,
         })
     }
 
@@ -175,12 +239,65 @@ impl Compiler<'_> {
         })
     }
 
-    /// Words side by side, the last one perhaps a prefix.
-    fn words(&mut self, text: &str, is_prefix: bool, place: ParseContext) -> Result<Option<Node>> {
+    /// A word or phrase, or any of its synonyms.
+    fn with_synonyms(
+        &mut self,
+        text: &str,
+        slop: u32,
+        mut place: ParseContext,
+    ) -> Result<Option<Node>> {
+        let Some(alternatives) = self.analyzer.alternatives(text) else {
+            return self.words(text, Form::Phrase(slop), place);
+        };
+        place.is_required = false;
+        let mut nodes = Vec::new();
+        for text in alternatives {
+            nodes.extend(self.words(text, Form::Phrase(slop), place)?);
+        }
+        Ok(Some(Node::Or(nodes)))
+    }
+
+    /// The term of a token of `text`, if it has one. `starts_word`: no token of its word came before.
+    fn term_of(
+        &mut self,
+        token: &Token<'_>,
+        text: &str,
+        form: Form,
+        starts_word: bool,
+    ) -> Result<Option<Term>> {
+        let is_last = || {
+            let rest = &text[token.span.end..];
+            Cursor::default().read(rest, &mut String::new()).is_none()
+        };
+        let stem = self.analyzer.stem(token.text);
+        Ok(match (token.kind, form) {
+            (Kind::Word | Kind::Stop, Form::Prefix) if is_last() => {
+                Some(Term::Prefix(token.beginning().into()))
+            }
+            (Kind::Stop, _) => None,
+            (Kind::Word, Form::Fuzzy(edits)) if token.text.len() <= TOKEN_BYTES_MAX => {
+                self.fuzzy_words += 1;
+                if self.fuzzy_words > FUZZY_WORDS_MAX {
+                    return Err(too_complex(format!(
+                        "a text query may have at most {FUZZY_WORDS_MAX} fuzzy words"
+                    )));
+                }
+                Some(Term::Fuzzy(Box::new(Fuzzy::new(token.text, edits, &stem))))
+            }
+            // Other characters may stand behind it.
+            (Kind::Last, _) => Some(Term::Prefix(token.text.into())),
+            (Kind::Suffix, _) if is_last() => starts_word.then(|| Term::Prefix(token.text.into())),
+            _ => Some(Term::Stem(stem.into())),
+        })
+    }
+
+    /// Words side by side.
+    fn words(&mut self, text: &str, form: Form, place: ParseContext) -> Result<Option<Node>> {
+        self.check_form(form)?;
         let mut words = Vec::new();
-        let (mut cursor, mut buffer) = (Cursor::default(), String::new());
-        let mut is_in_pair = false;
-        while let Some(token) = cursor.next(text, &mut buffer) {
+        let mut tokenizer = Tokenizer::default();
+        let (mut is_in_pair, mut word_start) = (false, None);
+        while let Some(token) = tokenizer.next(text, self.analyzer) {
             let was_in_pair = std::mem::replace(&mut is_in_pair, token.kind == Kind::Pair);
             if was_in_pair && token.kind == Kind::Last {
                 continue;
@@ -191,17 +308,20 @@ impl Compiler<'_> {
                     false => return Err(too_many()),
                 }
             }
-            let is_last = || {
-                let mut rest = cursor;
-                rest.next(text, &mut String::new()).is_none()
-            };
-            let term = match token.kind {
-                Kind::Word if is_prefix && is_last() => Term::Prefix(token.beginning().into()),
-                Kind::Word | Kind::Pair => Term::Stem(self.analyzer.stem(token.text).into()),
-                // Other characters may stand behind it.
-                Kind::Last => Term::Prefix(token.text.into()),
-            };
-            words.push((token.position, self.term(term, place.scores)));
+            self.words += 1;
+            let starts_word = word_start.replace(token.span.start) != Some(token.span.start);
+            if let Some(term) = self.term_of(&token, text, form, starts_word)? {
+                words.push((token.position, self.term(term, place)));
+            }
+        }
+        let slop = match form {
+            Form::Phrase(slop) if words.len() > 1 => slop,
+            _ => 0,
+        };
+        if slop > 0 && words.len() > SLOP_WORDS_MAX {
+            return Err(too_complex(format!(
+                "a phrase with slop may have at most {SLOP_WORDS_MAX} words"
+            )));
         }
         Ok(match (&words[..], place.column) {
             ([], _) => None,
@@ -212,20 +332,35 @@ impl Compiler<'_> {
                     *offset = (*offset - first) * columns;
                 }
                 let column = column.map(|column| (column, columns));
-                self.phrases.push(Phrase { words, column });
+                self.phrases.push(Phrase {
+                    words,
+                    column,
+                    slop,
+                });
                 Some(Node::Leaf(Leaf::Phrase(self.phrases.len() - 1)))
             }
         })
     }
 
-    fn term(&mut self, term: Term, scores: bool) -> usize {
-        self.words += 1;
+    fn check_form(&self, form: Form) -> Result<()> {
+        match form {
+            Form::Fuzzy(edits) if edits > EDITS_MAX => Err(Failure::unsupported(format!(
+                "a fuzzy word with more than {EDITS_MAX} edits"
+            ))),
+            Form::Fuzzy(_) | Form::Phrase(1..) if self.analyzer.has_grams() => Err(
+                Failure::unsupported("a fuzzy word or slop with the analyzer ngram"),
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    fn term(&mut self, term: Term, place: ParseContext) -> usize {
         let next = self.terms.len();
         let at = *self.terms.entry(term).or_insert(next);
-        if at == next {
-            self.times.push(0);
+        if place.scores {
+            let column = place.column.filter(|_| place.boost.is_some());
+            *self.weights.entry((at, column)).or_default() += place.boost.unwrap_or(1.0);
         }
-        self.times[at] += u32::from(scores);
         at
     }
 }
@@ -241,19 +376,21 @@ fn too_complex(message: impl Into<String>) -> Failure {
 }
 
 impl Compiled {
-    /// Fails with 54001 for a query that is too large.
+    /// Fails with 54001 for a query that is too large, and with 0A000 for one that the analyzer cannot answer.
     pub fn new(query: &Query, analyzer: &Analyzer) -> Result<Compiled> {
         let mut compiler = Compiler {
             analyzer,
             terms: BTreeMap::new(),
-            times: Vec::new(),
+            weights: BTreeMap::new(),
             phrases: Vec::new(),
             words: 0,
+            fuzzy_words: 0,
         };
         let place = ParseContext {
             scores: true,
             is_required: true,
             column: None,
+            boost: None,
             depth: 0,
         };
         let node = compiler.node(query, place)?.unwrap_or(Node::Nothing);
@@ -267,16 +404,22 @@ impl Compiled {
         terms.sort_unstable_by_key(|(at, _)| *at);
         let first = terms.iter();
         let mut first: Vec<_> = first
-            .map(|(at, term)| (term.text().bytes().next(), *at))
+            .map(|(at, term)| (term.first_byte(analyzer), *at))
             .collect();
         first.sort_unstable();
-        let scored = compiler.times.iter().copied().enumerate();
+        let scored = compiler.weights.into_iter();
+        let scored = scored.map(|((term, column), weight)| Scored {
+            term,
+            column,
+            weight,
+        });
         Ok(Compiled {
             terms: terms.into_iter().map(|(_, term)| term).collect(),
             phrases: compiler.phrases,
             node,
             steps,
-            scored: scored.filter(|(_, times)| *times > 0).collect(),
+            scored: scored.collect(),
+            columns: analyzer.columns,
             first,
         })
     }
@@ -288,16 +431,15 @@ impl Compiled {
             length: 0,
         };
         let mut positions = Positions::new(columns.len() as u32);
-        let mut buffer = String::new();
         for text in columns {
-            let mut cursor = Cursor::default();
-            while let Some(token) = cursor.next(text, &mut buffer) {
+            analyzer.each_token(text, |token| {
+                budget::tick();
                 found.length += 1;
                 let position = positions.place(token.position);
                 self.meet(token.text, analyzer, |term| {
                     found.positions[term].push(position);
                 });
-            }
+            });
             positions.next_column();
         }
         if columns.len() > 1 {
@@ -307,8 +449,8 @@ impl Compiled {
         found
     }
 
-    /// Calls `met` for each term that selects the token. Few tokens begin as a term does, so few
-    /// are stemmed.
+    /// Calls `met` for each term that selects the token. A token is stemmed only if its first byte
+    /// allows a match.
     fn meet(&self, token: &str, analyzer: &Analyzer, mut met: impl FnMut(usize)) {
         let first = token.bytes().next();
         let from = self.first.partition_point(|(byte, _)| *byte < first);
@@ -317,12 +459,13 @@ impl Compiled {
             .iter()
             .take_while(|(byte, _)| *byte == first);
         let mut stem = None;
+        let mut has_stem =
+            |wanted: &str| **stem.get_or_insert_with(|| analyzer.stem(token)) == *wanted;
         for (_, term) in any.chain(same) {
             let selects = match &self.terms[*term] {
                 Term::Prefix(prefix) => token.starts_with(&**prefix),
-                Term::Stem(wanted) => {
-                    **stem.get_or_insert_with(|| analyzer.stem(token)) == **wanted
-                }
+                Term::Stem(wanted) => has_stem(wanted),
+                Term::Fuzzy(fuzzy) => fuzzy.is_near(token) || has_stem(&fuzzy.stem),
             };
             if selects {
                 met(*term);
@@ -335,18 +478,24 @@ impl Compiled {
         self.node_holds(&self.node, found)
     }
 
+    pub(super) fn slop_search(&self, phrase: &Phrase, found: &Occurrences) -> SlopSearch {
+        let mut search = SlopSearch::new(phrase, self.columns);
+        for (_, term) in &phrase.words {
+            search.push(phrase, found.positions[*term].clone());
+        }
+        search
+    }
+
     fn node_holds(&self, node: &Node, found: &Occurrences) -> bool {
         match node {
             Node::Nothing => false,
             Node::Leaf(Leaf::Term(term)) => !found.positions[*term].is_empty(),
             Node::Leaf(Leaf::Phrase(phrase)) => {
                 let phrase = &self.phrases[*phrase];
-                let mut starts = found.positions[phrase.words[0].1].clone();
-                phrase.keep_starts(&mut starts);
-                for (offset, term) in &phrase.words[1..] {
-                    keep_followed(&mut starts, *offset, &found.positions[*term]);
+                match phrase.slop {
+                    0 => !phrase.starts(found).is_empty(),
+                    _ => self.slop_search(phrase, found).find(),
                 }
-                !starts.is_empty()
             }
             Node::And(list) => list.iter().all(|node| self.node_holds(node, found)),
             Node::Or(list) => list.iter().any(|node| self.node_holds(node, found)),
@@ -356,9 +505,12 @@ impl Compiled {
 }
 
 impl Term {
-    fn text(&self) -> &str {
+    /// The first byte of all tokens that it selects, if they share one.
+    fn first_byte(&self, analyzer: &Analyzer) -> Option<u8> {
         match self {
-            Term::Stem(text) | Term::Prefix(text) => text,
+            Term::Prefix(text) => text.bytes().next(),
+            Term::Stem(text) if analyzer.keeps_first_byte() => text.bytes().next(),
+            Term::Stem(_) | Term::Fuzzy(_) => None,
         }
     }
 }
@@ -455,7 +607,8 @@ mod tests {
             stem("slow"),
         ];
         assert_eq!(query.terms, terms);
-        assert_eq!(query.scored, [(0, 2), (1, 1), (2, 1), (3, 1), (4, 1)]);
+        let scored = query.scored.iter().map(|one| (one.term, one.weight));
+        assert!(scored.eq([(0, 2.0), (1, 1.0), (2, 1.0), (3, 1.0), (4, 1.0)]));
         assert_eq!(query.phrases, [phrase(&[(0, 1), (2, 2), (4, 3)])]);
     }
 
@@ -464,6 +617,7 @@ mod tests {
         Phrase {
             words: words.to_vec(),
             column: None,
+            slop: 0,
         }
     }
 

@@ -6,7 +6,8 @@
 //! Two syntaxes:
 //!
 //! * [`parse`]: words (side by side they mean AND), `AND`, `OR`, `NOT` in capitals, parentheses,
-//!   `"phrases"`, `prefix*` and `column:word`. NOT binds tighter than AND, AND tighter than OR.
+//!   `"phrases"`, `prefix*`, `column:word`, `fuzzy~1`, `"with slop"~2` and `boosted^3`. NOT binds
+//!   tighter than AND, AND tighter than OR.
 //! * [`parse_web`]: what web search engines know: `"phrases"`, `-word`, and `or` between two words.
 //!   `or` binds tighter than words side by side.
 
@@ -21,6 +22,8 @@ const TERMS_MAX: usize = 1024;
 const DEPTH_MAX: usize = 48;
 /// Work of reading one token, in the units of [`budget`].
 const TOKEN_UNITS: usize = 8;
+/// Digits of a number behind `~` or `^`, before the point and behind it. So products of boosts are finite.
+const DIGITS_MAX: usize = 4;
 
 #[derive(Debug)]
 enum Token {
@@ -31,6 +34,8 @@ enum Token {
     Not,
     /// `column:`, for what follows.
     In(usize),
+    /// `^2`, for what stands before.
+    Boost(f64),
     Leaf(Query),
 }
 
@@ -58,8 +63,16 @@ pub fn parse(text: &str, columns: &[&str]) -> Result<Query> {
     let mut groups = vec![Group::default()];
     for (token, is_matched) in tokens.into_iter().zip(matched) {
         let group = groups.last_mut().expect("the outermost group stays");
+        let last_depth = group.last_depth.take();
         match token {
             Token::And => {}
+            Token::Boost(boost) => {
+                if let Some(depth) = last_depth
+                    && let Some(last) = group.terms.pop()
+                {
+                    group.add(Query::Boost(boost, Box::new(last)), depth + 1)?;
+                }
+            }
             Token::Or => group.next_alternative(),
             Token::Not => group.is_not = !group.is_not,
             Token::In(column) => group.column = Some((column, columns[column].to_owned())),
@@ -145,6 +158,8 @@ struct Group {
     /// The terms of the alternative that is being read, and the depth of the deepest.
     terms: Vec<Query>,
     terms_depth: usize,
+    /// The depth of the last term, until the next token is read.
+    last_depth: Option<usize>,
     /// What stands before the next term.
     is_not: bool,
     column: Option<(usize, String)>,
@@ -164,6 +179,7 @@ impl Group {
             return Err(too_complex("a text query is nested too deeply"));
         }
         self.terms_depth = self.terms_depth.max(depth);
+        self.last_depth = Some(depth);
         self.terms.push(query);
         Ok(())
     }
@@ -200,11 +216,34 @@ struct Lexer<'a> {
     has_phrases: bool,
     /// `column:` was read, so what follows is no operator.
     is_in_column: bool,
+    /// The boost behind the token that was read last.
+    boost: Option<f64>,
 }
 
 /// Straight quotes, and those that phones and word processors put in their place.
 fn is_quote(c: char) -> bool {
     matches!(c, '"' | '“' | '”' | '„' | '‟')
+}
+
+fn ends_word(c: char) -> bool {
+    c.is_whitespace() || is_quote(c) || matches!(c, '(' | ')')
+}
+
+/// Splits `word~1^2` into its parts. `~0` counts as none.
+fn split_suffixes(chunk: &str) -> (&str, Option<u32>, Option<f64>) {
+    let is_digits = |digits: &str| {
+        (1..=DIGITS_MAX).contains(&digits.len()) && digits.bytes().all(|b| b.is_ascii_digit())
+    };
+    let (chunk, boost) = match chunk.rsplit_once('^') {
+        Some((rest, boost)) if boost.splitn(2, '.').all(is_digits) => (rest, boost.parse().ok()),
+        _ => (chunk, None),
+    };
+    match chunk.rsplit_once('~') {
+        Some((rest, distance)) if is_digits(distance) => {
+            (rest, distance.parse().ok().filter(|n| *n > 0), boost)
+        }
+        _ => (chunk, None, boost),
+    }
 }
 
 fn has_word(text: &str) -> bool {
@@ -217,6 +256,7 @@ impl<'a> Lexer<'a> {
             text,
             has_phrases: true,
             is_in_column: false,
+            boost: None,
         }
     }
 
@@ -260,38 +300,71 @@ impl<'a> Lexer<'a> {
 
     /// For [`parse`].
     fn operator_or_term(&mut self, columns: &[&str]) -> Option<Token> {
+        if let Some(boost) = self.boost.take() {
+            return Some(Token::Boost(boost));
+        }
         loop {
             let first = self.first()?;
             let is_in_column = std::mem::take(&mut self.is_in_column);
             if is_quote(first) {
                 match self.phrase() {
-                    Some(phrase) => return Some(Token::Leaf(phrase)),
+                    Some(phrase) => {
+                        return Some(Token::Leaf(match (phrase, self.suffixes()) {
+                            (Query::Phrase(words), Some(slop)) => Query::Near(words, slop),
+                            (phrase, _) => phrase,
+                        }));
+                    }
                     None => continue,
                 }
             }
             if matches!(first, '(' | ')') {
                 self.pass_character();
-                return Some(match first {
-                    '(' => Token::Open,
-                    _ => Token::Close,
-                });
+                if first == '(' {
+                    return Some(Token::Open);
+                }
+                if self.text.starts_with('^') {
+                    self.suffixes();
+                }
+                return Some(Token::Close);
             }
             if !is_in_column && let Some(column) = self.column(columns) {
                 self.is_in_column = true;
                 return Some(Token::In(column));
             }
-            let is_end = |c: char| c.is_whitespace() || is_quote(c) || matches!(c, '(' | ')');
-            match self.take_until(is_end) {
+            match self.take_until(ends_word) {
                 "AND" if !is_in_column => return Some(Token::And),
                 "OR" if !is_in_column => return Some(Token::Or),
                 "NOT" if !is_in_column => return Some(Token::Not),
                 chunk => {
+                    let (word, edits, boost) = split_suffixes(chunk);
+                    if let Some(query) = word_or_prefix(word) {
+                        self.boost = boost;
+                        return Some(Token::Leaf(match (query, edits) {
+                            (Query::Word(word), Some(edits)) => Query::Fuzzy(word, edits),
+                            (query, _) => query,
+                        }));
+                    }
                     if let Some(query) = word_or_prefix(chunk) {
                         return Some(Token::Leaf(query));
                     }
                 }
             }
         }
+    }
+
+    /// Takes `~2`, `^3` or both from the start of the text. Keeps the boost, and returns the other number.
+    fn suffixes(&mut self) -> Option<u32> {
+        if !self.text.starts_with(['~', '^']) {
+            return None;
+        }
+        let text = self.text;
+        let (rest, distance, boost) = split_suffixes(self.take_until(ends_word));
+        if !rest.is_empty() {
+            self.text = text;
+            return None;
+        }
+        self.boost = boost;
+        distance
     }
 
     /// Takes the name of a column and the colon behind it, if a term follows at once.
@@ -413,6 +486,26 @@ mod tests {
         assert_eq!(parsed("title: x"), Query::And(vec![w("title"), w("x")]));
     }
 
+    #[test]
+    fn suffixes() {
+        for text in [
+            "a~1",
+            "a~2^0.5",
+            "a*^2",
+            "\"a b\"~3",
+            "\"a b\"~3^2",
+            "title:a^3",
+            "(a OR b)^2",
+        ] {
+            assert_eq!(parsed(text).to_string(), text);
+        }
+        assert_eq!(parsed("a~1"), Query::Fuzzy("a".to_owned(), 1));
+        for (text, same) in [("a~0", "a"), ("a~", "a"), ("a ^2", "a 2"), ("a ()^2", "a")] {
+            assert_eq!(parsed(text), parsed(same), "{text}");
+        }
+        assert_eq!(parsed("a^b"), w("a^b"));
+    }
+
     /// What is no operator where it stands is a word, or separates words.
     #[test]
     fn texts_as_people_type_them() {
@@ -510,7 +603,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_fails(text in "(AND|OR|NOT|or|title:|[ab \"()*:\u{2d}\u{201c}é雨🎉\u{301}\\[^~+&|]){0,40}") {
+        fn no_text_fails(text in "(AND|OR|NOT|or|title:|[ab1 \"()*:\u{2d}\u{201c}é雨🎉\u{301}\\[^~+&|]){0,40}") {
             let query = parse(&text, &COLUMNS);
             prop_assert!(query.is_ok());
             let _ = (query.unwrap().to_string(), parse_web(&text).to_string());

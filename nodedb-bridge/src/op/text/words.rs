@@ -11,11 +11,14 @@
 //! A word of more than [`TOKEN_BYTES_MAX`] bytes, such as a checksum, is stored as its prefix and a
 //! hash of the whole. It is found by the whole word, and by a prefix of up to that length.
 //!
-//! A [`Cursor`] reads token by token, so a long text can be indexed in steps.
+//! A [`Cursor`] reads word by word, so a long text can be indexed in steps.
 
 use std::fmt::Write;
+use std::ops::Range;
 
-use unicode_normalization::char::{canonical_combining_class, is_combining_mark};
+use unicode_normalization::char::{
+    canonical_combining_class, decompose_canonical, is_combining_mark,
+};
 use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -34,12 +37,14 @@ const _: () = assert!(TOKEN_BYTES_MAX + HASH_BYTES <= u8::MAX as usize);
 const _: () = assert!(2 * 4 * (1 + MARKS_MAX) <= u8::MAX as usize);
 
 /// A token of a text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token<'a> {
     /// Among the tokens of the text.
     pub position: u32,
     pub text: &'a str,
     pub kind: Kind,
+    /// Where the text has its word, bytes.
+    pub span: Range<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +54,12 @@ pub enum Kind {
     Pair,
     /// The last character of such a run.
     Last,
+    /// A stop word. It has a position, but is not indexed.
+    Stop,
+    /// An n-gram of a word.
+    Gram,
+    /// An end of a word that is shorter than an n-gram.
+    Suffix,
 }
 
 impl<'a> Token<'a> {
@@ -65,8 +76,6 @@ impl<'a> Token<'a> {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cursor {
     at: usize,
-    /// Of the next token.
-    position: u32,
 }
 
 impl Cursor {
@@ -75,31 +84,43 @@ impl Cursor {
         self.at
     }
 
-    /// The next token; it is written to `token`.
+    /// Writes the next word to `word`, however long it is. Returns its kind and its bytes in the text.
     #[inline]
-    pub fn next<'b>(&mut self, text: &str, token: &'b mut String) -> Option<Token<'b>> {
+    pub(super) fn read(&mut self, text: &str, word: &mut String) -> Option<(Kind, Range<usize>)> {
         let first = self.next_letter(text)?;
-        let position = self.position;
-        self.position += 1;
-        token.clear();
-        let kind = if !is_unspaced(first) {
-            self.read_word(text, token);
-            Kind::Word
-        } else {
-            self.at = read_character(text, self.at, token);
-            match text[self.at..].starts_with(is_unspaced) {
-                true => {
-                    read_character(text, self.at, token);
-                    Kind::Pair
-                }
-                false => Kind::Last,
-            }
-        };
-        Some(Token {
-            position,
-            text: token,
-            kind,
+        let start = self.at;
+        word.clear();
+        if !is_unspaced(first) {
+            self.read_word(text, word);
+            return Some((Kind::Word, start..self.at));
+        }
+        self.at = read_character(text, self.at, word);
+        Some(match text[self.at..].starts_with(is_unspaced) {
+            true => (Kind::Pair, start..read_character(text, self.at, word)),
+            false => (Kind::Last, start..self.at),
         })
+    }
+
+    /// Reads the whole text as one word, without the spaces around it. What it has beyond
+    /// [`WORD_BYTES_MAX`] is only hashed, so case matters there.
+    pub(super) fn read_all(
+        &mut self,
+        text: &str,
+        word: &mut String,
+    ) -> Option<(Kind, Range<usize>)> {
+        let rest = text[self.at..].trim_ascii_start();
+        let start = text.len() - rest.len();
+        self.at = text.len();
+        let value = Some(rest.trim_ascii_end()).filter(|value| !value.is_empty())?;
+        word.clear();
+        let mut at = 0;
+        while at < value.len().min(WORD_BYTES_MAX) {
+            at = read_character(value, at, word);
+        }
+        if at < value.len() {
+            push_hash(xxh3_64(&value.as_bytes()[at..]), word);
+        }
+        Some((Kind::Word, start..start + value.len()))
     }
 
     /// Goes on to the next letter or digit.
@@ -146,13 +167,56 @@ impl Cursor {
             }
             self.at = read_character(text, self.at, word);
         }
-        if word.len() > TOKEN_BYTES_MAX {
-            let hash = xxh3_64(word.as_bytes());
-            word.truncate(word.floor_char_boundary(TOKEN_BYTES_MAX));
-            let written = write!(word, "~{hash:016x}");
-            written.expect("a string takes all that is written");
+    }
+}
+
+/// Replaces the end of a word of more than [`TOKEN_BYTES_MAX`] bytes with a hash of the whole.
+#[inline]
+pub(super) fn shorten(word: &mut String) {
+    if word.len() > TOKEN_BYTES_MAX {
+        let hash = xxh3_64(word.as_bytes());
+        word.truncate(word.floor_char_boundary(TOKEN_BYTES_MAX));
+        push_hash(hash, word);
+    }
+}
+
+fn push_hash(hash: u64, word: &mut String) {
+    let written = write!(word, "~{hash:016x}");
+    written.expect("a string takes all that is written");
+}
+
+/// A word in lower case without the accents of its Latin and Greek letters, and with е for ё. The marks of
+/// other scripts stay, because they are vowels or make other letters.
+pub(super) fn without_accents(word: &str) -> String {
+    let mut plain = String::with_capacity(word.len());
+    let mut is_folded = false;
+    for c in word.chars() {
+        let mut base = c;
+        if matches!(c, '\u{300}'..='\u{36f}') && is_folded {
+            continue;
+        }
+        is_folded = matches!(c, 'a'..='z' | 'à'..='\u{24f}' | 'ΐ'..='ώ' | 'ё' | '\u{1e00}'..='\u{1fbc}' | '\u{1fc2}'..='\u{1ffc}')
+            && c.is_alphabetic();
+        if is_folded {
+            let mut first = None;
+            decompose_canonical(c, |part| first = first.or(Some(part)));
+            base = first.unwrap_or(c);
+        }
+        match base {
+            'ß' => plain.push_str("ss"),
+            'æ' => plain.push_str("ae"),
+            'œ' => plain.push_str("oe"),
+            'þ' => plain.push_str("th"),
+            'ĳ' => plain.push_str("ij"),
+            'ð' | 'đ' => plain.push('d'),
+            'ħ' => plain.push('h'),
+            'ı' => plain.push('i'),
+            'ł' => plain.push('l'),
+            'ø' => plain.push('o'),
+            other => plain.push(other),
         }
     }
+    plain
 }
 
 /// Appends the character at `at` with the marks that stand on it; gives where they end.
@@ -220,13 +284,15 @@ fn is_unspaced(c: char) -> bool {
 mod tests {
     use proptest::prelude::*;
 
+    use super::super::analyze::Analyzer;
     use super::*;
 
     fn tokens(text: &str) -> Vec<(u32, String)> {
-        let (mut cursor, mut token, mut found) = (Cursor::default(), String::new(), Vec::new());
-        while let Some(next) = cursor.next(text, &mut token) {
-            found.push((next.position, next.text.to_owned()));
-        }
+        let mut found = Vec::new();
+        let analyzer = Analyzer::named("simple", 1).unwrap();
+        analyzer.each_token(text, |token| {
+            found.push((token.position, token.text.to_owned()))
+        });
         found
     }
 
@@ -303,11 +369,10 @@ mod tests {
             [long[..TOKEN_BYTES_MAX].to_lowercase()]
         );
         let beginning = |text: &str| {
-            let mut token = String::new();
-            let token = Cursor::default()
-                .next(text, &mut token)
-                .map(|t| t.beginning().to_owned());
-            token.unwrap()
+            let mut found = String::new();
+            let analyzer = Analyzer::named("simple", 1).unwrap();
+            analyzer.each_token(text, |token| found.push_str(token.beginning()));
+            found
         };
         assert_eq!(beginning(&long), long.to_lowercase()[..TOKEN_BYTES_MAX]);
         assert_eq!(beginning("Ab1"), "ab1");

@@ -10,10 +10,12 @@ use std::rc::Rc;
 
 use super::corpus::Corpus;
 use super::document::{Document, Encoder};
+use super::postings::Posting;
+use super::tail::Tail;
 use crate::index::step::{Step, Stop};
 use crate::pace::Budget;
-use nodedb_bridge::op::text::analyze::{Analyzer, Positions};
-use nodedb_bridge::op::text::words::{Cursor, TOKEN_BYTES_MAX};
+use nodedb_bridge::op::text::analyze::{Analyzer, Positions, Tokenizer};
+use nodedb_bridge::op::text::words::Kind;
 
 /// Units for a token: reading it, finding it in the dictionary.
 const TOKEN_UNITS: u32 = 1;
@@ -71,7 +73,7 @@ struct Reading {
     surrogate: u32,
     columns: Columns,
     column: usize,
-    cursor: Cursor,
+    tokenizer: Tokenizer,
     positions: Positions,
     occurrences: Occurrences,
     bytes: usize,
@@ -83,6 +85,9 @@ struct Linking {
     columns: Columns,
     occurrences: Occurrences,
     encoder: Encoder,
+    /// The token whose occurrences are being encoded, and its posting so far.
+    id: u32,
+    posting: Posting,
     bytes: usize,
 }
 
@@ -248,7 +253,7 @@ impl Backlog {
             Task::Read(reading) => Some(reading.step(corpus, analyzer, budget)),
             Task::Link(linking) => {
                 let bytes = linking.bytes;
-                let rest = linking.step(corpus, budget);
+                let rest = linking.step(corpus, analyzer, budget);
                 if rest.is_none() {
                     self.bytes -= bytes;
                 }
@@ -281,18 +286,18 @@ impl Reading {
             positions: Positions::new(columns.len() as u32),
             columns,
             column: 0,
-            cursor: Cursor::default(),
+            tokenizer: Tokenizer::default(),
             occurrences: Occurrences::default(),
         }
     }
 
     fn step(mut self, corpus: &mut Corpus, analyzer: &Analyzer, budget: &Budget) -> Task {
         let mut tail = corpus.tail();
-        let mut buffer = String::with_capacity(TOKEN_BYTES_MAX);
         while let Some(text) = self.columns.get(self.column) {
-            let before = self.cursor.at();
+            let before = self.tokenizer.at();
             let mut units = TOKEN_UNITS;
-            match self.cursor.next(text, &mut buffer) {
+            match self.tokenizer.next(text, analyzer) {
+                Some(token) if token.kind == Kind::Stop => {}
                 Some(token) => {
                     let (id, new) = tail.intern(token.text, analyzer);
                     if new {
@@ -304,10 +309,10 @@ impl Reading {
                 None => {
                     self.positions.next_column();
                     self.column += 1;
-                    self.cursor = Cursor::default();
+                    self.tokenizer.restart();
                 }
             }
-            units += (self.cursor.at().saturating_sub(before) / BYTES_PER_UNIT) as u32;
+            units += (self.tokenizer.at().saturating_sub(before) / BYTES_PER_UNIT) as u32;
             if !budget.spend(units) {
                 return Task::Read(self);
             }
@@ -317,6 +322,12 @@ impl Reading {
             surrogate: self.surrogate,
             columns: self.columns,
             encoder: Encoder::with_capacity(self.occurrences.chunks.first().map_or(0, Vec::len)),
+            id: 0,
+            posting: Posting {
+                row: self.surrogate,
+                frequency: 0,
+                length: self.occurrences.chunks.iter().map(Vec::len).sum::<usize>() as u32,
+            },
             occurrences: self.occurrences,
             bytes: self.bytes,
         })
@@ -324,20 +335,31 @@ impl Reading {
 }
 
 impl Linking {
-    fn step(mut self, corpus: &mut Corpus, budget: &Budget) -> Option<Task> {
+    /// Adds the posting of the token that was encoded last, if there is one.
+    fn link(&mut self, tail: &mut Tail) {
+        if self.posting.frequency > 0 {
+            tail.link(self.id, self.posting);
+            self.posting.frequency = 0;
+        }
+    }
+
+    fn step(mut self, corpus: &mut Corpus, analyzer: &Analyzer, budget: &Budget) -> Option<Task> {
         let mut tail = corpus.tail();
         let mut encoded = 0;
         while let Some((id, position)) = self.occurrences.next() {
             encoded += 1;
             let mut units = u32::from(encoded % POSITIONS_PER_UNIT == 0);
             if self.encoder.push(id, position) {
-                tail.link(id, self.surrogate);
+                self.link(&mut tail);
+                self.id = id;
                 units += LINK_UNITS;
             }
+            self.posting.frequency += analyzer.weight(position);
             if units > 0 && !budget.spend(units) {
                 return Some(Task::Link(self));
             }
         }
+        self.link(&mut tail);
         drop(tail);
         let mut document = Vec::new();
         self.encoder.finish(&mut document);

@@ -116,6 +116,11 @@ impl Corpus {
         &self.parts
     }
 
+    pub(super) fn parts_with_documents(&self) -> impl DoubleEndedIterator<Item = &Rc<Part>> {
+        let parts = self.parts.iter();
+        parts.filter(|part| !part.live.borrow().is_empty())
+    }
+
     /// All parts but the tail.
     pub(super) fn sealed(&self) -> &[Rc<Part>] {
         &self.parts[..self.parts.len() - 1]

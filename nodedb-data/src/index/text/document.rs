@@ -13,6 +13,8 @@
 //! The last byte of each difference has bit 7 clear, so a token's frequency is the number of such
 //! bytes.
 
+use nodedb_bridge::op::text::analyze::Analyzer;
+
 const HEADER: usize = 8;
 const WIDE: u32 = 1 << 31;
 
@@ -130,15 +132,29 @@ impl<'a> Document<'a> {
         frequency(self.position_bytes(at))
     }
 
+    /// The frequency with the boosts of the columns.
+    pub(super) fn weighted_frequency(&self, at: usize, analyzer: &Analyzer) -> u32 {
+        if !analyzer.has_boosts() {
+            return self.frequency(at);
+        }
+        let mut sum = 0;
+        self.each_position(at, |position| sum += analyzer.weight(position));
+        sum
+    }
+
     /// Adds the positions of a token, ascending, to `to`.
     pub(super) fn positions(&self, at: usize, to: &mut Vec<u32>) {
+        self.each_position(at, |position| to.push(position));
+    }
+
+    fn each_position(&self, at: usize, mut see: impl FnMut(u32)) {
         let (mut position, mut difference, mut shift) = (0, 0, 0);
         for byte in self.position_bytes(at) {
             difference |= u32::from(byte & 0x7f) << shift;
             shift += 7;
             if byte & 0x80 == 0 {
                 position += difference;
-                to.push(position);
+                see(position);
                 (difference, shift) = (0, 0);
             }
         }

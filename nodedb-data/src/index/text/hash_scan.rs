@@ -1,9 +1,9 @@
 //! The hashes that `CHECK COLLECTION` compares: of the entries that a row must have, and of those
 //! that the index holds.
 //!
-//! An entry is a row's document (or that it has none), each token of it with its positions, and
-//! each row of a token. The walk goes over the tokens and then the documents of each part,
-//! in the order of their pages.
+//! An entry is a row's document (or that it has none), each token of it with its positions,
+//! each row of a token, and each posting of a stem. The walk goes over the tokens, the postings and then
+//! the documents of each part, in the order of their pages.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -13,14 +13,15 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 use super::corpus::Corpus;
 use super::document::Document;
 use super::part::Part;
+use super::postings::{self, List, Posting};
 use super::run::{self, Kind};
+use super::stems;
 use super::table::Record;
 use crate::index::step::{Step, pay};
 use crate::index::{Hashes, mix};
 use crate::pace::Budget;
 use crate::set::RowSet;
-use nodedb_bridge::op::text::analyze::Positions;
-use nodedb_bridge::op::text::words::Cursor;
+use nodedb_bridge::op::text::analyze::{Analyzer, Positions};
 
 /// What a hash is of.
 const NULL: &[u8] = b"null";
@@ -60,17 +61,22 @@ fn member_hash(surrogate: u32, token: u32) -> u64 {
     hasher.digest()
 }
 
+/// `stem` is the digest of the stem's key.
+fn posting_hash(stem: u32, posting: Posting) -> u64 {
+    let numbers = [stem, posting.frequency, posting.length].map(u32::to_le_bytes);
+    xxh3_64_with_seed(numbers.as_flattened(), u64::from(posting.row))
+}
+
 /// The hash of all entries of a row with these columns, empty ones for NULL; none when all are.
-pub(super) fn row_hash(surrogate: u32, columns: Option<&[&str]>) -> u64 {
+pub(super) fn row_hash(surrogate: u32, columns: Option<&[&str]>, analyzer: &Analyzer) -> u64 {
     let Some(columns) = columns else {
         return xxh3_64_with_seed(NULL, u64::from(surrogate));
     };
     let mut tokens: BTreeMap<String, Vec<u32>> = BTreeMap::new();
     let mut positions = Positions::new(columns.len() as u32);
-    let (mut buffer, mut length) = (String::new(), 0);
+    let mut length = 0;
     for text in columns {
-        let mut cursor = Cursor::default();
-        while let Some(token) = cursor.next(text, &mut buffer) {
+        analyzer.each_token(text, |token| {
             let position = positions.place(token.position);
             match tokens.get_mut(token.text) {
                 Some(list) => list.push(position),
@@ -79,17 +85,37 @@ pub(super) fn row_hash(surrogate: u32, columns: Option<&[&str]>) -> u64 {
                 }
             }
             length += 1;
-        }
+        });
         positions.next_column();
     }
     // Those of several columns are interleaved.
     tokens.values_mut().for_each(|list| list.sort_unstable());
+    let mut frequencies: BTreeMap<Vec<u8>, u32> = BTreeMap::new();
+    for (token, list) in &tokens {
+        let frequency = frequencies
+            .entry(stems::key(&analyzer.stem(token)))
+            .or_default();
+        *frequency += list.iter().map(|at| analyzer.weight(*at)).sum::<u32>();
+    }
+    let of_stems = frequencies.into_iter().map(|(stem, frequency)| {
+        let row = surrogate;
+        posting_hash(
+            digest(&stem),
+            Posting {
+                row,
+                frequency,
+                length,
+            },
+        )
+    });
     let tokens = tokens
         .iter()
         .map(|(token, list)| (digest(token.as_bytes()), list));
     let hashes = tokens
         .map(|(token, list)| token_hash(surrogate, token, list) ^ member_hash(surrogate, token));
-    hashes.fold(length_hash(surrogate, length), |sum, hash| sum ^ hash)
+    hashes
+        .chain(of_stems)
+        .fold(length_hash(surrogate, length), |sum, hash| sum ^ hash)
 }
 
 /// Where a walk over the entries stands.
@@ -110,6 +136,8 @@ struct PartHashScan {
     token: Option<Record>,
     rows: RowSet,
     row: Option<u32>,
+    /// The last record of postings that was hashed.
+    postings: Option<Record>,
     /// The document under way, and how many of its tokens are left.
     document: Option<Record>,
     left: usize,
@@ -130,7 +158,10 @@ impl TextHashScan {
         let parts = self.parts.get_or_insert_with(|| corpus.parts().to_vec());
         while let Some(part) = parts.last() {
             if self.walk.document.is_none() {
-                self.walk.add_tokens(part, hashes, budget)?;
+                if self.walk.postings.is_none() {
+                    self.walk.add_tokens(part, hashes, budget)?;
+                }
+                self.walk.add_postings(part, hashes, budget)?;
             }
             self.walk.add_documents(part, hashes, budget)?;
             self.walk = PartHashScan::default();
@@ -165,6 +196,20 @@ impl PartHashScan {
                 ENTRY_UNITS + run::rows_units(self.token.insert(token).value()),
             )?;
         }
+    }
+
+    fn add_postings(&mut self, part: &Part, hashes: &mut Hashes, budget: &Budget) -> Step<()> {
+        while let Some(record) = part.after(Kind::Postings, self.postings.as_ref())? {
+            let (stem, first_row) = postings::split_key(record.key());
+            let (stem, list) = (digest(stem), List::new(record.value())?);
+            for posting in list.live(first_row, &part.live.borrow()) {
+                mix(hashes, posting.row, posting_hash(stem, posting));
+            }
+            let units = ENTRY_UNITS + 3 * postings::units(list.len());
+            self.postings = Some(record);
+            pay(budget, units)?;
+        }
+        Ok(())
     }
 
     fn add_documents(&mut self, part: &Part, hashes: &mut Hashes, budget: &Budget) -> Step<()> {

@@ -7,6 +7,7 @@ use super::FullText;
 use super::backlog::{Change, Columns};
 use super::document::Document;
 use super::part::{Body, Part};
+use super::postings::Posting;
 use super::run::Run;
 use super::save::{PUT, PUT_NULL, REMOVE, RUN, SEALED, VERSION};
 use super::tail::Tail;
@@ -36,9 +37,9 @@ pub(super) struct Loader {
 struct PartLoader {
     body: Body,
     tokens: u32,
-    /// The row that was read last, and the ids of its tokens that are not linked yet.
+    /// The row that was read last, and the ids and postings of its tokens that are not linked yet.
     row: u32,
-    unlinked: Vec<u32>,
+    unlinked: Vec<(u32, Posting)>,
 }
 
 impl Loader {
@@ -124,7 +125,7 @@ impl PartLoader {
                     .unlinked
                     .drain(self.unlinked.len().saturating_sub(LINKS)..);
                 let units = 1 + (piece.len() / LINKS_PER_UNIT) as u32;
-                piece.for_each(|id| tail.link(id, self.row));
+                piece.for_each(|(id, posting)| tail.link(id, posting));
                 pay(budget, units)?;
             }
             if reader.is_at_end() {
@@ -135,8 +136,14 @@ impl PartLoader {
             let document = Document::check(bytes, self.tokens).filter(|_| row > self.row);
             let document = document.ok_or_else(|| malformed("a document is invalid"))?;
             self.row = row;
-            self.unlinked
-                .extend((0..document.tokens()).map(|at| document.id(at)));
+            self.unlinked.extend((0..document.tokens()).map(|at| {
+                let posting = Posting {
+                    row,
+                    frequency: document.weighted_frequency(at, analyzer),
+                    length: document.length(),
+                };
+                (document.id(at), posting)
+            }));
             tail.put(row, bytes.into());
             pay(budget, 2 * copy_units(len))?;
         }

@@ -10,6 +10,7 @@ use nodedb_types::Result;
 
 use super::document::{Document, Encoder};
 use super::part::{Body, Part};
+use super::postings::{self, List, Posting};
 use super::run::{self, Kind, Run};
 use super::table::Record;
 use crate::index::codec::write_block;
@@ -30,6 +31,7 @@ pub(super) struct Merge {
     kind: Option<Kind>,
     page_bytes: usize,
     encoder: Encoder,
+    postings: Vec<Posting>,
     value: Vec<u8>,
 }
 
@@ -64,6 +66,7 @@ impl Merge {
             kind: Some(Kind::Tokens),
             page_bytes,
             encoder: Encoder::default(),
+            postings: Vec::new(),
             value: Vec::new(),
         }
     }
@@ -87,7 +90,8 @@ impl Merge {
             self.kind = match kind {
                 Kind::Tokens => Some(Kind::Stems),
                 Kind::Stems => Some(Kind::Documents),
-                Kind::Documents => None,
+                Kind::Documents => Some(Kind::Postings),
+                Kind::Postings => None,
             };
         }
         Ok(())
@@ -105,6 +109,7 @@ impl Merge {
             Kind::Tokens => self.take_token()?,
             Kind::Stems => self.take_stem(),
             Kind::Documents => self.take_document(run::row_of(key)),
+            Kind::Postings => self.take_postings(postings::split_key(key).1)?,
         };
         if !self.value.is_empty() {
             self.run
@@ -166,6 +171,19 @@ impl Merge {
             self.encoder.finish(&mut self.value);
         }
         (self.value.len() / DOCUMENT_BYTES_PER_UNIT) as u32
+    }
+
+    fn take_postings(&mut self, first_row: u32) -> Result<u32> {
+        self.postings.clear();
+        let mut read = 0;
+        for (input, head) in taken(&self.inputs) {
+            let (list, live) = (List::new(head.value())?, input.part.live.borrow());
+            read += list.len();
+            self.postings.extend(list.live(first_row, &live));
+        }
+        postings::combine(&mut self.postings);
+        postings::encode(&self.postings, &mut self.value);
+        Ok(2 * postings::units(read))
     }
 
     /// The inputs, and the part that takes their place.

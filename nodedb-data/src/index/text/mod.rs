@@ -3,10 +3,10 @@
 //! The indexed columns of a row are one document. A row in which all of them are NULL has none: it
 //! is unknown to every query and has no score.
 //!
-//! The index consists of immutable runs and a tail ([`corpus`]). Each of these parts has postings
-//! (the rows of each token) and a forward index (each row's [`document`], with frequencies and
-//! positions). A Boolean query is set algebra on the postings. Phrases and scores read the
-//! documents of the remaining rows.
+//! The index consists of immutable runs and a tail ([`corpus`]). Each of these parts has the rows
+//! of each token, the [`postings`] of each stem, and a forward index (each row's [`document`], with
+//! positions). A Boolean query is set algebra on the rows of tokens, and phrases read the documents of
+//! the remaining rows. Scores come from the postings ([`rank`]).
 //!
 //! Only unstemmed tokens are indexed. A word matches all tokens with its stem, so prefix search
 //! needs no second index.
@@ -14,13 +14,19 @@
 //! Large rows are applied over several turns ([`backlog`]); readers wait for them.
 
 mod backlog;
+mod bm25;
 mod corpus;
 mod document;
 mod hash_scan;
 mod load;
+mod max_score;
 mod merge;
 mod part;
+mod postings;
+mod prepared;
 mod rank;
+#[cfg(test)]
+mod rank_tests;
 mod rows;
 mod run;
 pub(crate) mod save;
@@ -28,19 +34,21 @@ pub(crate) mod save;
 mod snapshot_tests;
 mod sorted;
 mod source;
+mod statistics;
 mod stems;
 mod table;
 mod tail;
 mod terms;
 #[cfg(test)]
 mod tests;
-mod top;
 
 use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Poll, ready};
 
+use nodedb_bridge::op::text::Query;
 use nodedb_bridge::op::text::analyze::Analyzer;
-use nodedb_bridge::op::text::compiled::Compiled;
 use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_bridge::plan::TextStatistics;
 use nodedb_types::row::{RowView, ValueRef};
@@ -50,6 +58,7 @@ use self::backlog::Backlog;
 use self::corpus::{Corpus, Limits};
 pub use self::hash_scan::TextHashScan;
 use self::load::Loader;
+use self::prepared::Prepared;
 pub use self::rank::TextRanking;
 pub use self::source::TextSource;
 use super::pages::Pages;
@@ -70,7 +79,8 @@ const RUNS_MAX: usize = 16;
 /// The full-text index of one shard.
 pub struct FullText {
     columns: Vec<(usize, DataType)>,
-    analyzer: Analyzer,
+    analyzer: Rc<Analyzer>,
+    last_query: RefCell<Option<Rc<Prepared>>>,
     apply_units: u32,
     state: RefCell<State>,
     pages: Pages,
@@ -98,7 +108,8 @@ impl FullText {
         let columns = columns.map(|column| (*column, collection.columns[*column].data_type));
         Ok(FullText {
             columns: columns.collect(),
-            analyzer: Analyzer::of(index)?,
+            analyzer: Rc::new(Analyzer::of(index)?),
+            last_query: RefCell::default(),
             apply_units: limits.apply_units,
             state: RefCell::new(State {
                 corpus: Corpus::new(limits, pages.clone()),
@@ -123,6 +134,16 @@ impl FullText {
             });
         }
         Ok(known.then_some(texts))
+    }
+
+    fn prepare(&self, query: &Arc<Query>) -> Result<Rc<Prepared>> {
+        let mut last = self.last_query.borrow_mut();
+        match last.as_ref().filter(|last| last.written == *query) {
+            Some(same) => Ok(same.clone()),
+            None => Ok(last
+                .insert(Rc::new(Prepared::new(query, &self.analyzer)?))
+                .clone()),
+        }
     }
 
     /// Runs a step over the documents, once everything applied is in them.
@@ -207,7 +228,7 @@ impl IndexMethod for FullText {
                 "a fulltext index was asked for another op",
             ));
         };
-        let query = Compiled::new(&op.query, &self.analyzer)?;
+        let query = self.prepare(&op.query)?;
         Ok(TextSource::new(query, &self.state.borrow().corpus))
     }
 
@@ -236,7 +257,7 @@ impl IndexMethod for FullText {
 
     fn matches(&self, source: &TextSource, row: &RowView<'_>) -> Result<Option<bool>> {
         let texts = self.texts(row)?;
-        let query = &source.query;
+        let query = &source.query.compiled;
         Ok(texts.map(|texts| query.holds(&query.occurrences(&texts, &self.analyzer))))
     }
 
@@ -246,8 +267,15 @@ impl IndexMethod for FullText {
                 "a fulltext index was asked for another rank",
             ));
         };
-        let query = Compiled::new(&rank.query, &self.analyzer)?;
-        TextRanking::new(query, rank.statistics.as_ref())
+        TextRanking::new(self.prepare(&rank.query)?, rank.statistics.as_ref())
+    }
+
+    fn confine(&self, ranking: &mut TextRanking, score: f64) {
+        ranking.floor = Some(score);
+    }
+
+    fn restrict(&self, ranking: &mut TextRanking, source: &TextSource) -> bool {
+        ranking.restrict(&source.query)
     }
 
     fn poll_rank(
@@ -262,9 +290,7 @@ impl IndexMethod for FullText {
 
     fn score(&self, ranking: &TextRanking, row: &RowView<'_>) -> Result<Option<f64>> {
         let texts = self.texts(row)?;
-        texts
-            .map(|texts| ranking.score(&texts, &self.analyzer))
-            .transpose()
+        texts.map(|texts| ranking.score(&texts)).transpose()
     }
 
     fn poll_statistics(
@@ -278,7 +304,11 @@ impl IndexMethod for FullText {
 
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64> {
         let texts = self.texts(row)?;
-        Ok(hash_scan::row_hash(surrogate.get(), texts.as_deref()))
+        Ok(hash_scan::row_hash(
+            surrogate.get(),
+            texts.as_deref(),
+            &self.analyzer,
+        ))
     }
 
     fn poll_hashes(

@@ -11,6 +11,7 @@ use std::ops::Bound;
 use std::rc::Rc;
 
 use super::document::Document;
+use super::postings::{self, Posting};
 use super::run::{self, Kind, Run};
 use super::stems;
 use super::table::Record;
@@ -18,6 +19,11 @@ use super::tail::Tail;
 use crate::index::snapshot::malformed;
 use crate::index::step::Step;
 use crate::set::RowSet;
+
+/// Units for finding a record of postings.
+const FIND_UNITS: u32 = 3;
+/// Bytes of a posting in a record, about.
+const POSTING_BYTES: usize = 5;
 
 pub(super) struct Part {
     /// Its id in snapshots.
@@ -65,6 +71,47 @@ impl Part {
         match &self.body {
             Body::Tail(tail) => tail.borrow().documents.len() as u64,
             Body::Run(run) => u64::from(run.table(Kind::Documents).len()),
+        }
+    }
+
+    /// Whether postings may name rows that are not live. A tail may have those of a row that is half indexed.
+    /// A run's postings are written after its documents, so they name no other rows than those.
+    pub(super) fn may_have_dead_rows(&self) -> bool {
+        !self.is_run() || self.documents() != self.live.borrow().len()
+    }
+
+    /// The first record of a stem's postings, or the one behind `after`. `prefix` is the stem's
+    /// [`postings::key_prefix`].
+    pub(super) fn postings(&self, prefix: &[u8], after: Option<&Record>) -> Step<Option<Record>> {
+        match &self.body {
+            Body::Run(run) => run.table(Kind::Postings).with_prefix(prefix, after),
+            Body::Tail(tail) => {
+                let after = after.map(|after| postings::split_key(after.key()).1);
+                Ok(postings_of_tail(&tail.borrow(), prefix, after))
+            }
+        }
+    }
+
+    /// The units that [`Part::postings`] took.
+    pub(super) fn postings_units(&self, found: Option<&Record>) -> u32 {
+        match found.filter(|_| !self.is_run()) {
+            Some(made) => FIND_UNITS + postings::units(made.value().len() / POSTING_BYTES),
+            None => FIND_UNITS,
+        }
+    }
+
+    /// The first token that is not below a text. Its id is the record's number.
+    pub(super) fn token_from(&self, text: &str) -> Step<Option<Record>> {
+        match &self.body {
+            Body::Run(run) => {
+                let tokens = run.table(Kind::Tokens);
+                tokens.at(tokens.rank(text.as_bytes())?)
+            }
+            Body::Tail(tail) => {
+                let tail = tail.borrow();
+                let token = tail.next_token(Bound::Included(text));
+                Ok(token.map(|(text, id)| Record::new(id, text.as_bytes(), &[])))
+            }
         }
     }
 
@@ -155,6 +202,28 @@ fn token(run: &Run, id: u32) -> Step<Record> {
         .ok_or_else(|| malformed("a stem names no token"))?)
 }
 
+/// Makes the record of a stem's first window with postings, behind the window that begins with row `after`.
+fn postings_of_tail(tail: &Tail, prefix: &[u8], after: Option<u32>) -> Option<Record> {
+    let from = match after {
+        Some(first) => first.checked_add(postings::WINDOW_ROWS as u32)?,
+        None => 0,
+    };
+    let ids = tail.stems.of_key(&prefix[..prefix.len() - 1]);
+    let lists = || ids.iter().map(|id| tail.rows(*id).starting_at(from));
+    let first = postings::window_of(lists().filter_map(|list| Some(list.first()?.row)).min()?);
+    let is_inside = |posting: &Posting| postings::window_of(posting.row) == first;
+    let mut all = Vec::new();
+    for list in lists() {
+        all.extend_from_slice(&list[..list.partition_point(is_inside)]);
+    }
+    if ids.len() > 1 {
+        postings::combine(&mut all);
+    }
+    let mut value = Vec::new();
+    postings::encode(&all, &mut value);
+    Some(Record::new(0, &postings::key(prefix, first), &value))
+}
+
 fn record_of_tail(tail: &Tail, kind: Kind, after: Option<&[u8]>) -> Option<Record> {
     let mut value = Vec::new();
     match kind {
@@ -173,6 +242,19 @@ fn record_of_tail(tail: &Tail, kind: Kind, after: Option<&[u8]>) -> Option<Recor
         Kind::Documents => {
             let row = tail.next_document(after.map(run::row_of))?;
             Some(Record::new(0, &row.to_be_bytes(), tail.document(row)?))
+        }
+        Kind::Postings => {
+            let after = after.map(postings::split_key);
+            let same = after.and_then(|(stem, first)| {
+                postings_of_tail(tail, &[stem, &[0]].concat(), Some(first))
+            });
+            same.or_else(|| {
+                let (stem, _) = tail.stems.after(after.map(|(stem, _)| stem))?;
+                let prefix = postings::key_prefix(stem);
+                // The stems of a row that is half indexed have no postings, and may be many.
+                let empty = || Record::new(0, &postings::key(&prefix, 0), &[]);
+                Some(postings_of_tail(tail, &prefix, None).unwrap_or_else(empty))
+            })
         }
     }
 }

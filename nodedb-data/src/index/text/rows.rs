@@ -1,141 +1,109 @@
-//! The postings of one token. Most tokens occur in few rows, which cost one small list or no
-//! allocation at all.
+//! The postings of one token in the tail. Most tokens occur in one row, which costs no allocation.
 
-use crate::index::codec::{write_block, write_list};
-use crate::set::RowSet;
+use super::postings::{self, Posting};
+use crate::index::codec::write_block;
+use crate::set::{BlockSet, RowSet};
 
-/// Up to this many rows are kept as a plain list.
-const FEW_MAX: usize = 32;
-/// Rows that a new list has room for.
-const FEW_MIN: usize = 8;
+/// Postings that a new list has room for.
+const MANY_MIN: usize = 4;
 
 #[derive(Clone, Debug)]
 pub(super) enum Rows {
-    One(u32),
-    /// Ascending.
-    Few(Vec<u32>),
-    /// More than half of [`FEW_MAX`].
-    Many(Box<RowSet>),
+    One(Posting),
+    /// By ascending row. A tail has few enough documents to insert in the middle.
+    Many(Vec<Posting>),
 }
 
 impl Default for Rows {
     fn default() -> Rows {
-        Rows::Few(Vec::new())
+        Rows::Many(Vec::new())
     }
 }
 
 impl Rows {
     pub(super) fn len(&self) -> u64 {
-        match self {
-            Rows::One(_) => 1,
-            Rows::Few(rows) => rows.len() as u64,
-            Rows::Many(rows) => rows.len(),
-        }
+        self.all().len() as u64
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    fn as_few(&self) -> Option<&[u32]> {
+    fn all(&self) -> &[Posting] {
         match self {
-            Rows::One(only) => Some(std::slice::from_ref(only)),
-            Rows::Few(rows) => Some(rows),
-            Rows::Many(_) => None,
+            Rows::One(only) => std::slice::from_ref(only),
+            Rows::Many(all) => all,
         }
     }
 
-    /// True when it was not there.
-    pub(super) fn insert(&mut self, surrogate: u32) -> bool {
+    /// The postings of the rows at or above this one.
+    pub(super) fn starting_at(&self, row: u32) -> &[Posting] {
+        let all = self.all();
+        &all[all.partition_point(|posting| posting.row < row)..]
+    }
+
+    /// Adds a posting, or replaces that of its row.
+    pub(super) fn insert(&mut self, new: Posting) {
         match self {
             Rows::One(only) => {
-                let only = *only;
-                if only == surrogate {
-                    return false;
-                }
-                let mut rows = Vec::with_capacity(FEW_MIN);
-                rows.extend([only.min(surrogate), only.max(surrogate)]);
-                *self = Rows::Few(rows);
-                true
+                let mut all = Vec::with_capacity(MANY_MIN);
+                all.push(*only);
+                *self = Rows::Many(all);
+                self.insert(new);
             }
-            Rows::Few(rows) if rows.is_empty() => {
-                *self = Rows::One(surrogate);
-                true
-            }
-            Rows::Few(rows) => {
+            Rows::Many(all) => match all.last() {
+                None => *self = Rows::One(new),
                 // Rows mostly come in ascending order.
-                if rows.last().is_some_and(|last| *last < surrogate) {
-                    rows.push(surrogate);
-                } else if let Err(at) = rows.binary_search(&surrogate) {
-                    rows.insert(at, surrogate);
-                } else {
-                    return false;
-                }
-                if rows.len() > FEW_MAX {
-                    *self = Rows::Many(Box::new(rows.iter().copied().collect()));
-                }
-                true
-            }
-            Rows::Many(rows) => rows.insert(surrogate),
-        }
-    }
-
-    /// True when it was there.
-    pub(super) fn remove(&mut self, surrogate: u32) -> bool {
-        match self {
-            Rows::One(only) if *only == surrogate => {
-                *self = Rows::default();
-                true
-            }
-            Rows::One(_) => false,
-            Rows::Few(rows) => match rows.binary_search(&surrogate) {
-                Ok(at) => {
-                    rows.remove(at);
-                    true
-                }
-                Err(_) => false,
+                Some(last) if last.row < new.row => all.push(new),
+                Some(_) => match all.binary_search_by_key(&new.row, |posting| posting.row) {
+                    Ok(at) => all[at] = new,
+                    Err(at) => all.insert(at, new),
+                },
             },
-            Rows::Many(rows) => {
-                let was = rows.remove(surrogate);
-                if rows.len() <= FEW_MAX as u64 / 2 {
-                    *self = Rows::Few(rows.iter().collect());
+        }
+    }
+
+    pub(super) fn remove(&mut self, row: u32) {
+        match self {
+            Rows::One(only) if only.row == row => *self = Rows::default(),
+            Rows::One(_) => {}
+            Rows::Many(all) => {
+                if let Ok(at) = all.binary_search_by_key(&row, |posting| posting.row) {
+                    all.remove(at);
                 }
-                was
             }
         }
     }
 
-    /// Adds those that are among `live`. Returns the units that it took.
+    fn blocks(&self) -> impl Iterator<Item = (u16, BlockSet)> {
+        let blocks = self.all().chunk_by(|a, b| a.row >> 16 == b.row >> 16);
+        blocks.map(|block| {
+            let ids = block.iter().map(|posting| posting.row as u16).collect();
+            ((block[0].row >> 16) as u16, BlockSet::from_ascending(ids))
+        })
+    }
+
+    /// Adds the rows that are among `live`. Returns the units that it took.
     pub(super) fn add_live(&self, live: &RowSet, to: &mut RowSet) -> u32 {
-        if let Rows::Many(rows) = self {
-            let mut rows = RowSet::clone(rows);
-            rows.intersect(live);
-            to.union(&rows);
+        if self.all().len() <= 2 * MANY_MIN {
+            for posting in self.all().iter().filter(|one| live.contains(one.row)) {
+                to.insert(posting.row);
+            }
+            return 1;
         }
-        for row in self.as_few().unwrap_or_default() {
-            if live.contains(*row) {
-                to.insert(*row);
+        for (block, mut ids) in self.blocks() {
+            if let Some(live) = live.block(block) {
+                ids.intersect(live);
+                to.add_block(block, ids);
             }
         }
-        1 + (self.len() / 32) as u32
+        postings::units(self.all().len() / 4)
     }
 
-    /// Appends them as a run has them.
+    /// Appends the rows as a run's table of tokens has them.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        if let Rows::Many(rows) = self {
-            rows.blocks()
-                .for_each(|(block, ids)| write_block(block, ids, out));
-        }
-        for block in self
-            .as_few()
-            .unwrap_or_default()
-            .chunk_by(|a, b| a >> 16 == b >> 16)
-        {
-            write_list(
-                (block[0] >> 16) as u16,
-                block.iter().map(|row| *row as u16),
-                out,
-            );
+        for (block, ids) in self.blocks() {
+            write_block(block, &ids, out);
         }
     }
 }
@@ -157,9 +125,12 @@ mod tests {
             let (mut rows, mut model) = (Rows::default(), BTreeSet::new());
             for (add, block, low) in steps {
                 let id = block << 16 | low;
-                match add {
-                    true => prop_assert_eq!(rows.insert(id), model.insert(id)),
-                    false => prop_assert_eq!(rows.remove(id), model.remove(&id)),
+                if add {
+                    rows.insert(Posting { row: id, ..Posting::default() });
+                    model.insert(id);
+                } else {
+                    rows.remove(id);
+                    model.remove(&id);
                 }
                 prop_assert_eq!(rows.len(), model.len() as u64);
             }

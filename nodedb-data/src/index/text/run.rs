@@ -1,10 +1,11 @@
-//! A run: an immutable set of documents, in three [tables](super::table).
+//! A run: an immutable set of documents, in four [tables](super::table).
 //!
 //! | table | key | value |
 //! |---|---|---|
 //! | tokens | the text; the record's number is the token's id, so a prefix is a range of ids | its rows, as blocks of [`crate::index::codec`] |
 //! | stems | xxh3 of the stem (8 bytes, big-endian) and the stem | ids of its tokens (4 bytes each), ascending |
 //! | documents | the surrogate (big-endian) | the [document](super::document) |
+//! | postings | a stem and a window of rows | the stem's [postings](super::postings) there |
 
 use nodedb_types::Result;
 
@@ -23,9 +24,10 @@ pub(super) enum Kind {
     Tokens,
     Stems,
     Documents,
+    Postings,
 }
 
-pub(super) struct Run([Table; 3]);
+pub(super) struct Run([Table; 4]);
 
 impl Run {
     pub(super) fn new(pages: &Pages) -> Run {

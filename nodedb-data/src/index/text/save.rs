@@ -13,8 +13,9 @@ use super::tail::Tail;
 use crate::index::pages::Pages;
 use crate::index::snapshot::{IndexSnapshot, SnapshotPart};
 
-/// Runs hold tokens and stems, so a change of either needs another version.
-pub(super) const VERSION: u16 = 3;
+/// Runs hold tokens and stems, so a change of an analyzer, a stemmer or a list of stop words needs another
+/// version.
+pub(super) const VERSION: u16 = 4;
 
 pub(super) const SEALED: u8 = 0;
 pub(super) const RUN: u8 = 1;

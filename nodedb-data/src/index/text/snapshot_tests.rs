@@ -1,8 +1,6 @@
 //! Snapshots of the full-text index: they are saved during random writes, loaded and compared.
 
-use std::sync::Arc;
-
-use nodedb_bridge::op::text::{Op, Query};
+use nodedb_bridge::op::text::Op;
 use proptest::prelude::*;
 
 use super::tests::{

@@ -3,13 +3,17 @@
 //! Between turns it keeps the next step and the stack; a phrase also keeps its current row and
 //! word. A row whose columns are all NULL is unknown to every term, and so to the query.
 
+use std::rc::Rc;
+
 use super::corpus::Corpus;
+use super::prepared::Prepared;
 use super::terms::{Terms, estimate_rows};
 use crate::index::step::{self, Stop};
 use crate::index::{Estimate, Truth};
 use crate::pace::{BLOCK_OPERATION, Turn};
 use crate::set::BlockSet;
 use nodedb_bridge::op::text::compiled::{Compiled, Leaf, Node, Phrase, Step, Term, keep_followed};
+use nodedb_bridge::op::text::slop::SlopSearch;
 
 /// Units for looking at one row for a phrase, and positions that cost another.
 const PHRASE_ROW_UNITS: u32 = 2;
@@ -22,12 +26,14 @@ const JOINED_PER_UNIT: u64 = 128;
 const TOKENS_PER_UNIT: u64 = 3;
 /// Rows of a step are brought down to those wanted at once where these are fewer by this factor.
 const WANTED_SHARE: usize = 4;
+/// Units for finding the tokens of a fuzzy word, about.
+const FUZZY_UNITS: u64 = 2000;
 /// Above this many leaves the next block is not looked for leaf by leaf.
 const LEAVES_MAX: usize = 64;
 
 /// A prepared `text_match`.
 pub struct TextSource {
-    pub(super) query: Compiled,
+    pub(super) query: Rc<Prepared>,
     terms: Terms,
     evaluation: Option<Evaluation>,
     estimate: Estimate,
@@ -50,33 +56,42 @@ struct PhraseCheck {
     /// Of the last of `left`: the next word, and the starts that the words before it left over.
     word: usize,
     starts: Vec<u32>,
+    /// With slop: the positions of those words, and then the search in them.
+    search: Option<SlopSearch>,
+    columns: u32,
 }
 
 impl TextSource {
-    pub(super) fn new(query: Compiled, corpus: &Corpus) -> TextSource {
+    pub(super) fn new(prepared: Rc<Prepared>, corpus: &Corpus) -> TextSource {
+        let query = &prepared.compiled;
         let terms = Terms::new(&query.terms);
         let of_terms: Vec<u64> = query
             .terms
             .iter()
             .map(|term| estimate_rows(term, corpus))
             .collect();
-        let rows = estimate(&query, &query.node, &of_terms, corpus.documents().len());
+        let rows = estimate(query, &query.node, &of_terms, corpus.documents().len());
         // Prefixes have many tokens, each of which adds few rows.
         let prefixes = query.terms.iter().zip(&of_terms);
         let prefixes = prefixes.filter(|(term, _)| matches!(term, Term::Prefix(_)));
         let gathered: u64 = prefixes.map(|(_, rows)| rows).sum();
         let documents = corpus.documents().len().max(1);
         let row = corpus.length() / documents / TOKENS_PER_UNIT;
+        let fuzzy = query
+            .terms
+            .iter()
+            .filter(|term| matches!(term, Term::Fuzzy(_)));
         let estimate = Estimate {
             rows,
             setup: query.terms.len() as u64 * 2
+                + fuzzy.count() as u64 * FUZZY_UNITS.min(corpus.length())
                 + gathered / GATHERED_PER_UNIT
                 + of_terms.iter().sum::<u64>() / JOINED_PER_UNIT,
             whole: rows / JOINED_PER_UNIT,
             row: row.clamp(10, 1 << 20) as u32,
         };
         TextSource {
-            query,
+            query: prepared,
             terms,
             evaluation: None,
             estimate,
@@ -95,10 +110,10 @@ impl TextSource {
     ) -> step::Step<Option<u16>> {
         self.terms.gather(corpus, turn.budget)?;
         self.estimate.setup = 0;
-        let leaves = self.query.terms.len();
+        let leaves = self.query.compiled.terms.len();
         let _ = turn.spend(1 + leaves.min(LEAVES_MAX) as u32);
         Ok(match leaves <= LEAVES_MAX {
-            true => self.first_block(&self.query.node, from, corpus),
+            true => self.first_block(&self.query.compiled.node, from, corpus),
             false => corpus.documents().next_block(from),
         })
     }
@@ -110,7 +125,7 @@ impl TextSource {
             Node::Nothing => None,
             Node::Leaf(Leaf::Term(term)) => of_term(*term),
             Node::Leaf(Leaf::Phrase(phrase)) => {
-                let words = self.query.phrases[*phrase].words.iter();
+                let words = self.query.compiled.phrases[*phrase].words.iter();
                 latest(words.map(|(_, term)| of_term(*term)))
             }
             Node::And(list) => latest(list.iter().map(|n| self.first_block(n, from, corpus))),
@@ -140,7 +155,7 @@ impl TextSource {
             stack: Vec::new(),
             phrase: None,
         });
-        if let Err(stop) = evaluation.advance(&self.query, &self.terms, corpus, turn) {
+        if let Err(stop) = evaluation.advance(&self.query.compiled, &self.terms, corpus, turn) {
             self.evaluation = Some(evaluation);
             return Err(stop);
         }
@@ -190,7 +205,7 @@ impl Evaluation {
                         }
                         Leaf::Phrase(phrase) => {
                             let phrase = &query.phrases[phrase];
-                            self.phrase_rows(phrase, within, terms, turn)?
+                            self.phrase_rows(phrase, query.columns, within, terms, turn)?
                         }
                     };
                     self.take_leaf(rows, within);
@@ -253,6 +268,7 @@ impl Evaluation {
     fn phrase_rows(
         &mut self,
         phrase: &Phrase,
+        columns: u32,
         within: bool,
         terms: &Terms,
         turn: &Turn<'_>,
@@ -283,6 +299,8 @@ impl Evaluation {
                     found: Vec::new(),
                     word: 0,
                     starts: Vec::new(),
+                    search: None,
+                    columns,
                 };
                 if !turn.spend(units) {
                     self.phrase = Some(check);
@@ -291,7 +309,11 @@ impl Evaluation {
                 check
             }
         };
-        if let Err(stop) = check.advance(phrase, self.block, terms, turn) {
+        let advanced = match phrase.slop {
+            0 => check.advance(phrase, self.block, terms, turn),
+            _ => check.advance_with_slop(phrase, self.block, terms, turn),
+        };
+        if let Err(stop) = advanced {
             self.phrase = Some(check);
             return Err(stop);
         }
@@ -300,6 +322,40 @@ impl Evaluation {
 }
 
 impl PhraseCheck {
+    fn advance_with_slop(
+        &mut self,
+        phrase: &Phrase,
+        block: u16,
+        terms: &Terms,
+        turn: &Turn<'_>,
+    ) -> step::Step<()> {
+        while let Some(low) = self.left.last() {
+            let search = self
+                .search
+                .get_or_insert_with(|| SlopSearch::new(phrase, self.columns));
+            let (is_found, units) = match phrase.words.get(self.word) {
+                Some((_, term)) => {
+                    let row = u32::from(block) << 16 | u32::from(*low);
+                    let positions = terms
+                        .document(row, |part, document| terms.positions(*term, part, document))?;
+                    let positions = positions.unwrap_or_default();
+                    let units = PHRASE_ROW_UNITS + (positions.len() / POSITIONS_PER_UNIT) as u32;
+                    search.push(phrase, positions);
+                    self.word += 1;
+                    (None, units)
+                }
+                None => (search.step(), 1 + phrase.words.len() as u32 / 8),
+            };
+            if let Some(is_found) = is_found {
+                self.found.extend(is_found.then_some(*low));
+                self.left.pop();
+                (self.word, self.search) = (0, None);
+            }
+            step::pay(turn.budget, units)?;
+        }
+        Ok(())
+    }
+
     fn advance(
         &mut self,
         phrase: &Phrase,

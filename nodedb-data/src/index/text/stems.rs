@@ -41,6 +41,12 @@ impl Stems {
             .map_or(&[], |(_, ids)| ids)
     }
 
+    /// The ids of the stem of a [`key`].
+    pub(super) fn of_key(&self, key: &[u8]) -> &[u32] {
+        let stem = key.get(size_of::<u64>()..).map(str::from_utf8);
+        stem.and_then(Result::ok).map_or(&[], |stem| self.get(stem))
+    }
+
     pub(super) fn push(&mut self, stem: &str, id: u32) {
         let key = (xxh3_64(stem.as_bytes()), stem.into());
         self.0.entry(key).or_default().push(id);

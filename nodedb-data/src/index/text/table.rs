@@ -298,6 +298,33 @@ impl Table {
             .transpose()
     }
 
+    /// The first record whose key begins with `prefix`, or the one behind `after` if its key does. No key
+    /// equals the prefix, and no such record fills several pages.
+    pub(super) fn with_prefix(
+        &self,
+        prefix: &[u8],
+        after: Option<&Record>,
+    ) -> Step<Option<Record>> {
+        let (page, at, number) = match (after, self.page_of(prefix)) {
+            (Some(after), _) => (Some(after.page.clone()), after.at + 1, after.number + 1),
+            (None, Some(position)) => {
+                let page = self.pages.get::<TablePage>(position)?;
+                let at = page.rank_behind(prefix);
+                (Some(page), at, self.first_numbers[position] + at as u32)
+            }
+            (None, None) => (None, 0, 0),
+        };
+        if let Some(page) = page.filter(|page| at < page.ends.len()) {
+            let is_wanted = page.get(at).0.starts_with(prefix);
+            return Ok(is_wanted.then_some(Record { page, at, number }));
+        }
+        // The next page is read only if it is needed.
+        match self.first_numbers.binary_search(&number) {
+            Ok(next) if self.first_keys.get(next).0.starts_with(prefix) => self.at(number),
+            _ => Ok(None),
+        }
+    }
+
     /// Pins what [`Table::get`] reads.
     pub(super) fn pin(&self, key: &[u8]) {
         if let Some(last) = self.page_of(key) {

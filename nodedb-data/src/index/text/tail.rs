@@ -1,6 +1,6 @@
 //! The tail: the newest documents, in memory and changed in place.
 //!
-//! A dictionary gives each token an id, its rows and the other tokens of its stem. Each document is
+//! A dictionary gives each token an id, its postings and the other tokens of its stem. Each document is
 //! also kept whole. The id of a token without documents is reused, so an id that a reader keeps
 //! across turns can be wrong only for rows that changed since.
 
@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::rc::Rc;
 
+use super::postings::Posting;
 use super::rows::Rows;
 use nodedb_bridge::op::text::analyze::Analyzer;
 
@@ -87,8 +88,8 @@ impl Tail {
     }
 
     /// A row's document holds the token.
-    pub(super) fn link(&mut self, id: u32, surrogate: u32) {
-        self.tokens[id as usize].rows.insert(surrogate);
+    pub(super) fn link(&mut self, id: u32, posting: Posting) {
+        self.tokens[id as usize].rows.insert(posting);
     }
 
     /// It does no longer. A token without rows is dropped; true when it was.
@@ -165,12 +166,12 @@ impl Tail {
         self.documents.is_empty() && self.tokens() == 0
     }
 
-    /// Heap bytes, roughly. The rows of the tokens take about half as much as the documents.
+    /// Heap bytes, roughly. The postings take about twice as much as the documents.
     pub(super) fn bytes(&self) -> usize {
         self.tokens() * TOKEN_BYTES
             + 2 * self.text_bytes
             + self.documents.len() * DOCUMENT_BYTES
-            + self.document_bytes * 3 / 2
+            + self.document_bytes * 3
     }
 
     /// Drops some of what it holds, so that dropping it takes many turns. Gives what was dropped,

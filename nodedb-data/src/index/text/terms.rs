@@ -9,12 +9,14 @@ use std::rc::Rc;
 use super::corpus::Corpus;
 use super::document::Document;
 use super::part::{Body, Part, part_of};
+use super::postings::{self, List};
 use super::run::{Kind, Run};
 use super::table::Record;
 use super::tail::Tail;
 use crate::index::step::{Step, pay};
 use crate::pace::{BLOCK_OPERATION, Budget};
 use crate::set::{BlockSet, RowSet};
+use nodedb_bridge::op::text::analyze::Analyzer;
 use nodedb_bridge::op::text::compiled::Term;
 
 /// Units for finding a term in a part.
@@ -55,7 +57,7 @@ pub(super) struct Terms {
     ids: Vec<Ids>,
     /// Tokens of the last of them whose rows are gathered.
     gathered: usize,
-    /// Of a prefix in a tail: the ids so far, and the last token.
+    /// Of a fuzzy word, or of a prefix in a tail: the ids so far, and the text to go on from.
     partial: Vec<u32>,
     after: Option<Box<str>>,
     /// By term.
@@ -94,6 +96,21 @@ impl Terms {
             let part = &self.parts[at / terms];
             self.ids.push(match (&self.list[at % terms], &part.body) {
                 (Term::Stem(stem), _) => Ids::List(part.of_stem(stem)?),
+                (Term::Fuzzy(fuzzy), _) => {
+                    let mut next = String::from(self.after.as_deref().unwrap_or_default());
+                    while let Some(token) = part.token_from(&next)? {
+                        if fuzzy.step(&String::from_utf8_lossy(token.key()), &mut next) {
+                            self.partial.push(token.number);
+                        }
+                        self.after = Some(next.as_str().into());
+                        pay(budget, 2 * FIND_UNITS + token.key().len() as u32 / 8)?;
+                    }
+                    self.partial.extend(part.of_stem(&fuzzy.stem)?);
+                    self.after = None;
+                    self.partial.sort_unstable();
+                    self.partial.dedup();
+                    Ids::List(std::mem::take(&mut self.partial))
+                }
                 (Term::Prefix(prefix), Body::Run(run)) => Ids::Range(prefix_in_run(run, prefix)?),
                 (Term::Prefix(prefix), Body::Tail(tail)) => {
                     let after = self.after.clone();
@@ -142,11 +159,17 @@ impl Terms {
             .map(Some)
     }
 
-    /// How often a term stands in a document of a part.
-    pub(super) fn frequency(&self, term: usize, part: usize, document: &Document<'_>) -> u32 {
+    /// How often a term stands in a document of a part, with the boosts of the columns.
+    pub(super) fn frequency(
+        &self,
+        term: usize,
+        part: usize,
+        document: &Document<'_>,
+        analyzer: &Analyzer,
+    ) -> u32 {
         let mut frequency = 0;
         self.each(term, part, document, |at| {
-            frequency += document.frequency(at);
+            frequency += document.weighted_frequency(at, analyzer);
         });
         frequency
     }
@@ -221,16 +244,35 @@ const SAMPLE: usize = 16;
 const UNKNOWN_SHARE: u64 = 100;
 
 /// Rows that have the term, roughly: rows of several tokens are counted for each, and of a
-/// prefix only the first tokens are looked at.
+/// prefix only the first tokens are looked at. Of a fuzzy word only the stem is.
 pub(super) fn estimate_rows(term: &Term, corpus: &Corpus) -> u64 {
-    let rows =
-        |part: &Rc<Part>| rows_in(term, part).unwrap_or(1 + part.documents() / UNKNOWN_SHARE);
-    corpus.parts().iter().map(rows).sum()
+    let key = match term {
+        Term::Stem(stem) => Some(postings::key_prefix(stem)),
+        Term::Prefix(_) | Term::Fuzzy(_) => None,
+    };
+    let rows = |part: &Rc<Part>| {
+        // Postings take fewer look-ups, but only rankings bring them into memory.
+        let counted = key.as_ref().filter(|_| part.is_run());
+        let counted = counted.and_then(|key| count_postings(key, part).ok());
+        let counted = counted.or_else(|| rows_in(term, part).ok());
+        counted.unwrap_or(1 + part.documents() / UNKNOWN_SHARE)
+    };
+    corpus.parts_with_documents().map(rows).sum()
+}
+
+fn count_postings(key: &[u8], part: &Part) -> Step<u64> {
+    let (mut rows, mut last) = (0, None);
+    while let Some(record) = part.postings(key, last.as_ref())? {
+        rows += List::new(record.value())?.len() as u64;
+        last = Some(record);
+    }
+    Ok(rows)
 }
 
 fn rows_in(term: &Term, part: &Part) -> Step<u64> {
     let ids = match (term, &part.body) {
         (Term::Stem(stem), _) => part.of_stem(stem)?,
+        (Term::Fuzzy(fuzzy), _) => part.of_stem(&fuzzy.stem)?,
         (Term::Prefix(prefix), Body::Run(run)) => {
             prefix_in_run(run, prefix)?.take(SAMPLE).collect()
         }

@@ -2,10 +2,9 @@
 //! and maintenance between the turns of a reader, tails and runs of a few documents.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::task::Waker;
 
-use nodedb_bridge::op::text::{Op, Query, Rank, parse};
+use nodedb_bridge::op::text::{Op, Rank, parse};
 use nodedb_types::schema::{Engine as Storage, IndexState};
 use nodedb_types::{CollectionId, Column, IndexId, SchemaVersion, Value, row};
 use proptest::prelude::*;
@@ -74,7 +73,7 @@ pub(super) fn open(english: bool, limits: Limits) -> FullText {
     FullText::with_limits(&definition(name), &collection(), limits, testing::pages()).unwrap()
 }
 
-fn encode(text: &Text) -> Vec<u8> {
+pub(super) fn encode(text: &Text) -> Vec<u8> {
     let text = text.clone().map(|t| t.map_or(Value::Null, Value::Text));
     let [title, body] = text;
     row::encode(&[Value::Int4(7), title, body], &TYPES).unwrap()
@@ -238,6 +237,7 @@ impl Oracle {
             Query::In(column, _, inner) => return self.matches(inner, tokens, Some(*column)),
             Query::Prefix(text) => self.words(text, true),
             Query::Word(text) | Query::Phrase(text) => self.words(text, false),
+            Query::Fuzzy(..) | Query::Near(..) | Query::Boost(..) => unreachable!("not generated"),
         };
         let begins = |start: &u32, column: &usize| {
             words.iter().all(|(offset, wanted)| {
@@ -264,6 +264,7 @@ impl Oracle {
             }
             Query::Prefix(text) => self.words(text, true),
             Query::Word(text) | Query::Phrase(text) => self.words(text, false),
+            Query::Fuzzy(..) | Query::Near(..) | Query::Boost(..) => unreachable!("not generated"),
         };
         let count = |(_, wanted): &(u32, Wanted)| {
             let tokens = tokens.iter();
@@ -405,7 +406,7 @@ pub(super) fn filled(
     model
 }
 
-fn rank(query: &Query, statistics: Option<TextStatistics>) -> IndexRank {
+pub(super) fn rank(query: &Query, statistics: Option<TextStatistics>) -> IndexRank {
     IndexRank::Text(Rank {
         query: Arc::new(query.clone()),
         statistics: statistics.map(Arc::new),

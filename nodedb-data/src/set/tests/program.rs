@@ -278,7 +278,10 @@ fn says(query: &text::Query, t: &str) -> bool {
     match query {
         text::Query::Word(word) => t.split(' ').any(|token| token == word),
         text::Query::Prefix(start) => t.split(' ').any(|token| token.starts_with(start)),
-        text::Query::Phrase(_) => unreachable!("not generated"),
+        text::Query::Phrase(_)
+        | text::Query::Fuzzy(..)
+        | text::Query::Near(..)
+        | text::Query::Boost(..) => unreachable!("not generated"),
         text::Query::And(terms) => terms.iter().all(|term| says(term, t)),
         text::Query::Or(terms) => terms.iter().any(|term| says(term, t)),
         text::Query::Not(term) => !says(term, t),

@@ -1,0 +1,61 @@
+//! A query that is compiled for one index, with what its ranking needs to know about it.
+//!
+//! A statement asks a shard for the same query up to four times: for the statistics, the predicate,
+//! the ranking, and the scores of changed rows. So the index keeps the last one.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nodedb_bridge::op::text::Query;
+use nodedb_bridge::op::text::analyze::Analyzer;
+use nodedb_bridge::op::text::compiled::{Compiled, Leaf, Node, Scored, Term};
+use nodedb_types::Result;
+
+use super::postings;
+
+pub(super) struct Prepared {
+    pub(super) written: Arc<Query>,
+    pub(super) compiled: Compiled,
+    pub(super) analyzer: Rc<Analyzer>,
+    /// The [prefixes](postings::key_prefix) of the scored terms, if postings have the frequencies of them all.
+    pub(super) keys: Option<Vec<Vec<u8>>>,
+}
+
+/// Which of the scored terms a matching row has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Required {
+    Any,
+    All,
+}
+
+impl Prepared {
+    pub(super) fn new(query: &Arc<Query>, analyzer: &Rc<Analyzer>) -> Result<Prepared> {
+        let compiled = Compiled::new(query, analyzer)?;
+        let key = |scored: &Scored| match (&compiled.terms[scored.term], scored.column) {
+            (Term::Stem(stem), None) => Some(postings::key_prefix(stem)),
+            _ => None,
+        };
+        Ok(Prepared {
+            written: query.clone(),
+            keys: compiled.scored.iter().map(key).collect(),
+            compiled,
+            analyzer: analyzer.clone(),
+        })
+    }
+
+    /// None unless the query is only an OR or only an AND of terms that are ranked from postings.
+    pub(super) fn required(&self) -> Option<Required> {
+        fn is_only(required: Required, node: &Node) -> bool {
+            match (node, required) {
+                (Node::Leaf(Leaf::Term(_)), _) => true,
+                (Node::Or(nodes), Required::Any) | (Node::And(nodes), Required::All) => {
+                    nodes.iter().all(|node| is_only(required, node))
+                }
+                _ => false,
+            }
+        }
+        self.keys.as_ref()?;
+        let mut both = [Required::Any, Required::All].into_iter();
+        both.find(|required| is_only(*required, &self.compiled.node))
+    }
+}
