@@ -67,11 +67,10 @@ pub static PACKAGES: [&Package; 5] = [
         ],
         ..package(4, "uuid-ossp", "1.1")
     },
-    // The last version of pgvector without `halfvec` and `sparsevec`.
     &Package {
-        summary: "the vector type and its index",
-        types: &[oid::VECTOR],
-        ..package(5, "vector", "0.6.2")
+        summary: "the vector types and their index",
+        types: &[oid::VECTOR, oid::HALFVEC, oid::SPARSEVEC],
+        ..package(5, "vector", "0.8.1")
     },
 ];
 

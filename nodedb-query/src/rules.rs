@@ -24,7 +24,7 @@ use std::sync::Arc;
 use nodedb_bridge::op::text::Counted;
 use nodedb_bridge::op::{Argument, CONTRACTS, Call, IndexRank, contract};
 use nodedb_bridge::plan::{Direction, Get, Order, OutputColumn, RankSpec, SetQuery};
-use nodedb_types::vector::Metric;
+use nodedb_types::vector;
 use nodedb_types::{DataType, Failure, Result, Value, key};
 
 use crate::bind::Query;
@@ -547,6 +547,7 @@ pub(crate) fn bare_column(e: &Expr) -> Option<ColumnId> {
                             | DataType::Char(_)
                             | DataType::Numeric(_)
                             | DataType::Vector(_)
+                            | DataType::Logical(_)
                             | DataType::Geometry(_)
                             | DataType::Geography(_)
                     );
@@ -646,28 +647,11 @@ pub(crate) fn rank_of(scan: &Scan, key: &SortKey) -> Result<Option<RankSpec>> {
         }
     }
     // Without an index every allowed row is scored from its column.
-    match (Metric::from_operator(&call.name), &call.arguments[..]) {
-        (
-            Some(metric),
-            [
-                Argument::Column(column),
-                Argument::Constant(Value::Vector(query)),
-            ]
-            | [
-                Argument::Constant(Value::Vector(query)),
-                Argument::Column(column),
-            ],
-        ) => Ok(Some(RankSpec {
-            index: None,
-            rank: IndexRank::Vector(nodedb_bridge::op::vector::Rank {
-                column: *column,
-                metric,
-                query: query.as_slice().into(),
-                search: Default::default(),
-            }),
-        })),
-        _ => Ok(None),
-    }
+    let rank = nodedb_bridge::op::vector::rank_of(&call);
+    Ok(rank.map(|rank| RankSpec {
+        index: None,
+        rank: IndexRank::Vector(rank),
+    }))
 }
 
 /// A distance between vectors of other dimensions fails here, before a core is asked for it.
@@ -675,20 +659,15 @@ fn check_dimensions(scan: &Scan, call: &Call) -> Result<()> {
     let (mut declared, mut given) = (None, None);
     for argument in &call.arguments {
         match argument {
-            Argument::Column(c) => {
-                if let DataType::Vector(Some(n)) = scan.collection.columns[*c].data_type {
-                    declared = Some(usize::from(n));
-                }
-            }
-            Argument::Constant(Value::Vector(query)) => given = Some(query.len()),
-            _ => {}
+            Argument::Column(c) => declared = Some(scan.collection.columns[*c].data_type),
+            Argument::Constant(query) => given = vector::as_elements(query).map(|v| v.len()),
+            Argument::Relation => {}
         }
     }
     match (declared, given) {
-        (Some(a), Some(b)) if a != b => Err(Failure::new(
-            nodedb_types::SqlState::DataException,
-            format!("different vector dimensions {a} and {b}"),
-        )),
+        (Some(of), Some(given)) if let Some(length) = of.length() => {
+            vector::check_same_as(&of.catalog_name(), length as usize, given)
+        }
         _ => Ok(()),
     }
 }

@@ -274,14 +274,21 @@ fn check_numbers(text: &str, tokens: &[TokenWithSpan]) -> Result<()> {
         }
         _ => false,
     };
-    let Some(pair) = tokens.windows(2).find(is_junk) else {
+    // The tokenizer reads `0x1F` as `X'1F'`, which is one character longer.
+    let is_hexadecimal = |token: &&TokenWithSpan| {
+        let (start, end) = (token.span.start, token.span.end);
+        matches!(&token.token, Token::HexStringLiteral(digits)
+            if start.line == end.line && start.column + 2 + digits.len() as u64 == end.column)
+    };
+    let number = tokens.windows(2).find(is_junk).map(|pair| &pair[0]);
+    let Some(number) = number.or_else(|| tokens.iter().find(is_hexadecimal)) else {
         return Ok(());
     };
     let message = "trailing junk after numeric literal";
     Err(syntax(
         text,
         message,
-        position(text, pair[0].span.start),
+        position(text, number.span.start),
         None,
     ))
 }

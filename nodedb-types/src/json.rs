@@ -145,6 +145,9 @@ pub fn write_value(value: &Value, out: &mut String) {
             }
             out.push(']');
         }
+        Value::Logical(_) if let Some(elements) = crate::vector::as_elements(value) => {
+            write_value(&Value::Vector(elements.into_owned()), out);
+        }
         Value::Array(array) => {
             out.push('[');
             for at in 0..array.len() {

@@ -95,6 +95,7 @@ fn encode_any(value: &Value, out: &mut Vec<u8>) -> Result<()> {
         Value::Logical(v) => match v.datum() {
             Datum::Int8(number) => out.extend((number ^ i64::MIN).to_be_bytes()),
             Datum::Text(text) => escape(text.as_bytes(), out),
+            Datum::Bytes(bytes) => escape(bytes, out),
         },
         Value::Vector(v) => encode_list(v.iter().copied().map(Value::Float4).collect(), out)?,
         Value::Geometry(v) | Value::Geography(v) => escape(v, out),
@@ -211,7 +212,7 @@ impl Rest<'_> {
                 let text = String::from_utf8(self.unescape()?).map_err(|_| malformed())?;
                 Value::Text(text).with_type(data_type)
             }
-            Physical::Bytea => Value::Bytea(self.unescape()?),
+            Physical::Bytea => Value::Bytea(self.unescape()?).with_type(data_type),
             Physical::Uuid => Value::Uuid(self.array()?),
             Physical::Date => Value::Date(i32::from_be_bytes(self.array()?) ^ i32::MIN),
             Physical::Timestamp => Value::Timestamp(self.timestamp()?),

@@ -43,6 +43,10 @@ pub const KEY_BYTES_MAX: usize = 1024;
 pub const CHARACTERS_MAX: u32 = 10_485_760;
 /// Widest vector: its row stays under [`ROW_BYTES_MAX`].
 pub const VECTOR_DIMENSIONS_MAX: usize = 16_000;
+/// Most dimensions of a `sparsevec`, as in pgvector. At most [`VECTOR_DIMENSIONS_MAX`] of its elements are not zero.
+pub const SPARSE_DIMENSIONS_MAX: u32 = 1_000_000_000;
+/// Longest bit string: the longest `BIT(n)` of PostgreSQL.
+pub const BITS_MAX: u32 = 83_886_080;
 /// Most rows that a search of a vector graph is asked for. A larger `LIMIT` is answered exactly.
 pub const VECTOR_WALK_ROWS_MAX: u64 = 1000;
 /// Most nodes that one search of a vector graph visits, which bounds its memory. Then it scans.

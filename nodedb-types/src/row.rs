@@ -269,9 +269,10 @@ pub(crate) fn append(value: &Value, data_type: &DataType, row: &mut Vec<u8>) -> 
             row.extend(v.bytes());
         }
         (Value::Record(v), DataType::Record(of)) if v.view().fits(*of) => v.view().write(*of, row),
-        (Value::Logical(v), _) if v.data_type() == *data_type => match v.datum() {
+        (Value::Logical(v), _) if v.data_type() == data_type.without_length() => match v.datum() {
             Datum::Int8(number) => row.extend(number.to_le_bytes()),
             Datum::Text(text) => row.extend(text.as_bytes()),
+            Datum::Bytes(bytes) => row.extend(bytes),
         },
         (value, DataType::Rounded(of, _)) => return append(value, &of.data_type(), row),
         (other, _) => {
@@ -448,6 +449,7 @@ pub(crate) mod tests {
                 .boxed(),
             DataType::Logical(_) => match data_type.physical() {
                 crate::datatype::Physical::Int8 => any_value(DataType::Int8),
+                crate::datatype::Physical::Bytea => any_value(DataType::Bytea),
                 _ => any_value(DataType::Text(None)),
             }
             .prop_map(move |value| value.with_type(&data_type))

@@ -64,6 +64,7 @@ states! {
     SequenceLimitExceeded = "2200H", "the sequence has no further value";
     InvalidRowCount = "2201W", "LIMIT is negative";
     InvalidRowOffset = "2201X", "OFFSET is negative";
+    StringLengthMismatch = "22026", "a bit string has another length than is needed";
     InvalidTextRepresentation = "22P02", "text that is not a value of the type";
     InvalidBinaryRepresentation = "22P03", "bytes that are not a value of the type";
     BadCopyFormat = "22P04", "COPY data that does not follow the format";

@@ -7,17 +7,23 @@
 //!
 //! Sums are accumulated in f32 and finished in f64, as pgvector does.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 
+use crate::datatype::table::halfvec;
 use crate::failure::{Failure, Result};
 use crate::limits::VECTOR_DIMENSIONS_MAX;
 use crate::simd::distance as kernel;
 use crate::sqlstate::SqlState;
+use crate::value::Value;
 
 pub mod code;
 mod text;
 
 pub use text::{format, parse};
+pub(crate) use text::{parse_as, parse_element};
+
+const NAME: &str = "vector";
 
 /// How far two vectors are apart; smaller is nearer for each of them.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -54,43 +60,68 @@ impl Metric {
         Metric::ALL.into_iter().find(|m| m.operator() == operator)
     }
 
-    /// The operator class that an index over this metric names.
-    pub fn operator_class(self) -> &'static str {
-        match self {
-            Metric::L2 => "vector_l2_ops",
-            Metric::Cosine => "vector_cosine_ops",
-            Metric::NegativeInner => "vector_ip_ops",
-            Metric::L1 => "vector_l1_ops",
-        }
-    }
-
+    /// The metric of an operator class of a type, such as `halfvec_l2_ops`.
     pub fn from_operator_class(name: &str) -> Option<Metric> {
-        Metric::ALL.into_iter().find(|m| m.operator_class() == name)
+        Some(match name.split_once('_')?.1 {
+            "l2_ops" => Metric::L2,
+            "cosine_ops" => Metric::Cosine,
+            "ip_ops" => Metric::NegativeInner,
+            "l1_ops" => Metric::L1,
+            _ => return None,
+        })
     }
+}
+
+/// The elements of a `vector` or a `halfvec`.
+pub fn as_elements(value: &Value) -> Option<Cow<'_, [f32]>> {
+    match value {
+        Value::Vector(elements) => Some(elements.into()),
+        Value::Logical(half) if half.data_type() == halfvec::HALFVEC => {
+            Some(halfvec::widen(half.datum().bytes()).collect())
+        }
+        _ => None,
+    }
+}
+
+/// The same, with XX000 for a value of another type.
+pub fn elements(value: &Value) -> Result<Cow<'_, [f32]>> {
+    as_elements(value).ok_or_else(|| Failure::internal(format!("not a vector: {value:?}")))
 }
 
 /// Refuses NaN and infinity, which no vector holds.
 pub fn check_elements(v: &[f32]) -> Result<()> {
-    for x in v {
-        if x.is_nan() {
-            return Err(data("NaN not allowed in vector"));
-        }
-        if x.is_infinite() {
-            return Err(data("infinite value not allowed in vector"));
-        }
-    }
-    Ok(())
+    v.iter().try_for_each(|x| check_element_as(NAME, *x))
 }
 
 /// Refuses numbers of dimensions that no vector has.
 pub fn check_length(dimensions: usize) -> Result<()> {
-    if dimensions == 0 {
-        return Err(data("vector must have at least 1 dimension"));
+    check_length_as(NAME, dimensions)
+}
+
+/// Both checks. `name` is that of the type, for messages.
+pub fn check_as(name: &str, v: &[f32]) -> Result<()> {
+    check_length_as(name, v.len())?;
+    v.iter().try_for_each(|x| check_element_as(name, *x))
+}
+
+#[inline]
+pub(crate) fn check_element_as(name: &str, x: f32) -> Result<()> {
+    match x {
+        x if x.is_finite() => Ok(()),
+        x if x.is_nan() => Err(data(format!("NaN not allowed in {name}"))),
+        _ => Err(data(format!("infinite value not allowed in {name}"))),
     }
-    if dimensions > VECTOR_DIMENSIONS_MAX {
-        return Err(too_many());
+}
+
+pub(crate) fn check_length_as(name: &str, dimensions: usize) -> Result<()> {
+    match dimensions {
+        0 => Err(data(format!("{name} must have at least 1 dimension"))),
+        1..=VECTOR_DIMENSIONS_MAX => Ok(()),
+        _ => Err(Failure::new(
+            SqlState::ProgramLimitExceeded,
+            format!("{name} cannot have more than {VECTOR_DIMENSIONS_MAX} dimensions"),
+        )),
     }
-    Ok(())
 }
 
 /// Refuses a vector that does not fit a column `VECTOR(expected)`.
@@ -103,25 +134,19 @@ pub fn check_dimensions(expected: usize, got: usize) -> Result<()> {
 
 /// Refuses operands of different dimensions.
 pub fn check_same_dimensions(a: &[f32], b: &[f32]) -> Result<()> {
-    if a.len() == b.len() {
-        return Ok(());
+    check_same_as(NAME, a.len(), b.len())
+}
+
+/// The same for operands of the type `name`, with these dimensions.
+pub fn check_same_as(name: &str, a: usize, b: usize) -> Result<()> {
+    match a == b {
+        true => Ok(()),
+        false => Err(data(format!("different {name} dimensions {a} and {b}"))),
     }
-    Err(data(format!(
-        "different vector dimensions {} and {}",
-        a.len(),
-        b.len()
-    )))
 }
 
 fn data(message: impl Into<String>) -> Failure {
     Failure::new(SqlState::DataException, message)
-}
-
-fn too_many() -> Failure {
-    Failure::new(
-        SqlState::ProgramLimitExceeded,
-        format!("vector cannot have more than {VECTOR_DIMENSIONS_MAX} dimensions"),
-    )
 }
 
 /// Distance of two vectors of equal dimensions (the caller has checked; a debug assertion).
@@ -144,11 +169,6 @@ pub fn distance_checked(metric: Metric, a: &[f32], b: &[f32]) -> Result<f64> {
     Ok(distance(metric, a, b))
 }
 
-/// The inner product, in f32 sums as [`distance`].
-pub fn inner_product(a: &[f32], b: &[f32]) -> f64 {
-    f64::from(kernel::dot(a, kernel::bytes_of(b)))
-}
-
 /// The sum of squares as the cosine uses it. What an index may store beside a vector.
 pub fn squared_norm(v: &[f32]) -> f32 {
     kernel::squared_norm(kernel::bytes_of(v))
@@ -163,7 +183,7 @@ pub fn norm(v: &[f32]) -> f64 {
 }
 
 /// Cosine distance from the inner product and the two sums of squares.
-fn cosine(dot: f32, a: f32, b: f32) -> f64 {
+pub(crate) fn cosine(dot: f32, a: f32, b: f32) -> f64 {
     let similarity = f64::from(dot) / (f64::from(a) * f64::from(b)).sqrt();
     // Rounding can leave the range by an ulp. NaN stays NaN: there is no direction.
     1.0 - similarity.clamp(-1.0, 1.0)
@@ -252,7 +272,8 @@ fn element_wise(a: &[f32], b: &[f32], f: impl Fn(f32, f32) -> f32) -> Result<Vec
     Ok(result)
 }
 
-fn out_of_range(how: &str) -> Failure {
+/// 22003 for an `overflow` or an `underflow` of an element.
+pub fn out_of_range(how: &str) -> Failure {
     Failure::new(
         SqlState::NumericOutOfRange,
         format!("value out of range: {how}"),
@@ -321,7 +342,7 @@ mod tests {
         let (a, b) = ([1.0; 9], [1., 1., 1., 1., 1., 1., 1., 4., 5.]);
         assert_eq!(d(L2, &a, &b), 5.0);
         assert_eq!(d(NegativeInner, &[1., 2.], &[3., 4.]), -11.0);
-        assert_eq!(inner_product(&[3e38], &[3e38]), f64::INFINITY);
+        assert_eq!(d(NegativeInner, &[3e38], &[3e38]), f64::NEG_INFINITY);
         assert_eq!(d(Cosine, &[1., 2.], &[2., 4.]), 0.0);
         assert!(d(Cosine, &[1., 2.], &[0., 0.]).is_nan());
         assert!(d(Cosine, &[3e38], &[3e38]).is_nan());

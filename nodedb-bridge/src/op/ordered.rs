@@ -236,7 +236,9 @@ pub fn exact(value: &Value, data_type: &DataType) -> Option<Value> {
         | (Value::TimestampTz(_), DataType::TimestampTz)
         | (Value::Interval(_), DataType::Interval)
         | (Value::Jsonb(_), DataType::Jsonb) => Some(value.clone()),
-        (Value::Logical(v), _) if v.data_type() == *data_type => Some(value.clone()),
+        (Value::Logical(v), _) if v.data_type() == data_type.without_length() => {
+            Some(value.clone())
+        }
         _ => None,
     }
 }

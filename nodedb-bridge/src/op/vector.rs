@@ -1,11 +1,14 @@
 //! Contract of the vector index (`hnsw`): the nearest rows inside an allowed set.
+//!
+//! It ranks columns of `vector` and `halfvec`. An index of a `sparsevec` or a `bit` column has no entries, and queries
+//! compute the distance of every allowed row.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use nodedb_types::schema::{Collection, Index};
-use nodedb_types::vector::Metric;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::vector::{Metric, as_elements};
+use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use super::{Argument, Call, Contract, IndexOptions, IndexRank};
 
@@ -164,35 +167,60 @@ pub static CONTRACT: Contract = Contract {
     rank,
 };
 
+/// The operator classes of the type with this name in `pg_type`.
+fn classes_of(type_name: &str) -> Vec<String> {
+    let distances: &[&str] = match type_name {
+        "vector" | "halfvec" | "sparsevec" => &["l2", "cosine", "ip", "l1"],
+        "bit" => &["hamming", "jaccard"],
+        _ => &[],
+    };
+    let class = |distance| format!("{type_name}_{distance}_ops");
+    distances.iter().map(class).collect()
+}
+
+/// The type that an operator class of this method is for.
+pub fn type_of_class(class: &str) -> Option<DataType> {
+    let (type_name, _) = class.split_once('_')?;
+    let exists = classes_of(type_name).iter().any(|own| own == class);
+    DataType::from_spelling(type_name).filter(|_| exists)
+}
+
 fn check_index(collection: &Collection, index: &Index) -> Result<IndexOptions> {
     let [column] = index.columns[..] else {
         return Err(Failure::unsupported("an hnsw index over several columns"));
     };
-    let column = &collection.columns[column];
-    if column.data_type == DataType::Vector(None) {
+    let data_type = collection.columns[column].data_type;
+    let (name, class) = (data_type.catalog_name(), index.operator_class.as_deref());
+    let own = classes_of(&name);
+    let hint = || format!("Its operator classes are {}.", own.join(", "));
+    if own.is_empty() {
+        let name = data_type.name();
+        let message = format!("data type {name} has no operator class for access method \"hnsw\"");
+        return Err(Failure::new(SqlState::UndefinedObject, message));
+    }
+    if data_type.length().is_none() {
         let failure = invalid("column does not have dimensions".to_owned());
-        return Err(failure.with_hint("Declare it as VECTOR(n), or index a cast to that type."));
+        let hint = format!("Declare it as {name}(n), or index a cast to that type.");
+        return Err(failure.with_hint(hint));
     }
-    if !matches!(column.data_type, DataType::Vector(_)) {
-        return Err(Failure::new(
+    let refusal = match class {
+        None if data_type.is_dense_vector() => None,
+        None => Some((
             SqlState::UndefinedObject,
-            format!(
-                "data type {} has no operator class for access method \"hnsw\"",
-                column.data_type.name()
-            ),
-        ));
-    }
-    match &index.operator_class {
-        Some(class) if Metric::from_operator_class(class).is_none() => {
-            return Err(Failure::new(
-                SqlState::UndefinedObject,
-                format!("operator class \"{class}\" does not exist for access method \"hnsw\""),
-            )
-            .with_hint(
-                "The operator classes are vector_l2_ops, vector_cosine_ops, vector_ip_ops and vector_l1_ops.",
-            ));
-        }
-        _ => {}
+            format!("data type {name} has no default operator class for access method \"hnsw\""),
+        )),
+        Some(class) if own.iter().any(|own| own == class) => None,
+        Some(class) if type_of_class(class).is_some() => Some((
+            SqlState::DatatypeMismatch,
+            format!("operator class \"{class}\" does not accept data type {name}"),
+        )),
+        Some(class) => Some((
+            SqlState::UndefinedObject,
+            format!("operator class \"{class}\" does not exist for access method \"hnsw\""),
+        )),
+    };
+    if let Some((code, message)) = refusal {
+        return Err(Failure::new(code, message).with_hint(hint()));
     }
     Options::of(index)?;
     Ok(index.options.clone())
@@ -207,28 +235,23 @@ pub fn metric_of(index: &Index) -> Metric {
         .unwrap_or(Metric::L2)
 }
 
-fn rank(_: &Collection, index: &Index, call: &Call) -> Result<Option<IndexRank>> {
-    let (column, query) = match &call.arguments[..] {
-        [
-            Argument::Column(column),
-            Argument::Constant(Value::Vector(query)),
-        ]
-        | [
-            Argument::Constant(Value::Vector(query)),
-            Argument::Column(column),
-        ] => (*column, query),
-        _ => return Ok(None),
+/// The ranking for a distance between a column and a constant of `vector` or `halfvec`. It needs no index.
+pub fn rank_of(call: &Call) -> Option<Rank> {
+    let metric = Metric::from_operator(&call.name)?;
+    let ([Argument::Column(column), Argument::Constant(query)]
+    | [Argument::Constant(query), Argument::Column(column)]) = &call.arguments[..]
+    else {
+        return None;
     };
-    let Some(metric) = Metric::from_operator(&call.name) else {
-        return Ok(None);
-    };
-    if index.columns != [column] || metric_of(index) != metric {
-        return Ok(None);
-    }
-    Ok(Some(IndexRank::Vector(Rank {
-        column,
+    Some(Rank {
+        column: *column,
         metric,
-        query: query.as_slice().into(),
+        query: Arc::from(&*as_elements(query)?),
         search: Search::Exact,
-    })))
+    })
+}
+
+fn rank(_: &Collection, index: &Index, call: &Call) -> Result<Option<IndexRank>> {
+    let is_own = |rank: &Rank| index.columns == [rank.column] && metric_of(index) == rank.metric;
+    Ok(rank_of(call).filter(is_own).map(IndexRank::Vector))
 }

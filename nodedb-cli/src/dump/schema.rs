@@ -11,7 +11,7 @@ use super::routines::Routines;
 use super::{Dump, Row, access, ask, ask_definitions, literal, quoted};
 
 /// Names of types that PostgreSQL has only by extensions begin so.
-const FOREIGN_TYPES: [&str; 3] = ["vector", "geography", "geometry"];
+const FOREIGN_TYPES: [&str; 5] = ["vector", "halfvec", "sparsevec", "geography", "geometry"];
 
 #[derive(PartialEq)]
 pub struct Table {

@@ -147,7 +147,7 @@ pub fn read(array: &dyn Array, row: usize, to: &DataType, nanos: Nanoseconds) ->
         return read(&cell_as(array, row, values)?, 0, to, nanos);
     }
     match (to, items(array, row)) {
-        (DataType::Vector(_), Some(items)) => return vector_of(&items)?.coerce(to),
+        (_, Some(items)) if to.is_dense_vector() => return vector_of(&items)?.coerce(to),
         (DataType::Array(element), Some(items)) => {
             let each = (0..items.len()).map(|at| read(&items, at, &(*element).into(), nanos));
             let values = each.collect::<Result<Vec<_>>>()?;

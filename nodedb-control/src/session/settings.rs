@@ -4,6 +4,8 @@
 //! refused with 0A000, an unknown name with 42704 (Q1).
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::str::FromStr;
 use std::sync::Arc;
 
 use nodedb_query::catalog::{Setting, names_in, similar};
@@ -20,7 +22,6 @@ use nodedb_sql::statement::transaction::Isolation;
 /// PostgreSQL's release that we speak like, and our own.
 pub const SERVER_VERSION: &str = concat!("15.0 (NodeDB ", env!("CARGO_PKG_VERSION"), ")");
 
-/// A setting of pgvector's. It has a dot, but applications have not made it up.
 const EF_SEARCH: &str = "hnsw.ef_search";
 const VECTOR_RECALL: &str = "vector_recall";
 /// Settings that applications make up in one session.
@@ -76,8 +77,12 @@ const TABLE: &[Definition] = &[
     setting("default_tablespace", "", false, Some(|v| only(v, &[""], &[])), "There is one place for data."),
     setting("default_transaction_isolation", "read committed", false, Some(isolation), "Isolation of new transactions."),
     setting("default_transaction_read_only", "off", true, Some(on_or_off), "Whether new transactions are read-only."),
+    setting("enable_seqscan", "on", false, Some(on_or_off), "Has no effect: an index is used wherever it helps."),
     setting("extra_float_digits", "1", false, Some(float_digits), "Digits of floats; above 0 means the shortest exact form."),
     setting(EF_SEARCH, "auto", false, Some(ef_search), "Candidates of a search in a vector graph, 1 to 1000; a number overrides vector_recall."),
+    setting("hnsw.iterative_scan", "off", false, Some(|v| only(v, &["off", "relaxed_order", "strict_order"], &[])), "Has no effect: a filter never costs results."),
+    setting("hnsw.max_scan_tuples", "20000", false, Some(|v| number_in(v, 1..=i32::MAX)), "Has no effect: a long search ends in an exact scan."),
+    setting("hnsw.scan_mem_multiplier", "1", false, Some(|v| number_in(v, 1.0..=1000.0)), "Has no effect."),
     setting("idle_in_transaction_session_timeout", "0", false, Some(duration), "Longest idle time within a transaction."),
     setting("in_hot_standby", "off", true, None, "Whether this is a standby."),
     setting("integer_datetimes", "on", true, None, "Timestamps are 64-bit integers."),
@@ -506,7 +511,7 @@ fn own_name(name: &str) -> Option<String> {
     };
     let is_own = name.contains('.') && name.split('.').all(is_word);
     let name = name.to_lowercase();
-    (is_own && name != EF_SEARCH).then_some(name)
+    (is_own && TABLE.iter().all(|known| known.name != name)).then_some(name)
 }
 
 fn definition(name: &str) -> Result<&'static Definition> {
@@ -628,6 +633,11 @@ fn float_digits(value: &str) -> Checked {
         Ok(-15..=0) => Err(Refusal::Unsupported),
         _ => Err(Refusal::Invalid),
     }
+}
+
+fn number_in<T: FromStr + PartialOrd + ToString>(value: &str, range: RangeInclusive<T>) -> Checked {
+    let number = value.trim().parse().ok().filter(|n| range.contains(n));
+    number.map(|n: T| n.to_string()).ok_or(Refusal::Invalid)
 }
 
 fn ef_search(value: &str) -> Checked {

@@ -17,7 +17,9 @@ use std::rc::Rc;
 
 use nodedb_bridge::op::IndexRank;
 use nodedb_bridge::plan::{RankSpec, SetExpr};
+use nodedb_types::datatype::table::halfvec;
 use nodedb_types::row::{RowView, ValueRef};
+use nodedb_types::simd::distance::bytes_of;
 use nodedb_types::vector::{Probe, check_dimensions};
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState};
 
@@ -490,6 +492,12 @@ impl Scorer {
                 ValueRef::Vector(stored) => {
                     check_dimensions(probe.query().len(), stored.len())?;
                     Ok(Some(probe.distance(stored.bytes())))
+                }
+                ValueRef::Logical(half) if data_type.is_dense_vector() => {
+                    let mut elements = Vec::new();
+                    halfvec::widen_into(half.datum().bytes(), &mut elements);
+                    check_dimensions(probe.query().len(), elements.len())?;
+                    Ok(Some(probe.distance(bytes_of(&elements))))
                 }
                 ValueRef::Null => Ok(None),
                 _ => Err(Failure::internal("a ranking column is not a vector")),

@@ -7,6 +7,7 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
+use nodedb_types::datatype::table::{bit, halfvec, sparsevec};
 use nodedb_types::datatype::{LogicalType, RowType};
 use nodedb_types::geo::Kind;
 use nodedb_types::limits::COLUMNS_MAX;
@@ -292,6 +293,14 @@ fn index(fields: &mut Fields<'_>) -> Result<Index> {
 
 /// In the tag of a type: the column holds arrays of it.
 const OF_ARRAY: u8 = 1 << 7;
+/// The logical types that can have a length, in the order of the tags that they have with one.
+const WITH_LENGTH: [DataType; 4] = [
+    bit::BIT,
+    bit::VARBIT,
+    halfvec::HALFVEC,
+    sparsevec::SPARSEVEC,
+];
+const WITH_LENGTH_FROM: u8 = 40;
 
 /// A tag (1) and a modifier (4): for numeric precision and scale plus 1, for varchar its limit
 /// plus 1, for char its length, for a vector its dimension plus 1, for shapes their kind; 0 for none. An
@@ -330,6 +339,13 @@ fn tag_and_modifier(data_type: DataType) -> (u8, u32) {
         DataType::Char(length) => (19, length),
         DataType::Logical(logical) if logical.is_enum() => (32, logical.oid()),
         DataType::Record(row) => (33, row.oid()),
+        DataType::Logical(_) if let Some(length) = data_type.length() => {
+            let at = WITH_LENGTH
+                .iter()
+                .position(|of| *of == data_type.without_length());
+            let at = at.expect("every logical type with a length has a tag");
+            (WITH_LENGTH_FROM + at as u8, length)
+        }
         DataType::Logical(logical) => (20, logical.oid()),
         DataType::Array(element) => {
             let (tag, modifier) = tag_and_modifier(element.into());
@@ -395,6 +411,12 @@ fn plain_type(tag: u8, modifier: u32) -> Result<DataType> {
         ),
         32 => DataType::Logical(LogicalType::unlinked_enum(modifier)),
         33 => DataType::Record(RowType::unlinked(modifier)),
+        WITH_LENGTH_FROM..
+            if let Some(of) = WITH_LENGTH.get(usize::from(tag - WITH_LENGTH_FROM)) =>
+        {
+            of.with_length(modifier)
+                .ok_or_else(|| malformed("a type's modifier"))?
+        }
         _ => return Err(malformed("an unknown type")),
     })
 }

@@ -325,7 +325,7 @@ fn parameter(json: &Json, data_type: &DataType) -> Result<Value> {
         },
         Json::String(text) => text.clone(),
         Json::Bool(_) | Json::Number(_) => json.to_string(),
-        Json::Array(_) if matches!(data_type, DataType::Vector(_)) => json.to_string(),
+        Json::Array(_) if data_type.is_dense_vector() => json.to_string(),
         Json::Array(items) if let DataType::Array(element) = data_type => {
             let items = items.iter().map(|item| parameter(item, &(*element).into()));
             let items = items.collect::<Result<Vec<Value>>>()?;

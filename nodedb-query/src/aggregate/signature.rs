@@ -1,5 +1,6 @@
 //! Argument and result types of aggregates.
 
+use nodedb_types::datatype::table::bit::is_bit_string;
 use nodedb_types::datatype::table::json::JSON;
 use nodedb_types::{DataType, Failure, Result};
 
@@ -68,7 +69,7 @@ pub(super) fn sum(given: &Given) -> Result<Signature> {
             unary(widest, widest)
         }
         float @ (DataType::Float4 | DataType::Float8) => unary(DataType::Float8, float),
-        vector @ DataType::Vector(_) => unary(vector, vector),
+        vector if vector.is_dense_vector() => unary(vector, vector),
         t if casts_implicitly(t, DataType::Interval) => {
             unary(DataType::Interval, DataType::Interval)
         }
@@ -78,7 +79,7 @@ pub(super) fn sum(given: &Given) -> Result<Signature> {
 
 pub(super) fn average(given: &Given) -> Result<Signature> {
     match given.single()? {
-        vector @ DataType::Vector(_) => unary(vector, vector),
+        vector if vector.is_dense_vector() => unary(vector, vector),
         t if casts_implicitly(t, DataType::Interval) => {
             unary(DataType::Interval, DataType::Interval)
         }
@@ -99,6 +100,7 @@ pub(super) fn statistic(given: &Given) -> Result<Signature> {
 pub(super) fn bitwise(given: &Given) -> Result<Signature> {
     match given.single()? {
         t if is_integer(t) => unary(t, t),
+        t if is_bit_string(t) => Err(Failure::unsupported("this aggregate over bit strings")),
         _ => Err(given.undefined()),
     }
 }

@@ -1,5 +1,6 @@
 //! Binds and types scalar expressions.
 
+use nodedb_types::datatype::table::bit::BIT;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 
@@ -84,6 +85,11 @@ impl Binder<'_> {
             E::CompoundIdentifier(parts) => self.column(parts),
             E::Nested(inner) => self.expr(inner),
             E::Value(value) => self.literal(value),
+            // Before a literal, `bit` has no length.
+            E::TypedString(typed) if typed.data_type == ast::DataType::Bit(None) => {
+                let text = self.literal(&typed.value)?;
+                self.coerce(text, BIT)
+            }
             E::TypedString(typed) => self.cast(&E::Value(typed.value.clone()), &typed.data_type),
             E::Interval(interval) => self.interval(interval),
             E::BinaryOp { left, op, right } => self.binary(left, op, right),
@@ -264,11 +270,20 @@ impl Binder<'_> {
 
     fn literal(&mut self, value: &ast::ValueWithSpan) -> Result<Expr> {
         let position = self.position(value.span).unwrap_or(0);
+        let bits = |base: char, digits: &str| {
+            let bits = nodedb_types::text::parse(&format!("{base}{digits}"), &BIT);
+            Ok(Expr::Constant(
+                bits.map_err(|f| self.at(f, value.span))?,
+                BIT,
+            ))
+        };
         match &value.value {
             ast::Value::Number(text, _) => number(text).map_err(|f| self.at(f, value.span)),
             ast::Value::Boolean(value) => Ok(Expr::bool(*value)),
             ast::Value::Null => Ok(Expr::Unknown(Unknown::Null)),
             ast::Value::Placeholder(name) => self.placeholder(name),
+            ast::Value::SingleQuotedByteStringLiteral(digits) => bits('b', digits),
+            ast::Value::HexStringLiteral(digits) => bits('x', digits),
             other => Ok(Expr::Unknown(Unknown::Text(string_value(other)?, position))),
         }
     }

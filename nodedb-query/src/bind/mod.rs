@@ -64,6 +64,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_bridge::plan::GetRow;
 use nodedb_types::budget;
+use nodedb_types::datatype::table::bit::is_bit_string;
 use nodedb_types::name::SearchPath;
 use nodedb_types::schema::View;
 use nodedb_types::{
@@ -608,7 +609,9 @@ impl<'a> Binder<'a> {
                 if let Some(moment) = self.named_moment(&text, to)? {
                     return Ok(moment);
                 }
-                let value = if explicit && matches!(to, DataType::Text(_) | DataType::Char(_)) {
+                let is_cut =
+                    matches!(to, DataType::Text(_) | DataType::Char(_)) || is_bit_string(to);
+                let value = if explicit && is_cut {
                     crate::expr::cast::cast(Value::Text(text), &to, true)
                 } else {
                     nodedb_types::text::parse_in(&text, &to, &self.context.session.time_zone)
@@ -715,7 +718,7 @@ pub(crate) fn numeric_type(n: &nodedb_types::numeric::Numeric) -> DataType {
 /// must not be rounded or cut to fit them.
 fn unsized_type(data_type: DataType) -> DataType {
     match data_type {
-        DataType::Numeric(_) | DataType::Text(_) => plain(data_type),
+        DataType::Numeric(_) | DataType::Text(_) | DataType::Logical(_) => plain(data_type),
         other => other,
     }
 }

@@ -115,7 +115,7 @@ impl Binder<'_> {
             (Some(t), None) | (None, Some(t)) => match t {
                 // A literal beside a numeric keeps its own digits.
                 DataType::Numeric(_) => DataType::Numeric(None),
-                DataType::Text(_) => DataType::Text(None),
+                DataType::Text(_) | DataType::Logical(_) => plain(t),
                 other => other,
             },
             (Some(a), Some(b)) => {

@@ -218,7 +218,7 @@ impl Binder<'_> {
 
     fn name_in(&mut self, registry: Registry, oid: Expr) -> Result<Expr> {
         if registry == Registry::Type {
-            let no_modifier = Expr::Constant(Value::Int4(-1), DataType::Int4);
+            let no_modifier = Expr::Constant(Value::Null, DataType::Int4);
             return self.format_type(oid, no_modifier);
         }
         let [names, oids] = constants(lists(self.shown_names(registry))?);

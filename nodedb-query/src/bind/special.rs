@@ -3,7 +3,7 @@
 
 use nodedb_bridge::op::text::{self, TextFunction};
 use nodedb_types::datatype::PRECISION_MAX;
-use nodedb_types::datatype::table::{json, time, timetz};
+use nodedb_types::datatype::table::{bit, json, time, timetz};
 use nodedb_types::geo::Kind;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, limits};
 use sqlparser::ast::{self, Spanned};
@@ -49,6 +49,11 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
         }
         T::Char(length) | T::Character(length) => {
             DataType::Char(characters(length.as_ref())?.unwrap_or(1))
+        }
+        T::Bit(length) => with_length(bit::BIT, length.unwrap_or(1).into())?,
+        T::BitVarying(None) | T::VarBit(None) => bit::VARBIT,
+        T::BitVarying(Some(length)) | T::VarBit(Some(length)) => {
+            with_length(bit::VARBIT, (*length).into())?
         }
         T::Bytea => DataType::Bytea,
         T::Uuid => DataType::Uuid,
@@ -126,29 +131,10 @@ fn characters(length: Option<&ast::CharacterLength>) -> Result<Option<u32>> {
 fn custom(name: &ast::ObjectName, modifiers: &[String]) -> Result<DataType> {
     let (_, name, _) = schema_and_name(name)?;
     Ok(match (name.as_str(), modifiers) {
-        ("vector", []) => DataType::Vector(None),
-        ("vector", [n]) => {
-            let n: usize = n.parse().map_err(|_| bad_modifier("vector"))?;
-            if n == 0 {
-                return Err(Failure::new(
-                    SqlState::InvalidParameterValue,
-                    "dimensions for type vector must be at least 1",
-                ));
-            }
-            match u16::try_from(n) {
-                Ok(n) if usize::from(n) <= limits::VECTOR_DIMENSIONS_MAX => {
-                    DataType::Vector(Some(n))
-                }
-                _ => {
-                    return Err(Failure::new(
-                        SqlState::InvalidParameterValue,
-                        format!(
-                            "dimensions for type vector cannot exceed {}",
-                            limits::VECTOR_DIMENSIONS_MAX
-                        ),
-                    ));
-                }
-            }
+        (name @ ("vector" | "halfvec" | "sparsevec" | "bit" | "varbit"), [length, more @ ..]) => {
+            let of = DataType::from_spelling(name).filter(|_| more.is_empty());
+            let of = of.ok_or_else(|| bad_modifier(name))?;
+            with_length(of, length.parse().map_err(|_| bad_modifier(name))?)?
         }
         ("geometry", modifiers) => DataType::Geometry(shape(modifiers, false)?),
         ("geography", modifiers) => DataType::Geography(shape(modifiers, true)?),
@@ -167,7 +153,7 @@ fn custom(name: &ast::ObjectName, modifiers: &[String]) -> Result<DataType> {
         ("name" | "varchar" | "char", []) => DataType::Text(None),
         (
             "money" | "xml" | "inet" | "cidr" | "macaddr" | "point" | "tsvector" | "tsquery"
-            | "hstore" | "citext" | "bit" | "varbit" | "halfvec" | "sparsevec",
+            | "hstore" | "citext",
             _,
         ) => return Err(Failure::unsupported(format!("the type {name}"))),
         (name, modifiers) => match DataType::from_spelling(name) {
@@ -179,6 +165,23 @@ fn custom(name: &ast::ObjectName, modifiers: &[String]) -> Result<DataType> {
                 ));
             }
         },
+    })
+}
+
+/// A type of vectors or bit strings with its length. 22023 if it is out of range.
+fn with_length(of: DataType, length: i128) -> Result<DataType> {
+    let sized = u32::try_from(length).ok().and_then(|n| of.with_length(n));
+    sized.ok_or_else(|| {
+        let what = match bit::is_bit_string(of) {
+            true => "length",
+            false => "dimensions",
+        };
+        let bound = match of.length_max() {
+            Some(max) if length > 0 => format!("cannot exceed {max}"),
+            _ => "must be at least 1".to_owned(),
+        };
+        let message = format!("{what} for type {} {bound}", of.catalog_name());
+        Failure::new(SqlState::InvalidParameterValue, message)
     })
 }
 

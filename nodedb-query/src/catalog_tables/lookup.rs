@@ -486,7 +486,7 @@ fn sized(data_type: DataType, modifier: i32) -> DataType {
             let element = Element::of(sized(element.into(), modifier));
             element.map_or(data_type, DataType::Array)
         }
-        DataType::Vector(_) if modifier > 0 => DataType::Vector(u16::try_from(modifier).ok()),
+        other if let Some(sized) = other.with_length(modifier as u32) => sized,
         other if modifier >= 0 => other.with_precision(modifier as u8).unwrap_or(other),
         other => other,
     }

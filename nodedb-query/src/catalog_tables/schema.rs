@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_types::access::{Access, ObjectKind, Privilege, Privileges};
+use nodedb_types::datatype::table::bit::is_bit_string;
 use nodedb_types::schema::{Identity, View};
 use nodedb_types::sequence::Sequence;
 use nodedb_types::view::CheckOption;
@@ -168,6 +169,11 @@ pub(super) fn sizes(data_type: DataType) -> [Value; 5] {
     };
     match data_type {
         DataType::Text(Some(n)) | DataType::Char(n @ 1..) => {
+            [int(n as i32), NULL, NULL, NULL, NULL]
+        }
+        bits if is_bit_string(bits)
+            && let Some(n) = bits.length() =>
+        {
             [int(n as i32), NULL, NULL, NULL, NULL]
         }
         DataType::Int2 => number(16, 2, 0),

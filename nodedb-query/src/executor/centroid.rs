@@ -1,4 +1,4 @@
-//! `sum(vector)` and `avg(vector)`, element by element, in double precision.
+//! `sum` and `avg` of `vector` and `halfvec`, element by element, in double precision.
 
 use std::sync::Arc;
 
@@ -9,10 +9,12 @@ use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
 use nodedb_types::arrow_map::{arrow_type, value_at};
+use nodedb_types::vector::as_elements;
 use nodedb_types::{DataType, Failure, SqlState, Value};
 
 use super::error::wrap;
 use crate::expr::builder::array_of;
+use crate::function::vector::computed_halfvec;
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Centroid {
@@ -110,9 +112,9 @@ impl Total {
 
     /// Adds the vector of a row, unless it is NULL.
     pub(super) fn push(&mut self, values: &ArrayRef, row: usize) -> Result<()> {
-        match value_at(values, row, &self.of).map_err(wrap)? {
-            Value::Vector(vector) => self.add(vector.iter().map(|x| f64::from(*x)), 1),
-            _ => Ok(()),
+        match as_elements(&value_at(values, row, &self.of).map_err(wrap)?) {
+            Some(vector) => self.add(vector.iter().map(|x| f64::from(*x)), 1),
+            None => Ok(()),
         }
     }
 
@@ -139,7 +141,10 @@ impl Total {
                 "value out of range: overflow",
             )));
         }
-        Ok(Value::Vector(elements))
+        match self.of {
+            DataType::Vector(_) => Ok(Value::Vector(elements)),
+            _ => computed_halfvec(&elements).map_err(wrap),
+        }
     }
 }
 

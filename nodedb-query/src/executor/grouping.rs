@@ -349,7 +349,7 @@ fn function(call: &AggregateCall) -> Arc<AggregateUDF> {
     match call.kind {
         AggregateKind::CountStar | AggregateKind::Count => aggregates::count::count_udaf(),
         AggregateKind::Sum | AggregateKind::Avg
-            if matches!(argument, Some(DataType::Vector(_))) =>
+            if argument.is_some_and(DataType::is_dense_vector) =>
         {
             centroid::of(call.kind == AggregateKind::Avg, call.returns)
         }

@@ -131,10 +131,9 @@ fn subquery_of(e: &Expr) -> Option<&Subquery> {
 fn dimensions_of(e: &Expr) -> Option<usize> {
     match e {
         Expr::Cast { operand, .. } => dimensions_of(operand),
-        Expr::Column {
-            data_type: DataType::Vector(Some(n)),
-            ..
-        } => Some(usize::from(*n)),
+        Expr::Column { data_type, .. } if data_type.is_dense_vector() => {
+            data_type.length().map(|n| n as usize)
+        }
         _ => None,
     }
 }
@@ -372,7 +371,10 @@ pub(super) struct Apart {
 fn like(data_type: DataType, dimensions: Option<usize>) -> Option<Value> {
     let place = |srid| Geometry::point(0.0, 0.0, srid).map(|place| place.to_ewkb());
     match data_type {
-        DataType::Vector(_) => Some(Value::Vector(vec![1.0; dimensions?])),
+        _ if data_type.is_dense_vector() => {
+            let ones = Value::Vector(vec![1.0; dimensions?]);
+            ones.coerce(&data_type.without_length()).ok()
+        }
         DataType::Geography(_) => place(SRID_WGS84).map(Value::Geography).ok(),
         DataType::Geometry(_) => place(0).map(Value::Geometry).ok(),
         _ => None,

@@ -1,13 +1,16 @@
 //! Casts between types, one value at a time, as PostgreSQL does them.
 
+use nodedb_types::datatype::table::bit::{BIT, Bits, VARBIT, is_bit_string};
 use nodedb_types::geo::Geometry;
 use nodedb_types::numeric::Numeric;
 use nodedb_types::value::Array;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, vector};
+use nodedb_types::vector::elements;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::types::plain;
+use crate::function::{bit, vector};
 
-/// Converts a value to `to`. An explicit cast cuts text to length, where an assignment fails;
+/// Converts a value to `to`. An explicit cast cuts text and bits to length, where an assignment fails;
 /// otherwise the two agree.
 pub(crate) fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value> {
     if explicit && let DataType::Text(Some(limit)) = to {
@@ -29,7 +32,14 @@ pub(crate) fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value>
     match (value, to) {
         (Value::Null, _) => Ok(Value::Null),
         (value @ Value::Text(_), DataType::Text(_) | DataType::Char(_)) => value.coerce(to),
+        (Value::Text(text), to) if explicit && is_bit_string(*to) => {
+            bit::cast_to(&nodedb_types::text::parse(&text, &VARBIT)?, *to)
+        }
         (Value::Text(text), to) => nodedb_types::text::parse(&text, to),
+        (value, to) if explicit && is_bit_string(*to) => bit::cast_to(&value, *to),
+        (Value::Logical(bits), DataType::Int4 | DataType::Int8) if bits.data_type() == BIT => {
+            bit::cast_to_integer(Bits(bits.datum().bytes()), *to)
+        }
         (Value::Array(array), DataType::Array(element)) if array.element() != *element => {
             let to = DataType::from(*element);
             let items = array.items()?.into_iter();
@@ -40,7 +50,14 @@ pub(crate) fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value>
             let converted = row.converted(*to, |field, to| cast(field, to, explicit));
             converted.map(Value::Record)
         }
-        (Value::Array(array), DataType::Vector(_)) => vector_of(&array)?.coerce(to),
+        (Value::Array(array), to) if vector::is_vector(*to) => vector::cast_from_array(&array, to),
+        (value, DataType::Array(_))
+            if value
+                .data_type_hint()
+                .is_some_and(DataType::is_dense_vector) =>
+        {
+            vector::cast_to_array(&elements(&value)?)?.coerce(to)
+        }
         (Value::Bool(b), DataType::Int4) => Ok(Value::Int4(i32::from(b))),
         (Value::Int4(i), DataType::Bool) => Ok(Value::Bool(i != 0)),
         // Text of a bool is a word here, unlike in its output form.
@@ -74,22 +91,6 @@ pub(crate) fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value>
         }
         (value, to) => value.coerce(to),
     }
-}
-
-/// An array of numbers as a vector.
-fn vector_of(array: &Array) -> Result<Value> {
-    let element = |item: Value| match item.coerce(&DataType::Float4)? {
-        Value::Float4(element) => Ok(element),
-        _ => Err(Failure::new(
-            SqlState::NullValueNotAllowed,
-            "array must not contain nulls",
-        )),
-    };
-    let elements = array.items()?.into_iter().map(element);
-    let elements = elements.collect::<Result<Vec<f32>>>()?;
-    vector::check_length(elements.len())?;
-    vector::check_elements(&elements)?;
-    Ok(Value::Vector(elements))
 }
 
 /// `'5'::jsonb::int`: the JSON number or bool itself, nothing else.

@@ -4,22 +4,27 @@
 //! Numbers of known scale keep it (`numeric(p, s)` inside the engine), so that sums and products
 //! print the digits that PostgreSQL prints.
 
+use nodedb_types::datatype::table::bit::{BIT, VARBIT, is_bit_string};
 use nodedb_types::datatype::{Cast, RowType};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState};
+
+use crate::function::vector::is_vector;
 
 /// A type without length, precision, dimension or subtype.
 pub(crate) fn plain(data_type: DataType) -> DataType {
     match data_type {
         DataType::Numeric(_) => DataType::Numeric(None),
         DataType::Text(_) | DataType::Char(_) => DataType::Text(None),
-        DataType::Vector(_) => DataType::Vector(None),
+        DataType::Vector(_) | DataType::Logical(_) => data_type.without_length(),
         DataType::Geometry(_) => DataType::Geometry(None),
         DataType::Geography(_) => DataType::Geography(None),
         DataType::Array(element) => DataType::Array(match element {
             Element::Numeric(_) => Element::Numeric(None),
             Element::Text(_) | Element::Char(_) => Element::Text(None),
-            Element::Vector(_) => Element::Vector(None),
+            Element::Vector(_) | Element::Logical(_) => {
+                Element::of(DataType::from(element).without_length()).unwrap_or(element)
+            }
             Element::Geometry(_) => Element::Geometry(None),
             Element::Geography(_) => Element::Geography(None),
             other => other,
@@ -134,6 +139,9 @@ pub(crate) fn comparison_type(left: DataType, right: DataType) -> Option<DataTyp
     if let (Some(a), Some(b)) = (time_rank(left), time_rank(right)) {
         return Some(if a > b { left } else { right });
     }
+    if is_bit_string(left) && is_bit_string(right) && plain(left) != plain(right) {
+        return Some(VARBIT);
+    }
     (plain(left) == plain(right) || casts_implicitly(left, right))
         .then(|| plain(right))
         .or_else(|| casts_implicitly(right, left).then(|| plain(left)))
@@ -217,6 +225,8 @@ pub(crate) fn casts_explicitly(from: DataType, to: DataType) -> bool {
         (from, to),
         (DataType::Bool, DataType::Int4)
             | (DataType::Int4, DataType::Bool)
+            | (DataType::Int4 | DataType::Int8, BIT)
+            | (BIT, DataType::Int4 | DataType::Int8)
             | (DataType::Geography(_), DataType::Geometry(_))
             | (
                 DataType::Geography(_) | DataType::Geometry(_),
@@ -235,8 +245,10 @@ pub fn casts_on_assignment(from: DataType, to: DataType) -> bool {
     if let (DataType::Array(from), DataType::Array(to)) = (from, to) {
         return casts_on_assignment(from.into(), to.into());
     }
-    if let (DataType::Array(element), DataType::Vector(_)) = (from, to) {
-        return is_number(element.into());
+    match (from, to) {
+        (DataType::Array(element), _) if is_vector(to) => return is_number(element.into()),
+        (_, DataType::Array(Element::Float4)) if from.is_dense_vector() => return true,
+        _ => {}
     }
     casts_implicitly(from, to)
         || (is_number(from) && is_number(to))

@@ -4,8 +4,10 @@
 
 /// Ascending.
 static ABSENT: &[&str] = &[
+    "array_to_halfvec",
+    "array_to_sparsevec",
     "array_to_tsvector",
-    "binary_quantize",
+    "array_to_vector",
     "box",
     "circle",
     "convert",
@@ -123,6 +125,9 @@ static ABSENT: &[&str] = &[
     "tsrange",
     "tstzrange",
     "unistr",
+    "vector_accum",
+    "vector_avg",
+    "vector_combine",
     "websearch_to_tsquery",
     "xmlagg",
     "xpath",

@@ -115,7 +115,7 @@ fn position(input: &[u8], part: &[u8]) -> i32 {
 }
 
 /// The position of a byte or bit. 2202E beyond the last.
-fn index(n: i64, length: usize) -> Result<usize> {
+pub(super) fn index(n: i64, length: usize) -> Result<usize> {
     let bad = || {
         Failure::new(
             SqlState::ArraySubscriptError,

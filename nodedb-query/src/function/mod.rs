@@ -9,6 +9,7 @@ pub(crate) mod absent;
 mod advisory;
 pub(crate) mod arithmetic;
 pub(crate) mod array;
+pub(crate) mod bit;
 mod bytes;
 pub(crate) mod compare;
 mod crypto;
@@ -52,7 +53,7 @@ pub(crate) mod time_bucket;
 mod trigonometry;
 pub(crate) mod user_type;
 mod uuid;
-mod vector;
+pub(crate) mod vector;
 pub(crate) mod zone;
 
 pub(crate) use json::{jsonb_of, key_of};
@@ -363,6 +364,10 @@ static TABLES: &[&[Function]] = &[
     json_edit::FUNCTIONS,
     null::FUNCTIONS,
     notification::FUNCTIONS,
+    bit::FUNCTIONS,
+    vector::VECTOR_DISTANCES,
+    vector::HALFVEC_DISTANCES,
+    vector::SPARSEVEC_DISTANCES,
     vector::FUNCTIONS,
     spatial::FUNCTIONS,
     array::FUNCTIONS,

@@ -1,5 +1,6 @@
 //! System information functions, and helpers of catalog queries.
 
+use nodedb_types::datatype::table::bit::BIT;
 use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
 
 use super::{
@@ -52,6 +53,10 @@ fn format_type(values: &[Value]) -> Result<Value> {
         && matches!(modifier, Value::Int4(-1) | Value::Int8(-1))
     {
         return text(DataType::BPCHAR.name());
+    }
+    // `bit` would be read as `bit(1)`, so it has quotes unless the modifier is not given.
+    if *oid == i64::from(BIT.oid()) && modifier.is_null() {
+        return text(BIT.plain_name());
     }
     let modifier = match modifier {
         Value::Int4(m) => i64::from(*m),

@@ -128,9 +128,7 @@ fn is_partial(call: &AggregateCall) -> bool {
         | AggregateKind::Count
         | AggregateKind::BoolAnd
         | AggregateKind::BoolOr => true,
-        AggregateKind::Sum | AggregateKind::Avg => {
-            !matches!(argument, None | Some(DataType::Vector(_)))
-        }
+        AggregateKind::Sum | AggregateKind::Avg => argument.is_some_and(|of| !of.is_dense_vector()),
         AggregateKind::Min | AggregateKind::Max => matches!(
             argument.map(|of| of.physical()),
             Some(

@@ -44,7 +44,7 @@ pub fn value_at(array: &dyn Array, row: usize, data_type: &DataType) -> Result<V
         Physical::Numeric(size) => Value::Numeric(numeric(array, row, size.is_some())?),
         Physical::Text => Value::Text(text(array, row)?.to_owned()).with_type(data_type),
         Physical::Jsonb => Value::Jsonb(text(array, row)?.to_owned()),
-        Physical::Bytea => Value::Bytea(bytes(array, row)?.to_vec()),
+        Physical::Bytea => Value::Bytea(bytes(array, row)?.to_vec()).with_type(data_type),
         Physical::Geometry => Value::Geometry(bytes(array, row)?.to_vec()),
         Physical::Geography => Value::Geography(bytes(array, row)?.to_vec()),
         Physical::Array(element) => {

@@ -3,10 +3,10 @@
 
 use std::borrow::Cow;
 
+use super::table::bit::BIT;
 use super::table::{ArrayDefinition, TYPES};
 use super::{LogicalType, RowType};
 use crate::geo::{Kind, SRID_WGS84};
-use crate::limits::VECTOR_DIMENSIONS_MAX;
 use crate::numeric::DIGITS_MAX;
 use crate::value::{DataType, Element};
 
@@ -33,6 +33,9 @@ pub mod oid {
     pub const VECTOR: u32 = 16385;
     pub const GEOMETRY: u32 = 16386;
     pub const GEOGRAPHY: u32 = 16387;
+    /// That of the array type is one more, also for `sparsevec`.
+    pub const HALFVEC: u32 = 16400;
+    pub const SPARSEVEC: u32 = 16402;
     pub const VARCHAR_ARRAY: u32 = 1015;
     pub const RECORD: u32 = 2249;
     /// Types that users define, and the row types of relations, have OIDs from here on.
@@ -61,7 +64,11 @@ impl DataType {
             DataType::Char(0) => self.catalog_name().into_owned(),
             DataType::Char(length) => format!("character({length})"),
             DataType::Rounded(of, digits) => of.name(*digits),
-            DataType::Vector(Some(dimensions)) => format!("vector({dimensions})"),
+            sized if let Some(length) = sized.length() => {
+                format!("{}({length})", sized.plain_name())
+            }
+            // Without quotes it means `bit(1)`.
+            &BIT => "\"bit\"".to_owned(),
             DataType::Geometry(Some(kind)) => format!("geometry({})", kind.name()),
             DataType::Geography(Some(kind)) => format!("geography({},{SRID_WGS84})", kind.name()),
             DataType::Array(element) => format!("{}[]", DataType::from(*element).name()),
@@ -145,7 +152,7 @@ impl DataType {
             DataType::Text(Some(limit)) | DataType::Char(limit @ 1..) => i32::try_from(*limit)
                 .unwrap_or(i32::MAX)
                 .saturating_add(MODIFIER_OFFSET),
-            DataType::Vector(Some(dimensions)) => i32::from(*dimensions),
+            sized if let Some(length) = sized.length() => length as i32,
             DataType::Geometry(Some(kind)) => spatial(0, *kind),
             DataType::Geography(Some(kind)) => spatial(SRID_WGS84, *kind),
             DataType::Array(element) => DataType::from(*element).type_modifier(),
@@ -161,7 +168,9 @@ impl DataType {
             DataType::Text(Some(limit)) => format!("varchar({limit})"),
             DataType::Char(length @ 1..) => format!("char({length})"),
             DataType::Rounded(_, digits) => format!("{}({digits})", self.catalog_name()),
-            DataType::Vector(Some(dimensions)) => format!("vector({dimensions})"),
+            sized if let Some(length) = sized.length() => {
+                format!("{}({length})", sized.catalog_name())
+            }
             DataType::Geometry(Some(kind)) | DataType::Geography(Some(kind)) => {
                 format!(
                     "{}({})",
@@ -214,10 +223,8 @@ impl DataType {
             ("time" | "timetz" | "timestamp" | "timestamptz" | "interval", Some(digits)) => {
                 DataType::from_spelling(name)?.with_precision(digits.parse().ok()?)?
             }
-            ("vector", Some(dimensions)) => {
-                let dimensions: u16 = dimensions.parse().ok()?;
-                let valid = (1..=VECTOR_DIMENSIONS_MAX).contains(&usize::from(dimensions));
-                DataType::Vector(Some(valid.then_some(dimensions)?))
+            ("vector" | "halfvec" | "sparsevec" | "bit" | "varbit", Some(length)) => {
+                DataType::from_spelling(name)?.with_length(length.parse().ok()?)?
             }
             ("geometry", Some(kind)) => DataType::Geometry(Some(Kind::from_name(kind)?)),
             ("geography", Some(kind)) => DataType::Geography(Some(Kind::from_name(kind)?)),

@@ -5,9 +5,11 @@
 //! Values are compared and sorted by their datums.
 
 use super::enumeration::Version;
+use super::table::halfvec::HALFVEC;
 use super::table::pseudo::ENUM_DEFINITION;
 use super::{DataType, Enum, TYPES, TypeDefinition};
 use crate::failure::{Failure, Result};
+use crate::limits::VECTOR_DIMENSIONS_MAX;
 use crate::row::ValueRef;
 use crate::value::Value;
 
@@ -16,6 +18,8 @@ use crate::value::Value;
 pub enum Storage {
     Int8,
     Text,
+    /// A `bytea`, with the length that the type declares, or 0.
+    Bytes(u32),
     /// An `int8` that stands for a label.
     Enum(Version),
 }
@@ -27,18 +31,29 @@ pub struct LogicalType {
     pub(super) storage: Storage,
 }
 
-/// The stored form of a value of a logical type. `T` is `String` or `&str`.
+/// The stored form of a value of a logical type. `T` and `B` are owned or borrowed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Datum<T = String> {
+pub enum Datum<T = String, B = Box<[u8]>> {
     Int8(i64),
     Text(T),
+    Bytes(B),
 }
 
-/// A value of a logical type that is not NULL. `T` is `String` or `&str`.
+impl<'a> Datum<&'a str, &'a [u8]> {
+    /// The datum of a type that is stored as `bytea`.
+    pub fn bytes(self) -> &'a [u8] {
+        match self {
+            Datum::Bytes(bytes) => bytes,
+            _ => unreachable!("the type is stored as bytea"),
+        }
+    }
+}
+
+/// A value of a logical type that is not NULL. Its type never has a length.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct LogicalValue<T = String> {
+pub struct LogicalValue<T = String, B = Box<[u8]>> {
     of: LogicalType,
-    datum: Datum<T>,
+    datum: Datum<T, B>,
 }
 
 /// Input, output and casts of a logical type. Both input functions validate the value.
@@ -46,11 +61,11 @@ pub struct Methods {
     /// Reads the text form.
     pub input: fn(&str) -> Result<Datum>,
     /// Appends the text form.
-    pub output: fn(Datum<&str>, &mut String),
+    pub output: fn(Datum<&str, &[u8]>, &mut String),
     /// Reads PostgreSQL's binary form.
     pub receive: fn(&[u8]) -> Result<Datum>,
     /// Returns PostgreSQL's binary form.
-    pub send: fn(Datum<&str>) -> Vec<u8>,
+    pub send: fn(Datum<&str, &[u8]>) -> Vec<u8>,
     /// Casts from and to the type, except those from and to text, which every type has.
     pub casts: &'static [Cast],
 }
@@ -66,8 +81,9 @@ pub struct Cast {
 }
 
 impl Cast {
-    /// The cast between two types without modifiers, of which at least one is a logical type.
+    /// The cast between two types, of which at least one is a logical type. It does not apply a length.
     pub fn find(from: DataType, to: DataType) -> Option<&'static Cast> {
+        let (from, to) = (from.without_length(), to.without_length());
         let mut casts = [from, to].into_iter().flat_map(|side| match side {
             DataType::Logical(logical) if !logical.is_enum() => logical.methods().casts,
             _ => &[],
@@ -81,7 +97,84 @@ impl Cast {
     }
 }
 
+impl DataType {
+    /// The dimensions that a type of vectors declares, or the bits of a bit string.
+    pub fn length(self) -> Option<u32> {
+        match self {
+            DataType::Vector(dimensions) => dimensions.map(u32::from),
+            DataType::Logical(LogicalType {
+                storage: Storage::Bytes(length @ 1..),
+                ..
+            }) => Some(length),
+            _ => None,
+        }
+    }
+
+    /// The type with another [length](DataType::length). `None` if it cannot have that one.
+    pub fn with_length(self, length: u32) -> Option<DataType> {
+        if !(1..=self.length_max()?).contains(&length) {
+            return None;
+        }
+        Some(match self {
+            DataType::Logical(logical) => DataType::Logical(LogicalType {
+                storage: Storage::Bytes(length),
+                ..logical
+            }),
+            _ => DataType::Vector(u16::try_from(length).ok()),
+        })
+    }
+
+    /// The greatest [length](DataType::length) of a type that can have one.
+    pub fn length_max(self) -> Option<u32> {
+        match self {
+            DataType::Vector(_) => Some(VECTOR_DIMENSIONS_MAX as u32),
+            DataType::Logical(logical) => Some(logical.definition().length_modifier?.max),
+            _ => None,
+        }
+    }
+
+    /// The type without a [length](DataType::length). Other modifiers stay.
+    #[inline]
+    pub fn without_length(self) -> DataType {
+        match self {
+            DataType::Vector(_) => DataType::Vector(None),
+            DataType::Logical(logical) => DataType::Logical(logical.without_length()),
+            other => other,
+        }
+    }
+
+    /// Whether it is `vector` or `halfvec`.
+    pub fn is_dense_vector(self) -> bool {
+        matches!(self.without_length(), DataType::Vector(_) | HALFVEC)
+    }
+}
+
 impl LogicalType {
+    pub(super) const fn of_bytes(oid: u32) -> LogicalType {
+        LogicalType {
+            oid,
+            storage: Storage::Bytes(0),
+        }
+    }
+
+    #[inline]
+    fn without_length(self) -> LogicalType {
+        match self.storage {
+            Storage::Bytes(_) => LogicalType::of_bytes(self.oid),
+            _ => self,
+        }
+    }
+
+    /// Fails unless a value of this type has the length that the type declares.
+    pub(crate) fn check_length(self, value: Value) -> Result<Value> {
+        if let (Storage::Bytes(length @ 1..), Value::Logical(own)) = (self.storage, &value)
+            && let Some(modifier) = self.definition().length_modifier
+        {
+            (modifier.check)(own.datum().bytes(), length as usize)?;
+        }
+        Ok(value)
+    }
+
     pub fn is_enum(self) -> bool {
         matches!(self.storage, Storage::Enum(_))
     }
@@ -121,7 +214,7 @@ impl LogicalType {
         if self.is_enum() {
             return self.as_enum()?.input(text);
         }
-        (self.methods().input)(text).map(|datum| self.value(datum))
+        self.check_length(self.value((self.methods().input)(text)?))
     }
 
     /// Reads PostgreSQL's binary form of a value.
@@ -129,15 +222,16 @@ impl LogicalType {
         if self.is_enum() {
             return self.input(&String::from_utf8_lossy(bytes));
         }
-        (self.methods().receive)(bytes).map(|datum| self.value(datum))
+        self.check_length(self.value((self.methods().receive)(bytes)?))
     }
 
     pub(super) fn value(self, datum: Datum) -> Value {
-        Value::Logical(LogicalValue { of: self, datum })
+        let of = self.without_length();
+        Value::Logical(LogicalValue { of, datum })
     }
 }
 
-impl<T: AsRef<str>> LogicalValue<T> {
+impl<T: AsRef<str>, B: AsRef<[u8]>> LogicalValue<T, B> {
     pub fn logical_type(&self) -> LogicalType {
         self.of
     }
@@ -146,10 +240,11 @@ impl<T: AsRef<str>> LogicalValue<T> {
         DataType::Logical(self.of)
     }
 
-    pub fn datum(&self) -> Datum<&str> {
+    pub fn datum(&self) -> Datum<&str, &[u8]> {
         match &self.datum {
             Datum::Int8(number) => Datum::Int8(*number),
             Datum::Text(text) => Datum::Text(text.as_ref()),
+            Datum::Bytes(bytes) => Datum::Bytes(bytes.as_ref()),
         }
     }
 
@@ -157,7 +252,7 @@ impl<T: AsRef<str>> LogicalValue<T> {
     pub fn number(&self) -> Option<i64> {
         match self.datum {
             Datum::Int8(number) => Some(number),
-            Datum::Text(_) => None,
+            Datum::Text(_) | Datum::Bytes(_) => None,
         }
     }
 
@@ -166,6 +261,7 @@ impl<T: AsRef<str>> LogicalValue<T> {
         match self.datum() {
             Datum::Int8(_) => size_of::<i64>(),
             Datum::Text(text) => text.len(),
+            Datum::Bytes(bytes) => bytes.len(),
         }
     }
 
@@ -192,7 +288,7 @@ impl<T: AsRef<str>> LogicalValue<T> {
         (self.of.methods().send)(self.datum())
     }
 
-    pub(crate) fn borrowed(&self) -> LogicalValue<&str> {
+    pub(crate) fn borrowed(&self) -> LogicalValue<&str, &[u8]> {
         LogicalValue {
             of: self.of,
             datum: self.datum(),
@@ -203,6 +299,7 @@ impl<T: AsRef<str>> LogicalValue<T> {
         self.of.value(match self.datum() {
             Datum::Int8(number) => Datum::Int8(number),
             Datum::Text(text) => Datum::Text(text.to_owned()),
+            Datum::Bytes(bytes) => Datum::Bytes(bytes.into()),
         })
     }
 
@@ -211,6 +308,7 @@ impl<T: AsRef<str>> LogicalValue<T> {
         match self.datum() {
             Datum::Int8(number) => ValueRef::Int8(number),
             Datum::Text(text) => ValueRef::Text(text),
+            Datum::Bytes(bytes) => ValueRef::Bytea(bytes),
         }
     }
 }
@@ -222,6 +320,7 @@ impl Value {
         match (self, data_type.unrounded()) {
             (Value::Int8(number), DataType::Logical(of)) => of.value(Datum::Int8(number)),
             (Value::Text(text), DataType::Logical(of)) => of.value(Datum::Text(text)),
+            (Value::Bytea(bytes), DataType::Logical(of)) => of.value(Datum::Bytes(bytes.into())),
             (value, _) => value,
         }
     }
@@ -234,6 +333,9 @@ impl<'a> ValueRef<'a> {
         let (of, datum) = match (self, data_type.unrounded()) {
             (ValueRef::Int8(number), DataType::Logical(of)) => (of, Datum::Int8(number)),
             (ValueRef::Text(text), DataType::Logical(of)) => (of, Datum::Text(text)),
+            (ValueRef::Bytea(bytes), DataType::Logical(of)) => {
+                (of.without_length(), Datum::Bytes(bytes))
+            }
             _ => return self,
         };
         ValueRef::Logical(LogicalValue { of, datum })

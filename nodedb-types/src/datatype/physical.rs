@@ -62,6 +62,7 @@ impl DataType {
             DataType::Logical(logical) => match logical.storage {
                 Storage::Int8 | Storage::Enum(_) => Physical::Int8,
                 Storage::Text => Physical::Text,
+                Storage::Bytes(_) => Physical::Bytea,
             },
         }
     }

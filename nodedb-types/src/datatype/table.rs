@@ -7,14 +7,19 @@
 //! [`Methods`] and its definition, and list the definition in [`TYPES`]. Its functions and operators
 //! are entries of the function table in `nodedb-query`.
 
+pub mod bit;
+pub mod halfvec;
 pub mod json;
 pub mod pseudo;
 pub mod refcursor;
+pub mod sparsevec;
 pub mod time;
 pub mod timetz;
 
 use super::{DataType, Methods, oid};
+use crate::failure::{Failure, Result};
 use crate::limits::CHARACTERS_MAX;
+use crate::sqlstate::SqlState;
 
 /// Every type. Array types are part of the definition of their element type.
 pub static TYPES: &[&TypeDefinition] = &[
@@ -41,6 +46,10 @@ pub static TYPES: &[&TypeDefinition] = &[
     &time::DEFINITION,
     &timetz::DEFINITION,
     &json::DEFINITION,
+    &bit::BIT_DEFINITION,
+    &bit::VARBIT_DEFINITION,
+    &halfvec::DEFINITION,
+    &sparsevec::DEFINITION,
     &pseudo::RECORD_DEFINITION,
     &pseudo::VOID_DEFINITION,
     &pseudo::TRIGGER_DEFINITION,
@@ -64,6 +73,14 @@ pub struct ArrayDefinition {
     pub oid: u32,
     pub name: &'static str,
     pub catalog_name: &'static str,
+}
+
+/// The length that a logical type which is stored as `bytea` can declare, as in `bit(8)`.
+#[derive(Clone, Copy)]
+pub struct LengthModifier {
+    pub max: u32,
+    /// Fails for a stored value that does not fit the length.
+    pub check: fn(&[u8], usize) -> Result<()>,
 }
 
 /// The definition of a type, independent of modifiers such as a length.
@@ -94,6 +111,7 @@ pub struct TypeDefinition {
     pub is_json: bool,
     /// Set for logical types. The other types have their forms in `text` and in the protocols.
     pub methods: Option<&'static Methods>,
+    pub length_modifier: Option<LengthModifier>,
 }
 
 impl TypeDefinition {
@@ -114,6 +132,7 @@ impl TypeDefinition {
             datetime_precision: None,
             is_json: false,
             methods: None,
+            length_modifier: None,
         }
     }
 
@@ -130,6 +149,12 @@ const fn array(oid: u32, name: &'static str, catalog: &'static str) -> Option<Ar
         name,
         catalog_name: catalog,
     })
+}
+
+/// The error for bytes that are not the binary form of a value.
+fn bad_binary(type_name: &str) -> Failure {
+    let message = format!("incorrect binary data format for type {type_name}");
+    Failure::new(SqlState::InvalidBinaryRepresentation, message)
 }
 
 impl DataType {

@@ -34,7 +34,7 @@ pub enum ValueRef<'a> {
     /// EWKB.
     Geography(&'a [u8]),
     Array(ArrayView<'a>),
-    Logical(LogicalValue<&'a str>),
+    Logical(LogicalValue<&'a str, &'a [u8]>),
     Record(RecordView<'a>),
 }
 
@@ -171,7 +171,7 @@ impl<'a> ValueRef<'a> {
             Physical::Float8 => ValueRef::Float8(f64::from_le_bytes(exactly(bytes)?)),
             Physical::Numeric(_) => ValueRef::Numeric(numeric(bytes)?),
             Physical::Text => ValueRef::Text(utf8(bytes)?).with_type(data_type),
-            Physical::Bytea => ValueRef::Bytea(bytes),
+            Physical::Bytea => ValueRef::Bytea(bytes).with_type(data_type),
             Physical::Uuid => ValueRef::Uuid(exactly(bytes)?),
             Physical::Date => ValueRef::Date(i32::from_le_bytes(exactly(bytes)?)),
             Physical::Timestamp => ValueRef::Timestamp(i64::from_le_bytes(exactly(bytes)?)),

@@ -41,12 +41,17 @@ impl Value {
             (Value::Record(record), DataType::Record(to)) => {
                 record.converted(*to, Value::coerce).map(Value::Record)
             }
-            (Value::Logical(value), to) if value.data_type() == *to => Ok(Value::Logical(value)),
+            (Value::Logical(value), DataType::Logical(of))
+                if value.data_type() == to.without_length() =>
+            {
+                of.check_length(Value::Logical(value))
+            }
             (value @ Value::Logical(_), _) | (value, DataType::Logical(_)) => {
                 match value
                     .data_type_hint()
                     .and_then(|from| Cast::find(from, *to))
                 {
+                    Some(cast) if to.length().is_some() => (cast.convert)(&value)?.coerce(to),
                     Some(cast) => (cast.convert)(&value),
                     None => Err(mismatch(&value, to)),
                 }

@@ -1,6 +1,6 @@
 //! The text form of a vector: `[1,2.5,-3e+10]`.
 
-use super::{data, too_many};
+use super::{NAME, check_element_as, check_length_as};
 use crate::failure::{Failure, Result};
 use crate::limits::VECTOR_DIMENSIONS_MAX;
 use crate::sqlstate::SqlState;
@@ -11,8 +11,13 @@ use crate::text::format_float4;
 /// 22P02 where it is not of that form, 22003 for an element beyond float4, 22000 for NaN,
 /// infinity and for no element at all, 54000 for too many.
 pub fn parse(text: &str) -> Result<Vec<f32>> {
+    parse_as(NAME, text)
+}
+
+/// The same with the name of another type in its messages.
+pub(crate) fn parse_as(name: &str, text: &str) -> Result<Vec<f32>> {
     let bad = || {
-        let message = format!("invalid input syntax for type vector: \"{text}\"");
+        let message = format!("invalid input syntax for type {name}: \"{text}\"");
         Failure::new(SqlState::InvalidTextRepresentation, message)
     };
     let Some(mut rest) = skip_blanks(text).strip_prefix('[') else {
@@ -20,20 +25,20 @@ pub fn parse(text: &str) -> Result<Vec<f32>> {
     };
     rest = skip_blanks(rest);
     if rest.starts_with(']') {
-        return Err(data("vector must have at least 1 dimension"));
+        check_length_as(name, 0)?;
     }
     let commas = rest.bytes().filter(|byte| *byte == b',').count();
     let mut elements = Vec::with_capacity((commas + 1).min(VECTOR_DIMENSIONS_MAX));
     loop {
         if elements.len() == VECTOR_DIMENSIONS_MAX {
-            return Err(too_many());
+            check_length_as(name, elements.len() + 1)?;
         }
         rest = skip_blanks(rest);
         let (x, end) = match plain_decimal(rest.as_bytes()) {
             Some(read) => read,
             None => {
                 let end = rest.bytes().position(is_end).ok_or_else(bad)?;
-                (element(&rest[..end], bad)?, end)
+                (parse_element(name, &rest[..end], bad)?, end)
             }
         };
         elements.push(x);
@@ -143,20 +148,15 @@ fn is_blank(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\n' | '\r' | '\x0b' | '\x0c')
 }
 
-fn element(token: &str, bad: impl Fn() -> Failure) -> Result<f32> {
+/// Reads one element. `bad` gives the error for a token that is no number.
+pub(crate) fn parse_element(name: &str, token: &str, bad: impl Fn() -> Failure) -> Result<f32> {
     let x: f32 = token.parse().map_err(|_| bad())?;
-    if x.is_nan() {
-        return Err(data("NaN not allowed in vector"));
+    // Digits that overflowed, and not the word itself.
+    if x.is_infinite() && token.bytes().any(|b| b.is_ascii_digit()) {
+        let message = format!("\"{token}\" is out of range for type {name}");
+        return Err(Failure::new(SqlState::NumericOutOfRange, message));
     }
-    if x.is_infinite() {
-        // Digits that overflowed, or the word itself.
-        return Err(if token.bytes().any(|b| b.is_ascii_digit()) {
-            let message = format!("\"{token}\" is out of range for type vector");
-            Failure::new(SqlState::NumericOutOfRange, message)
-        } else {
-            data("infinite value not allowed in vector")
-        });
-    }
+    check_element_as(name, x)?;
     Ok(x)
 }
 

@@ -5,6 +5,7 @@
 
 use nodedb_server::functions::{self, Argument};
 use nodedb_types::DataType;
+use nodedb_types::datatype::table::{bit, halfvec, sparsevec};
 use nodedb_types::value::Element;
 
 use super::Case;
@@ -156,6 +157,9 @@ fn value(data_type: DataType, random: &mut Random) -> String {
         DataType::Rounded(of, _) => return value(of.data_type(), random),
         DataType::Jsonb => DOCUMENTS,
         DataType::Logical(_) if data_type.is_json() => DOCUMENTS,
+        halfvec::HALFVEC => &["('[' || repeat('1,', least(#, 15999)) || '1]')"],
+        sparsevec::SPARSEVEC => &["array_fill(1, ARRAY[least(#, 16000)])", "('{1:1}/' || #)"],
+        bit::BIT | bit::VARBIT => &["repeat('1', #)", "(repeat('0', #) || '1')"],
         DataType::Logical(_) => &["left('24:00:00', #)", "left('00:00:00.000001', #)"],
         DataType::Vector(_) => &["('[' || repeat('1,', least(#, 15999)) || '1]')"],
         DataType::Geometry(_) | DataType::Geography(_) => SHAPES,

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use nodedb_bridge::op::vector::type_of_class;
+use nodedb_sql::name::relation;
 use nodedb_sql::statement::index::CreateIndex;
 use nodedb_types::comment::Comments;
 use nodedb_types::{Collection, Failure, Index, Result, SqlState};
@@ -32,15 +34,28 @@ pub async fn create_index(
         match try_create(ddl, create, &comments, stop).await {
             // Another table has taken its place while this waited.
             Err(failure) if failure.code() == SqlState::UndefinedTable && find() != before => {}
-            Ok(Outcome::Done) if is_ivfflat(create) => {
-                let message = "access method \"ivfflat\" creates an hnsw index";
-                let notice = Failure::new(SqlState::SuccessfulCompletion, message)
-                    .with_detail("\"lists\" and \"ivfflat.probes\" have no effect.")
-                    .with_hint("Set vector_recall to trade recall for speed.");
-                return Ok(Outcome::Noted(vec![notice]));
-            }
+            Ok(Outcome::Done) => return Ok(Outcome::noted(vector_notices(create))),
             created => return created,
         }
+    }
+}
+
+/// Says where a vector index is not what it would be in pgvector.
+fn vector_notices(create: &CreateIndex) -> Vec<Failure> {
+    let notice = |message: String| Failure::new(SqlState::SuccessfulCompletion, message);
+    let class = create.elements.first();
+    let class = class.and_then(|element| relation(element.operator_class.as_ref()?).ok());
+    match class.and_then(|(_, class)| type_of_class(&class)) {
+        Some(of) if !of.is_dense_vector() => vec![
+            notice(format!("an index on type {} has no graph", of.plain_name()))
+                .with_detail("Searches are exact, and compute the distance of every matching row."),
+        ],
+        _ if is_ivfflat(create) => vec![
+            notice("access method \"ivfflat\" creates an hnsw index".to_owned())
+                .with_detail("\"lists\" and \"ivfflat.probes\" have no effect.")
+                .with_hint("Set vector_recall to trade recall for speed."),
+        ],
+        _ => Vec::new(),
     }
 }
 

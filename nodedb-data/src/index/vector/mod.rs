@@ -7,6 +7,8 @@
 //!
 //! A row whose vector is NULL has no entry and no score: the query task puts it last. A vector
 //! of zeros has no direction, so its cosine distance is NaN and it comes after all others.
+//!
+//! The elements of a `halfvec` are widened to `f32`. An index of any other type than these two has no entries.
 
 mod graph;
 #[cfg(test)]
@@ -23,10 +25,12 @@ mod sweep;
 mod tests;
 mod walk;
 
+use std::borrow::Cow;
 use std::task::Poll;
 
 use nodedb_bridge::op::vector::{Options, metric_of};
 use nodedb_bridge::op::{IndexOp, IndexRank};
+use nodedb_types::datatype::table::halfvec;
 use nodedb_types::row::RowView;
 use nodedb_types::simd::distance::squared_norm;
 use nodedb_types::vector::code::{Halves, Scale, encode, half_bytes};
@@ -57,10 +61,20 @@ const POINT_PARTS: usize = 2;
 /// One column of one collection on one shard.
 pub struct Vectors {
     column: usize,
+    elements: Elements,
     pages: Pages,
     points: Points,
     graph: Graph,
     linker: Linker,
+}
+
+/// What the column has.
+#[derive(Clone, Copy)]
+enum Elements {
+    Floats,
+    Halves,
+    /// Nothing that the index can rank.
+    Other,
 }
 
 /// Where a survey stands: the surrogate to go on with.
@@ -83,15 +97,24 @@ impl Vectors {
         let [column] = index.columns[..] else {
             return Err(Failure::internal("a vector index has one column"));
         };
-        let DataType::Vector(Some(dimensions)) = collection.columns[column].data_type else {
+        let data_type = collection.columns[column].data_type;
+        let Some(length) = data_type.length() else {
             return Err(Failure::internal(
                 "a vector index needs a column of known dimensions",
             ));
         };
+        let (elements, dimensions) = match data_type.without_length() {
+            DataType::Vector(_) => (Elements::Floats, length as usize),
+            halfvec::HALFVEC => (Elements::Halves, length as usize),
+            _ => (Elements::Other, 1),
+        };
         let graph = Graph::new(Options::of(index)?, &pages);
-        let dimensions = usize::from(dimensions);
         let empty = Vectors::new(column, metric_of(index), dimensions, PAGE_BYTES, pages);
-        Ok(Vectors { graph, ..empty })
+        Ok(Vectors {
+            elements,
+            graph,
+            ..empty
+        })
     }
 
     /// With the default options.
@@ -106,6 +129,7 @@ impl Vectors {
         let code = [Scale::BYTES, half, half];
         Vectors {
             column,
+            elements: Elements::Floats,
             points: Points {
                 metric,
                 dimensions,
@@ -118,9 +142,15 @@ impl Vectors {
         }
     }
 
-    /// The indexed vector of a row, little-endian.
-    fn vector<'a>(&self, row: &RowView<'a>) -> Result<Option<&'a [u8]>> {
-        let bytes = row.column_bytes(self.column)?;
+    /// The indexed vector of a row, as little-endian `f32`.
+    fn vector<'a>(&self, row: &RowView<'a>) -> Result<Option<Cow<'a, [u8]>>> {
+        let stored = row.column_bytes(self.column)?;
+        let widened = |stored| halfvec::widen(stored).flat_map(f32::to_le_bytes).collect();
+        let bytes: Option<Cow<'a, [u8]>> = match self.elements {
+            Elements::Floats => stored.map(Cow::Borrowed),
+            Elements::Halves => stored.map(widened),
+            Elements::Other => None,
+        };
         match bytes {
             Some(bytes) if bytes.len() != self.points.dimensions * 4 => Err(Failure::new(
                 SqlState::DataCorrupted,
@@ -202,9 +232,9 @@ impl IndexMethod for Vectors {
             return self.points.codes.remove(row);
         };
         let mut code = Halves::default();
-        let scale = encode(vector, squared_norm(vector), &mut code);
+        let scale = encode(&vector, squared_norm(&vector), &mut code);
         self.graph.note_change(row, self.points.is_linkable(&scale));
-        self.points.vectors.set(row, [vector])?;
+        self.points.vectors.set(row, [&*vector])?;
         self.points.codes.set(
             row,
             [scale.to_bytes().as_flattened(), &code.coarse, &code.fine],
@@ -284,12 +314,12 @@ impl IndexMethod for Vectors {
 
     fn score(&self, ranking: &VectorRanking, row: &RowView<'_>) -> Result<Option<f64>> {
         let vector = self.vector(row)?;
-        Ok(vector.map(|vector| ranking.probe().distance(vector)))
+        Ok(vector.map(|vector| ranking.probe().distance(&vector)))
     }
 
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64> {
         let vector = self.vector(row)?;
-        Ok(vector.map_or(0, |vector| entry_hash(surrogate.get(), vector)))
+        Ok(vector.map_or(0, |vector| entry_hash(surrogate.get(), &vector)))
     }
 
     fn poll_hashes(

@@ -154,7 +154,7 @@ pub(super) fn of(call: &Call, aggregate: &AggregateCall) -> Result<Box<dyn Funct
     Ok(match aggregate.kind {
         AggregateKind::CountStar | AggregateKind::Count => framed(call, Count(Some(column))),
         AggregateKind::Sum | AggregateKind::Avg => match of {
-            DataType::Vector(_) => framed(call, Vectors::new(column, average, of)),
+            _ if of.is_dense_vector() => framed(call, Vectors::new(column, average, of)),
             DataType::Float8 => framed(call, Floats::new(column, average, returns)),
             _ if returns == DataType::Int8 => framed(call, Integers(column)),
             _ => framed(call, Exact::new(column, average, of)),

@@ -49,10 +49,10 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
     ..TypeDefinition::new(JSON, LOGICAL.oid, "json")
 };
 
-fn text_of(datum: Datum<&str>) -> &str {
+fn text_of<'a>(datum: Datum<&'a str, &[u8]>) -> &'a str {
     match datum {
         Datum::Text(text) => text,
-        Datum::Int8(_) => unreachable!("json is stored as text"),
+        _ => unreachable!("json is stored as text"),
     }
 }
 

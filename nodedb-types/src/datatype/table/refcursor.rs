@@ -25,10 +25,10 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
     ..TypeDefinition::new(REFCURSOR, 1790, "refcursor")
 };
 
-fn text_of(datum: Datum<&str>) -> &str {
+fn text_of<'a>(datum: Datum<&'a str, &[u8]>) -> &'a str {
     match datum {
         Datum::Text(text) => text,
-        Datum::Int8(_) => unreachable!("refcursor is stored as text"),
+        _ => unreachable!("refcursor is stored as text"),
     }
 }
 

@@ -77,10 +77,10 @@ pub fn interval(micros: i64) -> Interval {
     }
 }
 
-fn micros_of(datum: Datum<&str>) -> i64 {
+fn micros_of(datum: Datum<&str, &[u8]>) -> i64 {
     match datum {
         Datum::Int8(micros) => micros,
-        Datum::Text(_) => unreachable!("a time is stored as int8"),
+        _ => unreachable!("a time is stored as int8"),
     }
 }
 
@@ -104,7 +104,7 @@ const fn cast_from(from: DataType) -> Cast {
     }
 }
 
-fn output(datum: Datum<&str>, out: &mut String) {
+fn output(datum: Datum<&str, &[u8]>, out: &mut String) {
     datetime::format_interval(interval(micros_of(datum)), out);
 }
 

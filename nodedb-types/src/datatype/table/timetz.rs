@@ -121,7 +121,7 @@ fn packed(micros: i64, offset: i32) -> Datum {
     Datum::Int8(((micros - offset * 1_000_000) << OFFSET_BITS) + OFFSET_BIAS - offset)
 }
 
-fn unpacked(datum: Datum<&str>) -> (i64, i32) {
+fn unpacked(datum: Datum<&str, &[u8]>) -> (i64, i32) {
     let Datum::Int8(number) = datum else {
         unreachable!("a timetz is stored as int8");
     };
@@ -129,7 +129,7 @@ fn unpacked(datum: Datum<&str>) -> (i64, i32) {
     ((number >> OFFSET_BITS) + offset * 1_000_000, offset as i32)
 }
 
-fn output(datum: Datum<&str>, out: &mut String) {
+fn output(datum: Datum<&str, &[u8]>, out: &mut String) {
     let (micros, offset) = unpacked(datum);
     datetime::format_interval(time::interval(micros), out);
     datetime::format_offset(offset, false, out);
