@@ -5,12 +5,13 @@ Each builds an HNSW index (m 16, ef_construction 64) and answers the same querie
 the recall. The others get the least `ef` that reaches it. The table has the CPU time of the build and of one query, the
 median of some rounds; for the servers that is the server's time.
 
-    pip install pgserver 'psycopg[binary]' pyarrow numpy usearch hnswlib
+    pip install -r oracles/requirements.txt pgserver usearch hnswlib
     python3 benches/vectors.py --ndb target/release/ndb --data DIR [--rows 100000] [--vectors FILE.npy]
     python3 benches/vectors.py --ndb target/release/ndb --data DIR --rows 1000000 --peers '' --serve-args '--memory 4GB'
 
-The vectors are those of `--vectors`, or the 20,000 of the atlas. More are mixed from them, as `oracles/vectors.py`
-describes; that program measures filters. `--postgres` names a running server with pgvector to use instead of pgserver's.
+The vectors are those of `--vectors` (see `embed_sentences.py`), or the 20,000 of the atlas. More are mixed from them, as
+`oracles/vectors.py` describes; that program measures filters.
+`--postgres` names a running server with pgvector to use instead of pgserver's.
 """
 import argparse
 import os
@@ -96,7 +97,11 @@ def timed(system, work):
 
 
 def compare(ours, peers, vectors, source, args):
-    queries = source.queries(args.queries)
+    queries, warm_up = source.queries(args.queries), source.queries(WARM_UP)
+    if len(vectors) <= len(source.real):
+        # Real rows get real queries. Those for the warm-up are others.
+        queries, others = np.array_split(source.held_out, 2)
+        queries, warm_up = queries[: args.queries], np.resize(others, warm_up.shape)
     kth = np.array([np.partition(vectors @ query, -K)[-K] for query in queries])
 
     def recall(answers):
@@ -105,7 +110,7 @@ def compare(ours, peers, vectors, source, args):
 
     builds = {system: timed(system, system.build)[1] for system in [ours, *peers]}
     lines = [(ours, f"vector_recall = {args.recall}"), (ours, "vector_recall = 1")]
-    ours.search(source.queries(WARM_UP), lines[0][1])
+    ours.search(warm_up, lines[0][1])
     for peer in peers:
         lines.append((peer, next((ef for ef in EFS if recall(peer.search(queries, ef)) >= args.recall), EFS[-1])))
     rounds = [[timed(system, lambda: system.search(queries, setting)) for system, setting in lines] for _ in range(args.rounds)]
@@ -125,7 +130,7 @@ def main():
     parser.add_argument("--data", default=os.environ.get("NODEDB_TEST_DATA"), help="the folder that has data/atlas")
     parser.add_argument("--vectors", help="a numpy file of real embeddings; 1,000 of them are held out for queries")
     parser.add_argument("--rows", type=int, default=100_000)
-    parser.add_argument("--queries", type=int, default=1000)
+    parser.add_argument("--queries", type=int, default=500)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--recall", type=float, default=0.95)
     parser.add_argument("--peers", default="pgvector,usearch,hnswlib")

@@ -2,9 +2,9 @@
 
     vectors.py --ndb PATH [--rows 20000] [--queries 300] [--replacements 5] [--recall 0.98]
 
-The vectors are the embeddings of the atlas. Where more are needed, each is a mix of a real one and one of its
-neighbours. Queries are mixed from real vectors that are not in the table. Filters allow 0.1 to 100 % of the rows, at
-random or correlated with the vectors: the rows that lie furthest in one direction.
+The vectors are those of `--vectors`, or the embeddings of the atlas. Where more are needed, each is a mix of a real one
+and one of its neighbours. Queries are mixed from real vectors that are not in the table. Filters allow
+0.1 to 100 % of the rows, at random or correlated with the vectors: the rows that lie furthest in one direction.
 
 The filters are measured after a build that was killed and begun again, after each row was replaced several times, and
 after kill -9 while rows were being linked. Every answer must have as many rows as exist, rows that satisfy the filter,
@@ -101,7 +101,10 @@ def copy(connection, table, integers, vectors):
 class Run:
     def __init__(self, options, folder):
         self.options, self.folder = options, folder
-        self.source = Embeddings.of_atlas(options.data, options.seed, options.dimensions)
+        if options.vectors:
+            self.source = Embeddings(np.load(options.vectors)[:, : options.dimensions].astype(np.float32), options.seed)
+        else:
+            self.source = Embeddings.of_atlas(options.data, options.seed, options.dimensions)
         self.random = self.source.random
         self.vectors = self.source.rows(options.rows)
         self.direction = self.source.real[0]
@@ -280,9 +283,10 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--ndb", required=True)
     parser.add_argument("--data", default=os.environ.get("NODEDB_TEST_DATA"))
+    parser.add_argument("--vectors", help="a numpy file of real embeddings, as benches/embed_sentences.py makes it")
     parser.add_argument("--serve", default=["--shards", "4"], type=str.split, help="more arguments of ndb serve")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--rows", type=int, default=20_000, help="at least 9,000, or no query uses the graph")
+    parser.add_argument("--rows", type=int, default=20_000, help="at least 11,000 with the default m, or no query uses the graph")
     parser.add_argument("--dimensions", type=int, help="use only the first ones")
     parser.add_argument("--m", type=int, default=16)
     parser.add_argument("--ef-construction", type=int, default=64)
@@ -292,7 +296,7 @@ def main():
     parser.add_argument("--recall", type=float, default=0.98)
     parser.add_argument("--cost", action="store_true")
     options = parser.parse_args()
-    if not options.data:
+    if not options.data and not options.vectors:
         parser.error("--data or NODEDB_TEST_DATA must name the folder of the data sets")
     folder = tempfile.mkdtemp(prefix="ndb-vectors-")
     run = Run(options, folder)

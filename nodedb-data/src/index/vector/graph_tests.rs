@@ -138,7 +138,7 @@ impl Model {
 fn walks_find_the_nearest_rows_by_every_metric() {
     for metric in Metric::ALL {
         let mut model = Model::new(metric, testing::resident_pages());
-        model.fill(1200);
+        model.fill(1700);
         model.check();
         let recall = model.recall();
         assert!(recall > 0.85, "{metric:?} {recall}");
@@ -148,11 +148,11 @@ fn walks_find_the_nearest_rows_by_every_metric() {
 #[test]
 fn the_graph_survives_writes_and_restarts_at_any_step() {
     let mut model = Model::new(Metric::L2, testing::pages());
-    model.fill(1300);
+    model.fill(1800);
     for round in 0..nodedb_testing::by_level(600, 1500) {
         let id = match model.below(200) {
             0 => model.index.graph.entry,
-            _ => 1 + model.below(1300),
+            _ => 1 + model.below(1800),
         };
         let vector = (model.below(10) > 0).then(|| model.vector());
         model.put(id, vector);
@@ -170,7 +170,7 @@ fn the_graph_survives_writes_and_restarts_at_any_step() {
     model.check();
     let recall = model.recall();
     assert!(recall > 0.85, "{recall}");
-    (1..=1300).for_each(|id| model.put(id, None));
+    (1..=1800).for_each(|id| model.put(id, None));
     model.finish();
     assert_eq!(model.index.pages.count(), 0);
 }

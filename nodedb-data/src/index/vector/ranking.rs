@@ -20,7 +20,8 @@ use crate::pace::Turn;
 use crate::set::RowSet;
 
 /// Rows that a scan passes in the time in which a walk visits a node. A scan reads its codes in order.
-const ROWS_PER_VISIT: u64 = 6;
+/// Measured with 384 dimensions.
+const ROWS_PER_VISIT: u64 = 10;
 /// The same where both read the vectors.
 const ROWS_PER_VISIT_WITHOUT_CODES: u64 = 2;
 /// With one stale node for so many others, the graph is not used until a sweep has repaired it.

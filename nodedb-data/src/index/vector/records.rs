@@ -33,6 +33,8 @@ pub(super) struct RecordPage<const N: usize> {
     /// The row of each slot, and the slot of each row.
     rows: Vec<u16>,
     slots: Vec<u16>,
+    /// Each row below this one has the slot of its own number. That is usual, and spares a walk a cache miss.
+    in_order: u32,
 }
 
 impl<const N: usize> RecordPage<N> {
@@ -42,12 +44,16 @@ impl<const N: usize> RecordPage<N> {
             fields: [const { Vec::new() }; N],
             rows: Vec::new(),
             slots: Vec::new(),
+            in_order: 0,
         }
     }
 
     /// The slot of a row, which is counted from the first that the page can hold.
     #[inline]
     pub(super) fn slot(&self, row: u32) -> Option<u16> {
+        if row < self.in_order {
+            return Some(row as u16);
+        }
         self.slots
             .get(row as usize)
             .copied()
@@ -64,11 +70,19 @@ impl<const N: usize> RecordPage<N> {
         self.slots
             .resize(self.slots.len().max(usize::from(row) + 1), NONE);
         self.slots[usize::from(row)] = self.rows.len() as u16;
+        if u32::from(row) == self.in_order && usize::from(row) == self.rows.len() {
+            self.in_order += 1;
+        }
         self.rows.push(row);
     }
 
     fn set(&mut self, row: u32, record: [&[u8]; N], page_rows: usize) {
-        self.remove(row);
+        if let Some(slot) = self.slot(row) {
+            for (all, field) in self.fields.iter_mut().zip(record) {
+                all[usize::from(slot) * field.len()..][..field.len()].copy_from_slice(field);
+            }
+            return;
+        }
         let used = self.rows.len();
         for (all, field) in self.fields.iter_mut().zip(record) {
             if all.len() == all.capacity() {
@@ -84,6 +98,7 @@ impl<const N: usize> RecordPage<N> {
         let Some(slot) = self.slot(row) else {
             return;
         };
+        self.in_order = self.in_order.min(slot.into());
         let last = self.rows.len() - 1;
         for (all, length) in self.fields.iter_mut().zip(self.lengths) {
             all.copy_within(last * length.., usize::from(slot) * length);

@@ -140,11 +140,12 @@ impl Walk {
                 Err(_) if !self.codes.is_empty() => break,
                 Err(stop) => return Err(stop),
             };
-            if let Some((page, slot)) = &code {
-                prefetch(page.field(SCALE, *slot));
-                prefetch(page.field(COARSE, *slot));
-            }
             self.codes.push(code);
+        }
+        // In a loop of their own, more of these misses of the cache and of the TLB overlap.
+        for (page, slot) in self.codes.iter().flatten() {
+            prefetch(page.field(SCALE, *slot));
+            prefetch(page.field(COARSE, *slot));
         }
         let mut units = 0;
         for at in 0..self.codes.len() {
