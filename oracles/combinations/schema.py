@@ -58,7 +58,7 @@ TYPES = {
     "timestamp(1) without time zone": Type(["2024-02-29 12:00:00.26", "2024-02-29 12:00:00.3", "infinity", "-infinity"],
                                            casts=("date",), function="({} + interval '0.04 s')"),
     "json": Type(['{"k":1,  "a":2}', "[1,null]", '"red"'], is_ordered=False, casts=("text", "jsonb")),
-    "bit varying(9)": Type(["", "0", "1", "10", "0000000", "00000001", "101010101"], function="({}::bit(9) << 1)::varbit(9)"),
+    "bit varying(9)": Type(["", "0", "1", "10", "0000000", "00000001", "101010101"], function="(({}::bit(9) << 1)::varbit(9))"),
     "jsonb": Type(['{"k": 1}', "[1, null]", '"red"'], is_ordered=False),
     "integer[]": Type(["{}", "{1,2}", "{NULL,3}"], is_ordered=False),
     "colour": Type(WORDS, 2),
