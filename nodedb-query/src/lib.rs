@@ -29,6 +29,7 @@ mod planner;
 mod rel;
 mod rules;
 mod sketch;
+mod spatial;
 
 #[cfg(test)]
 mod tests;

@@ -89,9 +89,15 @@ pub const FACETS_MAX: usize = 30;
 pub const RANKINGS_MAX: usize = 16;
 /// Most conditions that `EXPLAIN WHY` tests. Each is two reads of the row.
 pub const EXPLAINED_CONDITIONS_MAX: usize = 200;
-/// Most pairs of segments with overlapping boxes in `ST_Contains` and `ST_Within`. The library keeps a node
-/// for each crossing and cannot be interrupted.
-pub const GEOMETRY_CROSSINGS_MAX: usize = 1 << 18;
+/// Most crossings of segments in one overlay of polygons or one buffer. The library keeps a node for each and cannot
+/// be interrupted.
+pub const GEOMETRY_CROSSINGS_MAX: usize = 1 << 17;
+/// Most segments of the same.
+pub const GEOMETRY_SEGMENTS_MAX: usize = 1 << 19;
+/// Most pairs of segments with overlapping boxes in the same: the library may test each.
+pub const GEOMETRY_PAIRS_MAX: usize = 1 << 23;
+/// Most cells that one call of an H3 function gives. They are in memory together.
+pub const H3_CELLS_MAX: usize = 1 << 20;
 /// Most parameters of a statement: the protocol counts them in 16 bits.
 pub const PARAMETERS_MAX: usize = 65_535;
 /// Longest message a client may send, bytes, before its body is read.

@@ -54,7 +54,10 @@ pub fn parse(text: &str, data_type: &DataType) -> Result<Value> {
         DataType::Rounded(of, _) => parse(text, &of.data_type())?.coerce(data_type),
         DataType::Jsonb => json::canonical(text).map(Value::Jsonb),
         DataType::Vector(_) => Value::Vector(vector::parse(text)?).coerce(data_type),
-        DataType::Geometry(kind) => geo::parse_text(text, false, *kind).map(Value::Geometry),
+        DataType::Geometry(subtype) => {
+            let geometry = geo::Subtype::fit(*subtype, geo::Geometry::from_text(text)?)?;
+            Ok(Value::Geometry(geometry.to_ewkb()))
+        }
         DataType::Geography(kind) => geo::parse_text(text, true, *kind).map(Value::Geography),
         DataType::Array(element) => array::parse(text, *element, parse),
         DataType::Logical(logical) => logical.input(text),

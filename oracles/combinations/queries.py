@@ -75,7 +75,11 @@ def text_search(draw):
 
 def within_distance(draw):
     table, column = indexed(draw, "rtree")
-    return Statement(f"{shown(draw, table)} WHERE ST_DWithin({column}, ST_Point(1, 1), {draw.randint(1, 6)})", "")
+    start, reach = shown(draw, table), draw.randint(1, 6)
+    # The index answers the first, and gives candidates for the others.
+    conditions = [f"ST_DWithin({column}, ST_Point(1, 1), {reach})", f"ST_CoveredBy({column}, ST_Buffer(ST_Point(1, 1), {reach}))",
+                  f"{column} && ST_MakeEnvelope(1, 1, {reach}, {reach})"]
+    return Statement(f"{start} WHERE {conditions[reach % 3]}", "")
 
 
 def nearest(draw):

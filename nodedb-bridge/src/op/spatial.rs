@@ -1,7 +1,14 @@
 //! Contract of the spatial index (`rtree`, also `gist`): distance on the ellipsoid and planar
 //! predicates.
+//!
+//! The index tests rows within a turn of its core, so it answers only what takes one pass over a
+//! shape: one side is a point. For all else it gives [`candidates`], and the condition is evaluated
+//! on them as an expression, which a core can offload.
 
-use nodedb_types::geo::{self, Geometry};
+use nodedb_types::geo::bounds::{self, Bounds};
+use nodedb_types::geo::relate::Relation;
+use nodedb_types::geo::sphere::Spherical;
+use nodedb_types::geo::{self, Geometry, Kind};
 use nodedb_types::schema::{Collection, Index};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
@@ -9,6 +16,8 @@ use super::{Argument, Call, Contract, IndexOp, IndexOptions, IndexRank};
 
 /// Characters of a shape that a predicate for people shows.
 const SHAPE_CHARS_SHOWN: usize = 200;
+/// Largest shape that the index compares with a column of points, bytes: some 1,000 vertices.
+const SHAPE_BYTES_MAX: usize = 16 << 10;
 
 /// A predicate between the indexed column and a constant shape (EWKB of the column's kind).
 #[derive(Debug, Clone, PartialEq)]
@@ -21,6 +30,8 @@ pub enum Op {
     Within { shape: Value },
     /// `ST_Contains(col, shape)`: the column's value contains the shape.
     Contains { shape: Value },
+    /// Rows that may meet one of the boxes, and rows that a test against a shape of this reference system fails for.
+    Candidates { boxes: Vec<Bounds>, srid: i32 },
 }
 
 /// `ORDER BY column <-> shape`, or by `ST_Distance`: nearest first.
@@ -66,6 +77,13 @@ impl Op {
             Op::Intersects { shape } => format!("ST_Intersects({column}, {})", shown(shape)),
             Op::Within { shape } => format!("ST_Within({column}, {})", shown(shape)),
             Op::Contains { shape } => format!("ST_Contains({column}, {})", shown(shape)),
+            Op::Candidates { boxes, .. } => {
+                let show = |b: &Bounds| {
+                    let [x0, y0, x1, y1] = b.map(|c| (c * 1e4).round() / 1e4 + 0.0);
+                    format!("{column} && BOX({x0} {y0},{x1} {y1})")
+                };
+                boxes.iter().map(show).collect::<Vec<_>>().join(" OR ")
+            }
         }
     }
 }
@@ -116,11 +134,49 @@ fn shape_beside<'a>(index: &Index, call: &'a Call) -> Option<(Value, bool, &'a [
     is_shape.then(|| (shape.clone(), is_first, rest))
 }
 
-fn rank(_: &Collection, index: &Index, call: &Call) -> Result<Option<IndexRank>> {
+/// Whether the index can compare each row with the shape in a short time.
+fn is_cheap(collection: &Collection, index: &Index, shape: &Value) -> bool {
+    let (Value::Geometry(ewkb) | Value::Geography(ewkb)) = shape else {
+        return false;
+    };
+    let has_points = matches!(
+        collection.columns[index.columns[0]].data_type,
+        DataType::Geometry(Some(subtype)) if subtype.kind() == Some(Kind::Point)
+    );
+    matches!(geo::kind_of(ewkb), Some((Kind::Point, _)))
+        || has_points && ewkb.len() <= SHAPE_BYTES_MAX
+}
+
+/// An op that is true wherever a spatial predicate is true or fails, and unknown for NULL.
+pub fn candidates(index: &Index, call: &Call) -> Option<IndexOp> {
+    let (shape, _, rest) = shape_beside(index, call)?;
+    let distance = match (call.name.as_str(), rest) {
+        ("st_dwithin", [Argument::Constant(Value::Float8(d))]) if *d >= 0.0 => *d,
+        ("&&", []) => 0.0,
+        (name, []) if Relation::named(name)? != Relation::Disjoint => 0.0,
+        _ => return None,
+    };
+    let (boxes, ewkb) = match &shape {
+        Value::Geometry(ewkb) => {
+            let exact = bounds::widened(geo::bbox(ewkb)?, distance);
+            (vec![bounds::for_single_precision(exact)], ewkb)
+        }
+        Value::Geography(ewkb) => {
+            let shape = Spherical::new(&Geometry::from_ewkb(ewkb).ok()?).ok()?;
+            (shape.boxes(distance).ok()?, ewkb)
+        }
+        _ => return None,
+    };
+    let (_, srid) = geo::kind_of(ewkb)?;
+    (!boxes.is_empty()).then_some(IndexOp::Spatial(Op::Candidates { boxes, srid }))
+}
+
+fn rank(collection: &Collection, index: &Index, call: &Call) -> Result<Option<IndexRank>> {
     if !matches!(call.name.as_str(), "<->" | "st_distance") {
         return Ok(None);
     }
-    let found = shape_beside(index, call).filter(|(_, _, rest)| rest.is_empty());
+    let found = shape_beside(index, call)
+        .filter(|(shape, _, rest)| rest.is_empty() && is_cheap(collection, index, shape));
     Ok(found.map(|(shape, is_first, _)| {
         IndexRank::Spatial(Rank {
             shape,
@@ -129,9 +185,10 @@ fn rank(_: &Collection, index: &Index, call: &Call) -> Result<Option<IndexRank>>
     }))
 }
 
-fn predicate(_: &Collection, index: &Index, call: &Call) -> Result<Option<IndexOp>> {
+fn predicate(collection: &Collection, index: &Index, call: &Call) -> Result<Option<IndexOp>> {
     // The column may be on either side; within and contains are swapped if it is on the right.
-    let Some((shape, swapped, rest)) = shape_beside(index, call) else {
+    let found = shape_beside(index, call).filter(|(shape, ..)| is_cheap(collection, index, shape));
+    let Some((shape, swapped, rest)) = found else {
         return Ok(None);
     };
     let op = match (call.name.as_str(), rest) {

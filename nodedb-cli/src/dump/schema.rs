@@ -11,7 +11,15 @@ use super::routines::Routines;
 use super::{Dump, Row, access, ask, ask_definitions, literal, quoted};
 
 /// Names of types that PostgreSQL has only by extensions begin so.
-const FOREIGN_TYPES: [&str; 5] = ["vector", "halfvec", "sparsevec", "geography", "geometry"];
+const FOREIGN_TYPES: [&str; 7] = [
+    "vector",
+    "halfvec",
+    "sparsevec",
+    "geography",
+    "geometry",
+    "box2d",
+    "h3index",
+];
 
 #[derive(PartialEq)]
 pub struct Table {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use nodedb_types::datatype::table::{bit, halfvec, sparsevec};
 use nodedb_types::datatype::{LogicalType, RowType};
-use nodedb_types::geo::Kind;
+use nodedb_types::geo::{Kind, Subtype};
 use nodedb_types::limits::COLUMNS_MAX;
 use nodedb_types::schema::{ColumnOrder, IndexState};
 use nodedb_types::value::Element;
@@ -334,7 +334,10 @@ fn tag_and_modifier(data_type: DataType) -> (u8, u32) {
         DataType::Rounded(_, digits) => (21, data_type.oid() << 8 | u32::from(digits)),
         DataType::Jsonb => (15, 0),
         DataType::Vector(n) => (16, n.map_or(0, |n| u32::from(n) + 1)),
-        DataType::Geometry(kind) => (17, shape(kind)),
+        DataType::Geometry(of) => (
+            17,
+            of.map_or(0, |of| (of.srid() as u32) << 8 | shape(of.kind())),
+        ),
         DataType::Geography(kind) => (18, shape(kind)),
         DataType::Char(length) => (19, length),
         DataType::Logical(logical) if logical.is_enum() => (32, logical.oid()),
@@ -369,7 +372,7 @@ fn data_type(fields: &mut Fields<'_>) -> Result<DataType> {
 fn plain_type(tag: u8, modifier: u32) -> Result<DataType> {
     let less_one = modifier.checked_sub(1);
     let narrow = |n: u32| u16::try_from(n).map_err(|_| malformed("a type's modifier"));
-    let shape = || match modifier {
+    let shape = || match modifier & 0xff {
         0 => Ok(None),
         n => Kind::ALL
             .into_iter()
@@ -400,7 +403,7 @@ fn plain_type(tag: u8, modifier: u32) -> Result<DataType> {
         14 => DataType::Interval,
         15 => DataType::Jsonb,
         16 => DataType::Vector(less_one.map(narrow).transpose()?),
-        17 => DataType::Geometry(shape()?),
+        17 => DataType::Geometry(Subtype::new(shape()?, (modifier >> 8) as i32)),
         18 => DataType::Geography(shape()?),
         19 => DataType::Char(modifier),
         21 => DataType::from_oid(modifier >> 8)
@@ -457,7 +460,8 @@ mod tests {
             Array(Element::Numeric(None)),
         ];
         for kind in Kind::ALL {
-            all.extend([Geometry(Some(kind)), Geography(Some(kind))]);
+            all.extend([0, 4326].map(|srid| Geometry(Subtype::new(Some(kind), srid))));
+            all.push(Geography(Some(kind)));
         }
         all
     }

@@ -9,11 +9,15 @@ mod correlation;
 mod fold;
 mod interval;
 mod signature;
+mod spatial;
 
 use nodedb_types::{DataType, Result};
 
+use crate::spatial::combine::Combination;
+
 pub(crate) use fold::Fold;
 pub(crate) use signature::{Given, Signature};
+pub(crate) use spatial::GEOMETRIES;
 
 const NUMBERS: Fields = Fields::As(DataType::Numeric(None));
 const INTEGERS: Fields = Fields::As(DataType::Int8);
@@ -101,6 +105,31 @@ pub static AGGREGATES: &[Aggregate] = &[
     )
     .fields(NUMBERS)
     .summary("the correlation coefficient of two numbers"),
+    Aggregate::new(
+        "st_collect",
+        AggregateKind::Shapes(Combination::Collect),
+        spatial::combination,
+    )
+    .summary("the geometries as a multi-geometry or collection"),
+    Aggregate::new(
+        "st_union",
+        AggregateKind::Shapes(Combination::Union),
+        spatial::combination,
+    )
+    .summary("the union of the geometries"),
+    Aggregate::new(
+        "st_makeline",
+        AggregateKind::Shapes(Combination::Line),
+        spatial::combination,
+    )
+    .summary("a line through the points"),
+    Aggregate::new(
+        "st_extent",
+        AggregateKind::Fold(&spatial::EXTENT),
+        spatial::extent,
+    )
+    .distinct(Distinct::Ignored)
+    .summary("the bounding box of the geometries"),
     Aggregate::new("bit_and", AggregateKind::BitAnd, signature::bitwise)
         .fields(INTEGERS)
         .summary("the bitwise AND of integers"),
@@ -223,6 +252,7 @@ pub(crate) enum AggregateKind {
     Hyperloglog,
     ApproxCountDistinct,
     Rollup,
+    Shapes(Combination),
     Fold(&'static Fold),
 }
 

@@ -18,9 +18,10 @@ use sqlparser::tokenizer::Span;
 use super::name::{Scope, schema_and_name};
 use super::select::sort_key;
 use super::{Binder, Clause, type_of};
-use crate::aggregate::{Aggregate, Distinct, Given};
+use crate::aggregate::{Aggregate, Distinct, GEOMETRIES, Given};
 use crate::catalog::CatalogType;
 use crate::expr::Expr;
+use crate::expr::types::plain;
 use crate::function::compare::require_equality;
 use crate::function::resolve::undefined;
 use crate::rel::{AggregateCall, AggregateKind, ColumnId, Rel, Scan, SetCall};
@@ -102,6 +103,26 @@ fn is_written_as(argument: &Expr, e: &Expr, kind: AggregateKind) -> bool {
             }
             _ => false,
         }
+}
+
+/// Whether a call means the function that has the name of a spatial aggregate. That takes two shapes or an array. Arrays
+/// that cannot have an aggregate inside are recognized later, by their type.
+pub(super) fn is_plain_call(aggregate: &Aggregate, call: &ast::Function) -> bool {
+    let (AggregateKind::Shapes(_), ast::FunctionArguments::List(list)) =
+        (aggregate.kind, &call.args)
+    else {
+        return false;
+    };
+    let [ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(only))] = &list.args[..] else {
+        return list.args.len() > 1;
+    };
+    match only {
+        ast::Expr::Array(_) => true,
+        ast::Expr::Function(inner) => {
+            schema_and_name(&inner.name).is_ok_and(|(_, name, _)| name.starts_with("array"))
+        }
+        _ => false,
+    }
 }
 
 fn parts_of(list: &[Vec<ast::Expr>]) -> Vec<Vec<&ast::Expr>> {
@@ -276,6 +297,15 @@ impl Binder<'_> {
         self.windows = windows;
         self.grouping = grouping;
         let mut bound = bound.map_err(|f| self.at(f, span))?;
+        if let (AggregateKind::Shapes(_), [array]) = (bound.kind, &bound.arguments[..])
+            && plain(array.data_type()) == GEOMETRIES
+        {
+            if bound.distinct || bound.filter.is_some() || !bound.order.is_empty() {
+                let message = format!("{name} of an array is not an aggregate function");
+                return Err(self.at(Failure::new(SqlState::WrongObjectType, message), span));
+            }
+            return self.call(name, bound.arguments, span);
+        }
         let (id, returns) = (self.column_id(), bound.returns);
         if let (AggregateKind::ArrayAgg, [value]) = (&bound.kind, &bound.arguments[..])
             && self.shown_as(value) == Some(CatalogType::Oid)

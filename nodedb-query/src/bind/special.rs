@@ -4,11 +4,12 @@
 use nodedb_bridge::op::text::{self, TextFunction};
 use nodedb_types::datatype::PRECISION_MAX;
 use nodedb_types::datatype::table::{bit, json, time, timetz};
-use nodedb_types::geo::Kind;
+use nodedb_types::geo::{Kind, SRID_MAX, SRID_WGS84, Subtype};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, limits};
 use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
+use super::aggregate::is_plain_call;
 use super::name::{fold_case, name_parts, schema_and_name};
 use super::populate::Populate;
 use super::start::Start;
@@ -136,8 +137,8 @@ fn custom(name: &ast::ObjectName, modifiers: &[String]) -> Result<DataType> {
             let of = of.ok_or_else(|| bad_modifier(name))?;
             with_length(of, length.parse().map_err(|_| bad_modifier(name))?)?
         }
-        ("geometry", modifiers) => DataType::Geometry(shape(modifiers, false)?),
-        ("geography", modifiers) => DataType::Geography(shape(modifiers, true)?),
+        ("geometry", modifiers) => shape(modifiers, false)?,
+        ("geography", modifiers) => shape(modifiers, true)?,
         ("oid", []) => DataType::Int8,
         ("nchar", []) => DataType::Char(1),
         ("nchar" | "bpchar", [length]) => {
@@ -192,29 +193,26 @@ fn bad_modifier(name: &str) -> Failure {
     )
 }
 
-fn shape(modifiers: &[String], geography: bool) -> Result<Option<Kind>> {
-    let (kind, srid) = match modifiers {
-        [] => return Ok(None),
-        [kind] => (kind, None),
-        [kind, srid] => (kind, Some(srid)),
+fn shape(modifiers: &[String], geography: bool) -> Result<DataType> {
+    let (name, srid) = match modifiers {
+        [] => ("geometry", "0"),
+        [kind] => (kind.as_str(), "0"),
+        [kind, srid] => (kind.as_str(), srid.as_str()),
         _ => return Err(bad_modifier("geometry")),
     };
-    if let Some(srid) = srid {
-        let expected = if geography { "4326" } else { "0" };
-        if srid != expected {
-            return Err(Failure::unsupported(format!("SRID {srid} of a column"))
-                .with_hint("GEOGRAPHY columns use WGS 84 (4326). GEOMETRY columns have no SRID."));
-        }
+    let srid = srid.parse().ok().filter(|n| (0..=SRID_MAX).contains(n));
+    let srid = srid.ok_or_else(|| bad_modifier("geometry"))?;
+    let kind = Kind::from_name(name);
+    if kind.is_none() && !name.eq_ignore_ascii_case("geometry") {
+        let message = format!("invalid geometry type modifier: {name}");
+        return Err(Failure::new(SqlState::InvalidParameterValue, message));
     }
-    if kind.eq_ignore_ascii_case("geometry") {
-        return Ok(None);
+    match (geography, srid) {
+        (false, _) => Ok(DataType::Geometry(Subtype::new(kind, srid))),
+        (true, 0 | SRID_WGS84) => Ok(DataType::Geography(kind)),
+        (true, _) => Err(Failure::unsupported(format!("SRID {srid} of a geography"))
+            .with_hint("Geographies are in SRID 4326.")),
     }
-    Kind::from_name(kind).map(Some).ok_or_else(|| {
-        Failure::new(
-            SqlState::InvalidParameterValue,
-            format!("invalid geometry type modifier: {kind}"),
-        )
-    })
 }
 
 impl Binder<'_> {
@@ -373,7 +371,7 @@ impl Binder<'_> {
         if name == "grouping" {
             return self.grouping_call(function);
         }
-        if Aggregate::named(&name).is_some() {
+        if Aggregate::named(&name).is_some_and(|found| !is_plain_call(found, function)) {
             return self.without_sets(|binder| binder.aggregate_call(&name, function));
         }
         if let Some(call) = self.gap_call(&name, function)? {

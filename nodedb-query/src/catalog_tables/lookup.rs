@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_types::datatype::TYPES;
+use nodedb_types::geo::{Kind, Subtype};
 use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::{Namespace, Reference, ReferenceAction, ReferenceTiming, View};
 use nodedb_types::value::Element;
@@ -485,6 +486,13 @@ fn sized(data_type: DataType, modifier: i32) -> DataType {
         DataType::Array(element) => {
             let element = Element::of(sized(element.into(), modifier));
             element.map_or(data_type, DataType::Array)
+        }
+        DataType::Geometry(_) | DataType::Geography(_) if modifier >= 0 => {
+            let kind = Kind::from_code(modifier as u32 >> 2 & 0x3F);
+            match data_type {
+                DataType::Geometry(_) => DataType::Geometry(Subtype::new(kind, modifier >> 8)),
+                _ => DataType::Geography(kind),
+            }
         }
         other if let Some(sized) = other.with_length(modifier as u32) => sized,
         other if modifier >= 0 => other.with_precision(modifier as u8).unwrap_or(other),

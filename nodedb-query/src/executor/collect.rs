@@ -1,5 +1,5 @@
 //! Aggregates that keep every value until the end: `string_agg` of text and bytes, `array_agg`,
-//! and the aggregates that write JSON.
+//! and the aggregates that write JSON or combine shapes.
 //!
 //! ORDER BY and DISTINCT inside the call are done here: the keys of the order come as further
 //! arguments, so that calls of different orders do not meet in one sort of the input.
@@ -56,7 +56,8 @@ impl Hash for Collect {
 }
 
 pub(super) fn is_collecting(kind: AggregateKind) -> bool {
-    matches!(kind, AggregateKind::StringAgg | AggregateKind::ArrayAgg) || kind.is_json()
+    use AggregateKind::{ArrayAgg, Shapes, StringAgg};
+    matches!(kind, StringAgg | ArrayAgg | Shapes(_)) || kind.is_json()
 }
 
 /// The function for a call; its arguments are those of the call and then the keys of its order.
@@ -260,6 +261,7 @@ impl Collected {
                 let items: Vec<Value> = rows.iter().map(|row| row[0].clone()).collect();
                 crate::function::array::made(&items, &returns)
             }
+            (AggregateKind::Shapes(how), _) => how.of(rows.iter().map(|row| &row[0])),
             (AggregateKind::JsonbAgg, _) => {
                 let items = rows.iter().map(|row| json_of(&row[0]));
                 let items = items.collect::<nodedb_types::Result<Vec<Json>>>()?;

@@ -371,6 +371,7 @@ fn function(call: &AggregateCall) -> Arc<AggregateUDF> {
         AggregateKind::BoolOr => aggregates::bool_and_or::bool_or_udaf(),
         AggregateKind::StringAgg
         | AggregateKind::ArrayAgg
+        | AggregateKind::Shapes(_)
         | AggregateKind::JsonAgg
         | AggregateKind::JsonObjectAgg
         | AggregateKind::JsonbAgg

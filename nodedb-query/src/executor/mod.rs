@@ -62,6 +62,7 @@ use crate::catalog::ResultColumn;
 use crate::plan::Environment;
 use crate::routine::Routines;
 
+pub(crate) use join::uses_tree;
 pub use outline::Outline;
 pub use temporary::{TemporaryFiles, TemporaryFilesConfig};
 pub use threads::{Executor, ExecutorConfig, RowStream};

@@ -7,6 +7,7 @@ use super::names::Names;
 use super::{Lines, index_name};
 use crate::executor::outline::{Asked, Planned, ScanOutline};
 use crate::executor::probe::ahead;
+use crate::executor::uses_tree;
 use crate::expr::Expr;
 use crate::planner::{Wanted, of_inputs};
 use crate::rel::{JoinKind, Rel, Scan, SetKind, SortKey};
@@ -91,7 +92,7 @@ impl Lines<'_> {
                 self.node(depth, "Result".to_owned());
             }
             Rel::Values { rows, .. } => self.node(depth, format!("Values ({} rows)", rows.len())),
-            Rel::Join { kind, on, .. } => {
+            Rel::Join { kind, on, left, .. } => {
                 let is_cross = *on == Expr::bool(true);
                 let what = match kind {
                     JoinKind::Inner if is_cross => "Cross Join",
@@ -107,6 +108,7 @@ impl Lines<'_> {
                 if !is_cross {
                     self.detail(depth, format!("Condition: {}", show(on)));
                 }
+                self.join_method(depth, left, on);
             }
             Rel::Mark {
                 column,
@@ -185,6 +187,16 @@ impl Lines<'_> {
             self.rel(tree, input, wanted, depth + 1)?;
         }
         Ok(())
+    }
+
+    fn join_method(&mut self, depth: usize, left: &Rel, on: &Expr) {
+        let own = left.columns();
+        if uses_tree(on, &|id| own.iter().any(|(known, _)| *known == id)) {
+            self.detail(
+                depth,
+                "Pairs: from an R-tree of the smaller side".to_owned(),
+            );
+        }
     }
 
     /// What is asked of the cores, and what they did.

@@ -64,17 +64,12 @@ pub(crate) fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value>
         (Value::Bool(b), DataType::Text(_) | DataType::Char(_)) => {
             Value::Text(if b { "true" } else { "false" }.to_owned()).coerce(to)
         }
-        (Value::Geography(bytes), DataType::Geometry(kind)) => {
-            Geometry::from_ewkb(&bytes)?.check_kind(*kind)?;
-            Ok(Value::Geometry(bytes))
-        }
+        (Value::Geography(bytes), DataType::Geometry(_)) => Value::Geometry(bytes).coerce(to),
         (Value::Geometry(bytes) | Value::Geography(bytes), DataType::Bytea) => {
             Ok(Value::Bytea(bytes))
         }
-        (Value::Bytea(bytes), DataType::Geometry(kind)) => {
-            let shape = Geometry::from_ewkb(&bytes)?;
-            shape.check_kind(*kind)?;
-            Ok(Value::Geometry(shape.to_ewkb()))
+        (Value::Bytea(bytes), DataType::Geometry(_)) => {
+            Value::Geometry(Geometry::from_ewkb(&bytes)?.to_ewkb()).coerce(to)
         }
         (Value::Bytea(bytes), DataType::Geography(kind)) => {
             let shape = Geometry::from_ewkb(&bytes)?.into_geography()?;

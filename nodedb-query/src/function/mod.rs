@@ -44,7 +44,7 @@ pub(crate) mod search;
 mod sequence;
 pub(crate) mod set;
 mod sketch;
-pub mod spatial;
+mod spatial;
 mod string;
 mod system;
 mod template;
@@ -369,7 +369,11 @@ static TABLES: &[&[Function]] = &[
     vector::HALFVEC_DISTANCES,
     vector::SPARSEVEC_DISTANCES,
     vector::FUNCTIONS,
-    spatial::FUNCTIONS,
+    spatial::convert::FUNCTIONS,
+    spatial::access::FUNCTIONS,
+    spatial::relation::FUNCTIONS,
+    spatial::compute::FUNCTIONS,
+    spatial::cell::FUNCTIONS,
     array::FUNCTIONS,
     record::FUNCTIONS,
     system::FUNCTIONS,

@@ -7,7 +7,7 @@
 use nodedb_bridge::op::text;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
-use super::{Argument, Function, Returns, names, overloads};
+use super::{Argument, Function, GEOGRAPHY, GEOMETRY, Returns, names, overloads};
 use crate::catalog::similar;
 use crate::expr::types::{casts_implicitly, category, common_type, digits, is_preferred, plain};
 use nodedb_types::value::Element;
@@ -145,6 +145,10 @@ fn best(
         count(f, &|given, wanted| given == wanted || is_preferred(wanted))
     });
     avoid_logical_types(&mut fits, types);
+    // Text alone is a geometry rather than a geography, as in PostGIS.
+    if fits.iter().any(|f| f.arguments.contains(&GEOMETRY)) {
+        fits.retain(|f| !f.arguments.contains(&GEOGRAPHY));
+    }
     // Unknown arguments: text if some candidate takes text, else a preferred type.
     // Where candidates take types of several categories, nothing tells which is meant.
     let category_at = |f: &Function, i| match declared(f, i) {

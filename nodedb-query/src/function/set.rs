@@ -7,9 +7,12 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::array::TEXTS;
 use super::json::{json, plain};
+use super::spatial::{access::dump, cell};
 use super::{TEXT_TYPE, arguments, json_text};
+use nodedb_types::datatype::table::h3index::H3INDEX;
 use nodedb_types::datatype::table::json::{Fragment, JSON};
 use nodedb_types::json::Json;
+use nodedb_types::value::Element;
 
 /// A function of several values.
 pub(crate) struct SetFunction {
@@ -31,6 +34,7 @@ pub(crate) const LISTENING_CHANNELS: &str = "pg_listening_channels";
 
 const J: DataType = DataType::Jsonb;
 const T: DataType = TEXT_TYPE;
+const G: DataType = DataType::Geometry(None);
 const I: DataType = DataType::Int4;
 const OID: DataType = DataType::Int8;
 
@@ -106,6 +110,19 @@ static FUNCTIONS: &[SetFunction] = &[
         |v| arguments!(v, Value::Array(array) => array.items()),
     ),
     set("generate_subscripts", &[T, I], I, subscripts),
+    set(DUMP_PATH, &[G], DataType::Array(Element::Int4), |v| {
+        dump(v, true)
+    }),
+    set(DUMP_SHAPE, &[G], G, |v| dump(v, false)),
+    set("h3_grid_disk", &[H3INDEX], H3INDEX, cell::disk),
+    set("h3_grid_disk", &[H3INDEX, I], H3INDEX, cell::disk),
+    set("h3_cell_to_children", &[H3INDEX], H3INDEX, cell::children),
+    set(
+        "h3_cell_to_children",
+        &[H3INDEX, I],
+        H3INDEX,
+        cell::children,
+    ),
     // There are no partitions.
     set("pg_partition_ancestors", &[OID], OID, |_| Ok(Vec::new())),
 ];
@@ -121,6 +138,8 @@ const JSON_POSITION: &str = "json_each.ordinality";
 const JSONB_POSITION: &str = "jsonb_each.ordinality";
 const FIELD_PATH: &str = "jsonb_fields.path";
 const FIELD_TYPE: &str = "jsonb_fields.type";
+const DUMP_PATH: &str = "st_dump.path";
+const DUMP_SHAPE: &str = "st_dump.geom";
 
 /// A function that gives rows of several columns: the name of each column, and the function of one
 /// value that gives it. They give equally many values.
@@ -131,6 +150,7 @@ pub(crate) fn record(name: &str) -> Option<&'static [(&'static str, &'static str
         "json_each" => Some(&[("key", JSON_KEY), ("value", JSON_VALUE)]),
         "json_each_text" => Some(&[("key", JSON_KEY), ("value", JSON_TEXT)]),
         "jsonb_fields" => Some(&[("path", FIELD_PATH), ("type", FIELD_TYPE)]),
+        "st_dump" => Some(&[("path", DUMP_PATH), ("geom", DUMP_SHAPE)]),
         _ => None,
     }
 }

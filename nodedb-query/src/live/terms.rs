@@ -8,6 +8,7 @@ use nodedb_bridge::op::text::compiled::{self, Leaf, Node};
 use nodedb_bridge::op::{Argument, Call, ordered};
 use nodedb_types::geo::ewkb;
 use nodedb_types::geo::geography::Circle;
+use nodedb_types::geo::relate::Relation;
 use nodedb_types::limits::LIVE_TERMS_MAX;
 use nodedb_types::{DataType, Value, key};
 
@@ -153,7 +154,7 @@ fn of_shape(scan: &Scan, call: &Call) -> Option<Clause> {
     };
     let radius = match (call.name.as_str(), rest) {
         ("st_dwithin", [Argument::Constant(Value::Float8(radius))]) if *radius >= 0.0 => *radius,
-        ("st_intersects" | "st_within" | "st_contains", []) => 0.0,
+        (name, []) if Relation::named(name)? != Relation::Disjoint => 0.0,
         _ => return None,
     };
     let (dimension, boxes) = match (scan.collection.columns[*column].data_type, shape) {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use nodedb_bridge::op::{contract, ordered};
+use nodedb_bridge::op::{contract, ordered, spatial};
 use nodedb_bridge::plan::{KeyList, SetExpr, Source};
-use nodedb_types::{DataType, Failure, Result, Value};
+use nodedb_types::{DataType, Failure, Index, Result, Value};
 
 use super::{call_of, composite, extra_call, keys_of};
 use crate::expr::Expr;
@@ -106,9 +106,35 @@ impl<'a> Sources<'a> {
             }
             e => match self.index_source(&e)? {
                 Some(source) => Ok(SetExpr::Source(self.add(source, vec![e]))),
-                None => self.expression(e, unknown),
+                None => match self.candidates(&e) {
+                    Some(source) => {
+                        // The marker tells this source from those that answer the condition itself.
+                        let near = self.add(source, vec![e.clone(), Expr::bool(false)]);
+                        let exact = self.expression(e, unknown)?;
+                        Ok(SetExpr::And(vec![SetExpr::Source(near), exact]))
+                    }
+                    None => self.expression(e, unknown),
+                },
             },
         }
+    }
+
+    /// The rows to which a spatial index narrows a condition that it cannot answer.
+    fn candidates(&self, e: &Expr) -> Option<Source> {
+        let is_spatial = |index: &&Arc<Index>| {
+            contract(&index.method).is_some_and(|of| of.method == spatial::CONTRACT.method)
+        };
+        self.scan
+            .indexes
+            .iter()
+            .filter(is_spatial)
+            .find_map(|index| {
+                let op = spatial::candidates(index, &call_of(self.scan, e)?)?;
+                Some(Source::Index {
+                    index: index.id,
+                    op,
+                })
+            })
     }
 
     fn known(&self, conditions: &[Expr]) -> Option<usize> {
@@ -229,7 +255,7 @@ impl<'a> Sources<'a> {
 
     /// Whether any part of a condition is answered by an index.
     fn asks_index(&self, e: &Expr) -> Result<bool> {
-        if self.index_source(e)?.is_some() {
+        if self.index_source(e)?.is_some() || self.candidates(e).is_some() {
             return Ok(true);
         }
         match e {

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use super::table::bit::BIT;
 use super::table::{ArrayDefinition, TYPES};
 use super::{LogicalType, RowType};
-use crate::geo::{Kind, SRID_WGS84};
+use crate::geo::{Kind, SRID_WGS84, Subtype};
 use crate::numeric::DIGITS_MAX;
 use crate::value::{DataType, Element};
 
@@ -69,7 +69,7 @@ impl DataType {
             }
             // Without quotes it means `bit(1)`.
             &BIT => "\"bit\"".to_owned(),
-            DataType::Geometry(Some(kind)) => format!("geometry({})", kind.name()),
+            DataType::Geometry(Some(subtype)) => format!("geometry({subtype})"),
             DataType::Geography(Some(kind)) => format!("geography({},{SRID_WGS84})", kind.name()),
             DataType::Array(element) => format!("{}[]", DataType::from(*element).name()),
             plain => plain.plain_name().to_string(),
@@ -143,7 +143,8 @@ impl DataType {
     /// `atttypmod`: length, precision and scale, dimensions or subtype as PostgreSQL, pgvector
     /// and PostGIS pack them; -1 for none.
     pub fn type_modifier(&self) -> i32 {
-        let spatial = |srid: i32, kind: Kind| srid << 8 | (kind.code() as i32) << 2;
+        let spatial =
+            |srid: i32, kind: Option<Kind>| srid << 8 | (kind.map_or(0, Kind::code) as i32) << 2;
         match self {
             DataType::Numeric(Some((precision, scale))) => {
                 (i32::from(*precision) << 16 | i32::from(*scale)) + MODIFIER_OFFSET
@@ -153,8 +154,8 @@ impl DataType {
                 .unwrap_or(i32::MAX)
                 .saturating_add(MODIFIER_OFFSET),
             sized if let Some(length) = sized.length() => length as i32,
-            DataType::Geometry(Some(kind)) => spatial(0, *kind),
-            DataType::Geography(Some(kind)) => spatial(SRID_WGS84, *kind),
+            DataType::Geometry(Some(subtype)) => spatial(subtype.srid(), subtype.kind()),
+            DataType::Geography(Some(kind)) => spatial(SRID_WGS84, Some(*kind)),
             DataType::Array(element) => DataType::from(*element).type_modifier(),
             _ => -1,
         }
@@ -171,13 +172,8 @@ impl DataType {
             sized if let Some(length) = sized.length() => {
                 format!("{}({length})", sized.catalog_name())
             }
-            DataType::Geometry(Some(kind)) | DataType::Geography(Some(kind)) => {
-                format!(
-                    "{}({})",
-                    self.plain_name(),
-                    kind.name().to_ascii_lowercase()
-                )
-            }
+            DataType::Geometry(Some(_)) => self.name().to_ascii_lowercase(),
+            DataType::Geography(Some(kind)) => format!("geography({kind})").to_ascii_lowercase(),
             DataType::Array(element) => format!("{}[]", DataType::from(*element).spelling()),
             DataType::Logical(of) if of.is_enum() => format!("enum({})", of.oid()),
             DataType::Record(of) if !of.is_anonymous() => format!("row({})", of.oid()),
@@ -226,7 +222,7 @@ impl DataType {
             ("vector" | "halfvec" | "sparsevec" | "bit" | "varbit", Some(length)) => {
                 DataType::from_spelling(name)?.with_length(length.parse().ok()?)?
             }
-            ("geometry", Some(kind)) => DataType::Geometry(Some(Kind::from_name(kind)?)),
+            ("geometry", Some(subtype)) => DataType::Geometry(Some(Subtype::parse(subtype)?)),
             ("geography", Some(kind)) => DataType::Geography(Some(Kind::from_name(kind)?)),
             _ => return None,
         })
@@ -260,7 +256,7 @@ pub(crate) mod tests {
         DataType::Vector(None),
         DataType::Vector(Some(3)),
         DataType::Geometry(None),
-        DataType::Geometry(Some(Kind::MultiPolygon)),
+        DataType::Geometry(Some(Subtype::of_kind(Kind::MultiPolygon))),
         DataType::Geography(None),
         DataType::Geography(Some(Kind::Point)),
         DataType::Geography(Some(Kind::GeometryCollection)),
@@ -312,7 +308,7 @@ pub(crate) mod tests {
                 1_107_460,
             ),
             (
-                DataType::Geometry(Some(Kind::Polygon)),
+                DataType::Geometry(Some(Subtype::of_kind(Kind::Polygon))),
                 "geometry(Polygon)",
                 12,
             ),

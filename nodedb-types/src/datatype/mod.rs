@@ -62,7 +62,7 @@ pub enum DataType {
     /// `VECTOR(n)`; `None` for an expression whose dimension is not known.
     Vector(Option<u16>),
     /// Planar geometry, with the subtype that the column requires.
-    Geometry(Option<crate::geo::Kind>),
+    Geometry(Option<crate::geo::Subtype>),
     /// Geometry on the WGS 84 ellipsoid.
     Geography(Option<crate::geo::Kind>),
     Array(Element),

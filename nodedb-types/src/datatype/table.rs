@@ -8,6 +8,8 @@
 //! are entries of the function table in `nodedb-query`.
 
 pub mod bit;
+pub mod box2d;
+pub mod h3index;
 pub mod halfvec;
 pub mod json;
 pub mod pseudo;
@@ -41,6 +43,8 @@ pub static TYPES: &[&TypeDefinition] = &[
     &VECTOR,
     &GEOMETRY,
     &GEOGRAPHY,
+    &box2d::DEFINITION,
+    &h3index::DEFINITION,
     &BPCHAR,
     &VARCHAR,
     &time::DEFINITION,

@@ -1,8 +1,8 @@
 //! Measuring on the WGS 84 ellipsoid: metres between points given in degrees.
 //!
 //! Distances are lengths of geodesics (Karney, "Algorithms for geodesics", 2013, through
-//! `geographiclib-rs`), rounded to 1e-8 m so that a point is at distance 0 from itself. Measuring
-//! anything but points is refused (0A000).
+//! `geographiclib-rs`), rounded to 1e-8 m so that a point is at distance 0 from itself. Lines and
+//! polygons are in [`super::sphere`].
 //!
 //! [`Circle`] answers "within r metres" for many points with the same result as the exact
 //! distance, but computes it only for points near the rim. It rests on bounds by the unit sphere
@@ -16,8 +16,9 @@ use std::sync::LazyLock;
 use geographiclib_rs::{Geodesic, InverseGeodesic};
 
 use super::bands::Bands;
-use super::{Geometry, SRID_WGS84, Shape, invalid};
-use crate::failure::{Failure, Result};
+use super::sphere::Spherical;
+use super::{Geometry, Shape, invalid};
+use crate::failure::Result;
 use crate::simd::bands::Points;
 
 static WGS84: LazyLock<Geodesic> = LazyLock::new(Geodesic::wgs84);
@@ -25,13 +26,13 @@ static WGS84: LazyLock<Geodesic> = LazyLock::new(Geodesic::wgs84);
 /// b²/a of WGS 84, metres: the smallest radius of curvature, rounded down.
 pub(super) const RADIUS_MIN: f64 = 6_335_439.32;
 /// a²/b of WGS 84, metres: the largest radius of curvature, rounded up.
-const RADIUS_MAX: f64 = 6_399_593.63;
+pub(super) const RADIUS_MAX: f64 = 6_399_593.63;
 /// More than what rounding does to an angle or a chord of the unit sphere.
 const ROUNDING: f64 = 4e-15;
 /// Added to the edges of boxes, degrees.
 const BOX_MARGIN: f64 = 1e-9;
 /// Points nearer than this intersect, metres; PostGIS's figure.
-const INTERSECTS_METRES: f64 = 1e-5;
+pub(super) const INTERSECTS_METRES: f64 = 1e-5;
 
 /// Metres between two points in degrees, exact to the rounding of 1e-8 m.
 pub fn distance_m(a: (f64, f64), b: (f64, f64)) -> f64 {
@@ -41,40 +42,34 @@ pub fn distance_m(a: (f64, f64), b: (f64, f64)) -> f64 {
 
 /// `ST_Distance` of geographies in metres; None where one of them is empty.
 pub fn distance(a: &Geometry, b: &Geometry) -> Result<Option<f64>> {
-    Ok(points(a, b)?.map(|(a, b)| distance_m(a, b)))
+    Ok(match points(a, b) {
+        Some((a, b)) => Some(distance_m(a, b)),
+        None => Spherical::new(a)?.distance(&Spherical::new(b)?),
+    })
 }
 
 /// `ST_DWithin` of geographies; false where one of them is empty. 22023 for a negative radius.
 pub fn dwithin(a: &Geometry, b: &Geometry, radius_m: f64) -> Result<bool> {
-    check_radius(radius_m)?;
-    match points(a, b)? {
+    match points(a, b) {
         Some((a, b)) => Ok(Circle::new(a.0, a.1, radius_m)?.contains(b.0, b.1)),
-        None => Ok(false),
+        None => Spherical::new(a)?.is_within(&Spherical::new(b)?, radius_m),
     }
 }
 
 /// `ST_Intersects` of geographies; false where one of them is empty.
 pub fn intersects(a: &Geometry, b: &Geometry) -> Result<bool> {
-    Ok(points(a, b)?.is_some_and(|(a, b)| distance_m(a, b) < INTERSECTS_METRES))
+    Ok(distance(a, b)?.is_some_and(|metres| metres < INTERSECTS_METRES))
 }
 
 type LonLat = (f64, f64);
 
-fn points(a: &Geometry, b: &Geometry) -> Result<Option<(LonLat, LonLat)>> {
-    Ok(point(a)?.zip(point(b)?))
-}
-
-/// The degrees of a point; None where a geography of any kind is empty.
-fn point(geometry: &Geometry) -> Result<Option<LonLat>> {
-    debug_assert_eq!(geometry.srid, SRID_WGS84);
-    match &geometry.shape {
-        _ if geometry.is_empty() => Ok(None),
-        Shape::Point(p) => Ok(Some((p.x(), p.y()))),
-        _ => Err(
-            Failure::unsupported("measuring geography other than points")
-                .with_hint("Cast to geometry to measure on the plane."),
-        ),
-    }
+/// The degrees of both, if they are points.
+fn points(a: &Geometry, b: &Geometry) -> Option<(LonLat, LonLat)> {
+    let point = |geometry: &Geometry| match &geometry.shape {
+        Shape::Point(p) if !geometry.is_empty() => Some(p.x_y()),
+        _ => None,
+    };
+    point(a).zip(point(b))
 }
 
 /// 22023 for a radius that is negative or not a number.
@@ -245,7 +240,7 @@ fn squared_chord(angle: f64, margin: f64) -> f64 {
     if moved < 0.0 { -1.0 } else { moved * moved }
 }
 
-fn direction(lon: f64, lat: f64) -> [f64; 3] {
+pub(super) fn direction(lon: f64, lat: f64) -> [f64; 3] {
     let ((sin_lon, cos_lon), (sin_lat, cos_lat)) =
         (lon.to_radians().sin_cos(), lat.to_radians().sin_cos());
     [cos_lat * cos_lon, cos_lat * sin_lon, sin_lat]
@@ -496,8 +491,8 @@ mod tests {
         assert!(!dwithin(&empty, &berlin, 1e9).unwrap());
         assert!(intersects(&berlin, &place("POINT(13.4 52.50000000001)")).unwrap());
         assert!(!intersects(&berlin, &place("POINT(13.4 52.5001)")).unwrap());
-        let line = distance(&berlin, &place("LINESTRING(0 0,1 1)")).unwrap_err();
-        assert_eq!(line.code(), SqlState::FeatureNotSupported);
+        let line = distance(&berlin, &place("LINESTRING(13.4 0,13.4 60)"));
+        assert_eq!(line.unwrap(), Some(0.0));
         for radius in [-1.0, f64::NAN] {
             let f = dwithin(&berlin, &berlin, radius).unwrap_err();
             assert_eq!(f.code(), SqlState::InvalidParameterValue);

@@ -6,8 +6,9 @@
 //! closed and lines have two points. An empty point is a point at (NaN, NaN), as in EWKB; no
 //! other NaN occurs.
 //!
-//! Measuring is in [`planar`] for `GEOMETRY` and in [`geography`] for `GEOGRAPHY`. Z and M
-//! coordinates and curves are refused (0A000).
+//! Measuring is in [`planar`] for `GEOMETRY` and in [`geography`] for `GEOGRAPHY`. Many questions
+//! about one shape go to its [`prepared`] or [`sphere`] form. Z and M coordinates and curves are
+//! refused (0A000).
 
 use std::fmt;
 
@@ -15,16 +16,22 @@ use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 
 mod bands;
+pub mod bounds;
 pub mod ewkb;
 pub mod geography;
 pub mod geojson;
 pub mod least;
-mod number;
+pub(crate) mod number;
 pub mod planar;
-mod segments;
+pub mod prepared;
+pub mod relate;
+pub mod sphere;
+pub mod split;
+mod subtype;
 pub mod wkt;
 
 pub use ewkb::{bbox, kind_of, point_of};
+pub use subtype::Subtype;
 
 /// The shapes themselves; `Line`, `Rect` and `Triangle` never occur in a [`Geometry`].
 pub type Shape = ::geo::Geometry<f64>;
@@ -85,7 +92,7 @@ impl Kind {
         Kind::ALL.into_iter().find(|k| k.code() == code)
     }
 
-    fn of(shape: &Shape) -> Kind {
+    pub fn of(shape: &Shape) -> Kind {
         match shape {
             Shape::Point(_) => Kind::Point,
             Shape::LineString(_) => Kind::LineString,
@@ -118,6 +125,45 @@ impl Geometry {
     /// `shape` must be one that the readers of this module could have built.
     fn new(srid: i32, shape: Shape) -> Geometry {
         Geometry { srid, shape }
+    }
+
+    /// A computed shape. Fails with 22023 if a coordinate is not finite, or a line or ring has too few points.
+    pub fn of_shape(shape: Shape, srid: i32) -> Result<Geometry> {
+        check_shape(&shape, crate::limits::GEOMETRY_DEPTH_MAX)?;
+        Geometry::new(0, shape).with_srid(srid)
+    }
+
+    /// A box as a polygon, or as a line or a point if it has no area.
+    pub fn envelope(bounds: bounds::Bounds, srid: i32) -> Result<Geometry> {
+        let [x0, y0, x1, y1] = bounds;
+        match (x0 == x1, y0 == y1) {
+            (true, true) => Geometry::point(x0, y0, srid),
+            (false, false) => Geometry::rectangle(bounds, srid),
+            _ => Geometry::of_shape(Shape::LineString(vec![(x0, y0), (x1, y1)].into()), srid),
+        }
+    }
+
+    /// A box as a polygon.
+    pub fn rectangle([x0, y0, x1, y1]: bounds::Bounds, srid: i32) -> Result<Geometry> {
+        let ring = vec![(x0, y0), (x0, y1), (x1, y1), (x1, y0), (x0, y0)];
+        Geometry::of_shape(Shape::Polygon(polygon(vec![ring.into()])), srid)
+    }
+
+    pub fn empty(kind: Kind, srid: i32) -> Geometry {
+        Geometry::new(srid, wkt::empty(kind))
+    }
+
+    pub fn into_shape(self) -> Shape {
+        self.shape
+    }
+
+    /// Fails with 22023 if the other shape is in another reference system.
+    pub fn check_srid(&self, other: &Geometry) -> Result<()> {
+        let system = |of: &Geometry| (of.kind(), of.srid);
+        match self.srid == other.srid {
+            true => Ok(()),
+            false => Err(mixed_srids(system(self), system(other))),
+        }
     }
 
     /// A point; 22023 unless both coordinates are finite.
@@ -233,6 +279,58 @@ pub fn push_hex(ewkb: &[u8], out: &mut String) {
     out.push_str(&hex::encode_upper(ewkb));
 }
 
+fn mixed_srids((a, a_srid): (Kind, i32), (b, b_srid): (Kind, i32)) -> Failure {
+    invalid(format!(
+        "Operation on mixed SRID geometries ({a}, {a_srid}) != ({b}, {b_srid})"
+    ))
+}
+
+/// Checks what the readers check, so that a computed shape can be stored and read again.
+fn check_shape(shape: &Shape, depth: usize) -> Result<()> {
+    let finite = |points: &[::geo::Coord]| {
+        crate::budget::spend(1 + points.len() / 4);
+        match points.iter().all(|c| c.x.is_finite() && c.y.is_finite()) {
+            true => Ok(()),
+            false => Err("coordinates must be finite"),
+        }
+    };
+    let point = |p: &::geo::Point| match p.x().is_nan() && p.y().is_nan() {
+        true => Ok(()),
+        false => finite(&[p.0]),
+    };
+    let line = |line: &::geo::LineString| finite(&line.0).and(check_line(line.0.len()));
+    let polygon = |polygon: &::geo::Polygon| {
+        let mut all = std::iter::once(polygon.exterior()).chain(polygon.interiors());
+        match polygon.exterior().0.is_empty() && polygon.interiors().is_empty() {
+            true => Ok(()),
+            false => all.try_for_each(|ring| finite(&ring.0).and(check_ring(&ring.0))),
+        }
+    };
+    let is_single = matches!(
+        shape,
+        Shape::Point(_) | Shape::LineString(_) | Shape::Polygon(_)
+    );
+    if depth <= usize::from(!is_single) {
+        return Err(Failure::new(
+            SqlState::StatementTooComplex,
+            "the geometry is nested too deeply",
+        ));
+    }
+    let checked = match shape {
+        Shape::Point(one) => point(one),
+        Shape::LineString(one) => line(one),
+        Shape::Polygon(one) => polygon(one),
+        Shape::MultiPoint(all) => all.iter().try_for_each(point),
+        Shape::MultiLineString(all) => all.iter().try_for_each(line),
+        Shape::MultiPolygon(all) => all.iter().try_for_each(polygon),
+        Shape::GeometryCollection(all) => {
+            return all.iter().try_for_each(|part| check_shape(part, depth - 1));
+        }
+        Shape::Line(_) | Shape::Rect(_) | Shape::Triangle(_) => Err("not a kind of geometry"),
+    };
+    checked.map_err(invalid)
+}
+
 fn checked_srid(srid: i64) -> Result<i32> {
     match i32::try_from(srid.max(0)) {
         Ok(srid) if srid <= SRID_MAX => Ok(srid),
@@ -242,7 +340,8 @@ fn checked_srid(srid: i64) -> Result<i32> {
     }
 }
 
-fn is_empty(shape: &Shape) -> bool {
+/// True where no part has a coordinate.
+pub fn is_empty(shape: &Shape) -> bool {
     match shape {
         Shape::Point(p) => p.x().is_nan(),
         Shape::LineString(line) => line.0.is_empty(),
@@ -289,7 +388,7 @@ fn polygon(mut rings: Vec<::geo::LineString<f64>>) -> ::geo::Polygon<f64> {
 }
 
 /// The rings of a polygon, the outer one first; none of an empty one.
-fn rings(polygon: &::geo::Polygon<f64>) -> impl ExactSizeIterator<Item = &[::geo::Coord<f64>]> {
+pub fn rings(polygon: &::geo::Polygon<f64>) -> impl ExactSizeIterator<Item = &[::geo::Coord<f64>]> {
     let all: Vec<&[_]> = std::iter::once(polygon.exterior())
         .chain(polygon.interiors())
         .map(|ring| ring.0.as_slice())

@@ -4,7 +4,7 @@
 use std::fmt::Write;
 
 /// Appends `x` with at most `decimals` digits after the point.
-pub(super) fn push(x: f64, decimals: usize, out: &mut String) {
+pub(crate) fn push(x: f64, decimals: usize, out: &mut String) {
     let size = x.abs();
     if size == 0.0 {
         out.push_str(if x.is_sign_negative() { "-0" } else { "0" });

@@ -6,141 +6,56 @@
 //! Operands of different reference systems are refused, and so are coordinates so large that the
 //! product of two would overflow (22003).
 
-use std::borrow::Cow;
-
-use ::geo::coordinate_position::{CoordPos, CoordinatePosition};
-use ::geo::{BoundingRect, CoordsIter, Rect, Relate};
-
+use super::Geometry;
 use super::geography::check_radius;
-use super::{Geometry, Kind, Shape, invalid, is_empty, segments};
-use crate::failure::{Failure, Result};
-use crate::sqlstate::SqlState;
-
-/// Largest size of a coordinate that can be measured: areas of it stay finite.
-const COORDINATE_MAX: f64 = 1e140;
+use super::prepared::Prepared;
+use super::relate::{Relation, check_srids};
+use crate::failure::Result;
 
 /// `ST_Distance`; None where one of them is empty.
 pub fn distance(a: &Geometry, b: &Geometry) -> Result<Option<f64>> {
-    Ok(solids(a, b)?.map(|(a, b)| segments::distance(&a, &b)))
+    let (a, b) = prepared(a, b)?;
+    Ok(a.nearest(&b, f64::INFINITY).map(|(distance, ..)| distance))
 }
 
 /// `ST_DWithin`; false where one of them is empty. 22023 for a negative radius.
 pub fn dwithin(a: &Geometry, b: &Geometry, radius: f64) -> Result<bool> {
+    let (a, b) = prepared(a, b)?;
+    is_within(&a, &b, radius)
+}
+
+/// [`dwithin`] for prepared shapes.
+pub fn is_within(a: &Prepared, b: &Prepared, radius: f64) -> Result<bool> {
     check_radius(radius)?;
-    Ok(distance(a, b)?.is_some_and(|d| d <= radius))
+    check_srids(a, b)?;
+    Ok(a.nearest(b, radius).is_some())
 }
 
 /// `ST_Intersects`: they have a point in common.
 pub fn intersects(a: &Geometry, b: &Geometry) -> Result<bool> {
-    Ok(solids(a, b)?.is_some_and(|(a, b)| segments::intersects(&a, &b)))
+    prepared(a, b).map(|(a, b)| a.intersects(&b))
 }
 
 /// `ST_Within(a, b)`: no point of `a` is outside of `b`, and their interiors meet.
 pub fn within(a: &Geometry, b: &Geometry) -> Result<bool> {
-    contains(b, a)
+    prepared(a, b).and_then(|(a, b)| Relation::Within.holds(&a, &b))
 }
 
-/// `ST_Contains(a, b)`: no point of `b` is outside of `a`, and their interiors meet. 0A000 for
-/// collections of mixed kinds.
+/// `ST_Contains(a, b)`: no point of `b` is outside of `a`, and their interiors meet.
 pub fn contains(a: &Geometry, b: &Geometry) -> Result<bool> {
-    for operand in [a, b] {
-        if operand.kind() == Kind::GeometryCollection {
-            return Err(Failure::unsupported(
-                "ST_Contains or ST_Within of a GeometryCollection",
-            ));
-        }
-    }
-    let Some((a, b)) = solids(a, b)? else {
-        return Ok(false);
-    };
-    let boxes = a.bounding_rect().zip(b.bounding_rect());
-    if !boxes.is_some_and(|(a, b)| covers(&a, &b)) {
-        return Ok(false);
-    }
-    Ok(match (a.as_ref(), b.as_ref()) {
-        (Shape::Point(a), Shape::Point(b)) => a == b,
-        (Shape::Polygon(a), Shape::Point(b)) => a.coordinate_position(&b.0) == CoordPos::Inside,
-        (a, b) => {
-            segments::check_crossings(a, b)?;
-            a.relate(b).is_contains()
-        }
-    })
+    prepared(a, b).and_then(|(a, b)| Relation::Contains.holds(&a, &b))
 }
 
-fn covers(a: &Rect, b: &Rect) -> bool {
-    a.min().x <= b.min().x
-        && a.min().y <= b.min().y
-        && a.max().x >= b.max().x
-        && a.max().y >= b.max().y
-}
-
-fn check_srids(a: &Geometry, b: &Geometry) -> Result<()> {
-    if a.srid == b.srid {
-        return Ok(());
-    }
-    Err(invalid(format!(
-        "Operation on mixed SRID geometries ({}, {}) != ({}, {})",
-        a.kind(),
-        a.srid,
-        b.kind(),
-        b.srid
-    )))
-}
-
-type Solids<'a> = (Cow<'a, Shape>, Cow<'a, Shape>);
-
-/// Both shapes, ready to be measured against one another; None where one of them is empty.
-fn solids<'a>(a: &'a Geometry, b: &'a Geometry) -> Result<Option<Solids<'a>>> {
-    check_srids(a, b)?;
-    Ok(solid(a)?.zip(solid(b)?))
-}
-
-/// The shape without its empty parts; None where nothing is left.
-fn solid(geometry: &Geometry) -> Result<Option<Cow<'_, Shape>>> {
-    let shape = &geometry.shape;
-    let is_large = |c: ::geo::Coord| c.x.abs().max(c.y.abs()) > COORDINATE_MAX;
-    if shape.coords_iter().any(is_large) {
-        let message = format!("coordinates beyond {COORDINATE_MAX:e} cannot be measured");
-        return Err(Failure::new(SqlState::NumericOutOfRange, message));
-    }
-    Ok(if geometry.is_empty() {
-        None
-    } else if has_empty_part(shape) {
-        Some(Cow::Owned(without_empty_parts(shape)))
-    } else {
-        Some(Cow::Borrowed(shape))
-    })
-}
-
-fn has_empty_part(shape: &Shape) -> bool {
-    match shape {
-        Shape::MultiPoint(m) => m.0.iter().any(|p| p.x().is_nan()),
-        Shape::MultiLineString(m) => m.0.iter().any(|line| line.0.is_empty()),
-        Shape::MultiPolygon(m) => m.0.iter().any(|p| p.exterior().0.is_empty()),
-        Shape::GeometryCollection(c) => c.0.iter().any(|g| is_empty(g) || has_empty_part(g)),
-        _ => false,
-    }
-}
-
-fn without_empty_parts(shape: &Shape) -> Shape {
-    let mut shape = shape.clone();
-    match &mut shape {
-        Shape::MultiPoint(m) => m.0.retain(|p| !p.x().is_nan()),
-        Shape::MultiLineString(m) => m.0.retain(|line| !line.0.is_empty()),
-        Shape::MultiPolygon(m) => m.0.retain(|p| !p.exterior().0.is_empty()),
-        Shape::GeometryCollection(c) => {
-            c.0.retain(|part| !is_empty(part));
-            c.0.iter_mut()
-                .for_each(|part| *part = without_empty_parts(part));
-        }
-        _ => {}
-    }
-    shape
+/// Both shapes, ready to be measured against one another.
+pub fn prepared(a: &Geometry, b: &Geometry) -> Result<(Prepared, Prepared)> {
+    a.check_srid(b)?;
+    Ok((Prepared::new(a)?, Prepared::new(b)?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sqlstate::SqlState;
 
     fn g(text: &str) -> Geometry {
         Geometry::from_text(text).unwrap()
@@ -205,8 +120,7 @@ mod tests {
         }
         let mixed = g("GEOMETRYCOLLECTION(POINT(1 1),LINESTRING(0 0,9 9))");
         assert!(intersects(&g(SQUARE), &mixed).unwrap());
-        let f = contains(&g(SQUARE), &mixed).unwrap_err();
-        assert_eq!(f.code(), SqlState::FeatureNotSupported);
+        assert!(!contains(&g(SQUARE), &mixed).unwrap());
     }
 
     #[test]

@@ -260,7 +260,7 @@ fn has_extra() -> Failure {
     Failure::unsupported("a Z or M coordinate")
 }
 
-fn empty(kind: Kind) -> Shape {
+pub(super) fn empty(kind: Kind) -> Shape {
     match kind {
         Kind::Point => Shape::Point(empty_point()),
         Kind::LineString => Shape::LineString(LineString::new(Vec::new())),

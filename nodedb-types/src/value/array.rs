@@ -36,7 +36,7 @@ pub enum Element {
     Char(u32),
     Jsonb,
     Vector(Option<u16>),
-    Geometry(Option<Kind>),
+    Geometry(Option<crate::geo::Subtype>),
     Geography(Option<Kind>),
     Logical(LogicalType),
     Record(RowType),

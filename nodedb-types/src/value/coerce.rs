@@ -9,7 +9,7 @@
 use crate::datatype::Cast;
 use crate::datetime::{date_of_timestamp, timestamp_of_date};
 use crate::failure::{Failure, Result};
-use crate::geo::{Geometry, Kind};
+use crate::geo::{Geometry, Kind, Subtype};
 use crate::numeric::Numeric;
 use crate::sqlstate::SqlState;
 use crate::text;
@@ -116,10 +116,8 @@ impl Value {
                 }
                 Ok(Value::Vector(elements))
             }
-            (Value::Geometry(ewkb), DataType::Geometry(kind)) => {
-                check_kind(&ewkb, *kind)?;
-                Ok(Value::Geometry(ewkb))
-            }
+            (value @ Value::Geometry(_), DataType::Geometry(None)) => Ok(value),
+            (Value::Geometry(ewkb), DataType::Geometry(subtype)) => fitted(&ewkb, *subtype),
             (Value::Geography(ewkb), DataType::Geography(kind)) => {
                 check_kind(&ewkb, *kind)?;
                 Ok(Value::Geography(ewkb))
@@ -278,6 +276,11 @@ fn blank_padded(mut string: String, length: u32) -> Result<Value> {
             format!("value too long for type character({length})"),
         )),
     }
+}
+
+fn fitted(ewkb: &[u8], subtype: Option<Subtype>) -> Result<Value> {
+    let geometry = Subtype::fit(subtype, Geometry::from_ewkb(ewkb)?)?;
+    Ok(Value::Geometry(geometry.to_ewkb()))
 }
 
 fn check_kind(ewkb: &[u8], kind: Option<Kind>) -> Result<()> {

@@ -8,11 +8,11 @@ use std::collections::HashMap;
 
 use nodedb_bridge::op::spatial::Op;
 use nodedb_types::geo::geography::{self, Circle, Prepared};
-use nodedb_types::geo::{Geometry, SRID_WGS84, bbox, planar};
+use nodedb_types::geo::{Geometry, Kind, SRID_WGS84, bbox, bounds, planar, prepared, relate};
 use nodedb_types::{Failure, Result, Value};
 
 use super::bounds::Bounds;
-use super::store::SpatialValue;
+use super::store::{LARGE, SpatialValue};
 
 /// A radius that surely holds all that geographies call touching, metres.
 const TOUCHING_M: f64 = 1e-3;
@@ -41,14 +41,18 @@ enum Relation {
     DWithin(f64),
     Intersects,
     /// The row's geometry lies within the shape.
-    TransactionRef,
+    Within,
     /// The row's geometry contains the shape.
     Contains,
+    /// The row's box meets one of the boxes, or the row cannot be judged by its box.
+    Candidate,
 }
 
 pub(super) struct Predicate {
     relation: Relation,
     shape: Geometry,
+    /// The same, if it is planar.
+    plane: Option<prepared::Prepared>,
     /// Of a geography within a distance of a point.
     circle: Option<Circle>,
     is_geodetic: bool,
@@ -68,8 +72,11 @@ impl Predicate {
         let (relation, shape) = match op {
             Op::DWithin { shape, distance } => (Relation::DWithin(*distance), shape),
             Op::Intersects { shape } => (Relation::Intersects, shape),
-            Op::Within { shape } => (Relation::TransactionRef, shape),
+            Op::Within { shape } => (Relation::Within, shape),
             Op::Contains { shape } => (Relation::Contains, shape),
+            Op::Candidates { boxes, srid } => {
+                return Predicate::of_candidates(boxes, *srid, is_geodetic);
+            }
         };
         let ewkb = match (shape, is_geodetic) {
             (Value::Geography(ewkb), true) | (Value::Geometry(ewkb), false) => ewkb,
@@ -83,17 +90,15 @@ impl Predicate {
         if let Relation::DWithin(distance) = relation {
             geography::check_radius(distance)?;
         }
-        let circle = match is_geodetic {
-            true => circle(&relation, &shape)?,
-            false => {
-                check_planar(&relation, &shape)?;
-                None
-            }
+        let (circle, plane) = match is_geodetic {
+            true => (circle(&relation, &shape)?, None),
+            false => (None, Some(prepared::Prepared::new(&shape)?)),
         };
         let boxes = match (&circle, relation, bbox(ewkb)) {
             (Some(circle), ..) => circle.boxes(),
             (None, _, None) => Vec::new(),
-            (None, Relation::DWithin(distance), Some(bounds)) => vec![widened(bounds, distance)],
+            (None, ..) if is_geodetic => vec![[-180.0, -90.0, 180.0, 90.0]],
+            (None, Relation::DWithin(distance), Some(own)) => vec![bounds::widened(own, distance)],
             (None, _, Some(bounds)) => vec![bounds],
         };
         let units = 1 + (ewkb.len() / POINT_BYTES / POINTS_PER_UNIT) as u32;
@@ -108,6 +113,7 @@ impl Predicate {
         Ok(Predicate {
             relation,
             shape,
+            plane,
             circle,
             is_geodetic,
             boxes,
@@ -115,6 +121,36 @@ impl Predicate {
             steps,
             measured: RefCell::default(),
         })
+    }
+
+    fn of_candidates(boxes: &[[f64; 4]], srid: i32, is_geodetic: bool) -> Result<Predicate> {
+        Ok(Predicate {
+            relation: Relation::Candidate,
+            shape: Geometry::point(0.0, 0.0, srid)?,
+            plane: None,
+            circle: None,
+            is_geodetic,
+            boxes: boxes.to_vec(),
+            units: 1,
+            steps: SINGLE,
+            measured: RefCell::default(),
+        })
+    }
+
+    fn is_candidate(&self, row: &SpatialValue<'_>) -> (bool, u32) {
+        let bytes = match row {
+            SpatialValue::Point { .. } => 0,
+            SpatialValue::Shape(ewkb) => ewkb.len(),
+        };
+        let may_meet = |own: [f64; 4]| {
+            // The edges of a geography leave the box of its vertices.
+            self.is_geodetic && bytes > 0
+                || own.iter().any(|c| c.abs() > LARGE)
+                || self.boxes.iter().any(|b| bounds::meet(b, &own))
+        };
+        let holds = row.srid() != self.srid() || row.exact_bounds().is_some_and(may_meet);
+        let units = (bytes / POINT_BYTES / POINTS_PER_UNIT) as u32;
+        (holds, SINGLE + units * STEPS_PER_UNIT)
     }
 
     pub(super) fn boxes(&self) -> &[[f64; 4]] {
@@ -140,7 +176,7 @@ impl Predicate {
     pub(super) fn prepared(&self) -> Option<Prepared<'_>> {
         match self.relation {
             Relation::DWithin(_) => self.circle.as_ref()?.prepared(),
-            Relation::Intersects | Relation::TransactionRef | Relation::Contains => None,
+            _ => None,
         }
     }
 
@@ -167,6 +203,9 @@ impl Predicate {
     #[inline]
     pub(super) fn holds(&self, spatial_value: &SpatialValue<'_>) -> Result<(bool, u32)> {
         match (spatial_value, &self.circle) {
+            (_, None) if matches!(self.relation, Relation::Candidate) => {
+                Ok(self.is_candidate(spatial_value))
+            }
             (SpatialValue::Point { x, y, .. }, Some(circle)) => {
                 let decided = circle.decide(*x, *y);
                 match (decided, self.relation) {
@@ -207,18 +246,20 @@ impl Predicate {
     }
 
     fn compare(&self, spatial_value: &Geometry) -> Result<bool> {
-        match (self.is_geodetic, self.relation) {
-            (true, Relation::DWithin(radius)) => {
-                geography::dwithin(spatial_value, &self.shape, radius)
-            }
-            (true, Relation::Intersects) => geography::intersects(spatial_value, &self.shape),
-            (true, Relation::TransactionRef | Relation::Contains) => Err(no_topology()),
-            (false, Relation::DWithin(radius)) => {
-                planar::dwithin(spatial_value, &self.shape, radius)
-            }
-            (false, Relation::Intersects) => planar::intersects(spatial_value, &self.shape),
-            (false, Relation::TransactionRef) => planar::within(spatial_value, &self.shape),
-            (false, Relation::Contains) => planar::contains(spatial_value, &self.shape),
+        let Some(shape) = &self.plane else {
+            return match self.relation {
+                Relation::DWithin(radius) => geography::dwithin(spatial_value, &self.shape, radius),
+                Relation::Intersects => geography::intersects(spatial_value, &self.shape),
+                _ => Err(no_topology()),
+            };
+        };
+        spatial_value.check_srid(&self.shape)?;
+        let row = prepared::Prepared::new(spatial_value)?;
+        match self.relation {
+            Relation::DWithin(radius) => planar::is_within(&row, shape, radius),
+            Relation::Intersects | Relation::Candidate => Ok(row.intersects(shape)),
+            Relation::Within => relate::Relation::Within.holds(&row, shape),
+            Relation::Contains => relate::Relation::Contains.holds(&row, shape),
         }
     }
 }
@@ -228,38 +269,20 @@ fn no_topology() -> Failure {
         .with_hint("Cast to geometry to compare on the plane.")
 }
 
-/// Where a geography can be near the shape; None where it is empty.
+/// Where a geography can be near the shape; None unless that is a point.
 fn circle(relation: &Relation, shape: &Geometry) -> Result<Option<Circle>> {
     let radius_m = match relation {
         Relation::DWithin(radius_m) => *radius_m,
-        Relation::Intersects => TOUCHING_M,
-        Relation::TransactionRef | Relation::Contains => return Err(no_topology()),
+        Relation::Intersects | Relation::Candidate => TOUCHING_M,
+        Relation::Within | Relation::Contains => return Err(no_topology()),
     };
-    if shape.is_empty() {
-        return Ok(None);
+    if shape.kind() != Kind::Point {
+        // Fails for a shape that cannot be measured.
+        return geography::distance(shape, shape).map(|_| None);
     }
-    // Fails for what is not a point.
-    geography::distance(shape, shape)?;
     let (lon, lat) = (shape.x()?, shape.y()?);
     let centre = lon.zip(lat);
     centre
         .map(|(lon, lat)| Circle::new(lon, lat, radius_m))
         .transpose()
-}
-
-/// Fails for a shape that cannot be compared with anything.
-fn check_planar(relation: &Relation, shape: &Geometry) -> Result<()> {
-    let point = Geometry::point(0.0, 0.0, shape.srid())?;
-    match relation {
-        Relation::DWithin(_) | Relation::Intersects => planar::intersects(&point, shape)?,
-        Relation::TransactionRef | Relation::Contains => planar::within(&point, shape)?,
-    };
-    Ok(())
-}
-
-/// A box that holds everything within `distance` of what is in the given one, however the
-/// distance was rounded.
-fn widened([x0, y0, x1, y1]: [f64; 4], distance: f64) -> [f64; 4] {
-    let by = |c: f64| distance + (c.abs() + distance) * 1e-12;
-    [x0 - by(x0), y0 - by(y0), x1 + by(x1), y1 + by(y1)]
 }

@@ -14,7 +14,6 @@
 //! every row that does not change meanwhile.
 
 use std::cell::Cell;
-use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::rc::Rc;
 
@@ -28,6 +27,7 @@ use super::predicate::GEODESIC;
 use super::run::{Children, Entry, Run};
 use super::store::{LARGE, SpatialValue};
 use crate::index::Ranked;
+use crate::index::candidate::Candidate;
 use crate::index::step::{Step, paced, pay};
 use crate::index::top::Top;
 use crate::pace::{BLOCK_OPERATION, Turn};
@@ -208,7 +208,7 @@ struct Search {
     /// Entries of the tail that are still to be looked at.
     tail: Vec<Entry>,
     /// The nearest on top.
-    near: BinaryHeap<Candidate>,
+    near: BinaryHeap<Candidate<Item>>,
     /// Rows that were measured. A row may have several entries.
     measured: RowSet,
     /// Rows that were looked at, allowed or not.
@@ -226,12 +226,6 @@ enum Stage {
     Done,
 }
 
-/// A node or a row and the least that its distance can be.
-struct Candidate {
-    least: f64,
-    item: Item,
-}
-
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Item {
     Row(u32),
@@ -239,35 +233,13 @@ enum Item {
     Node(u32, u32, u32),
 }
 
-impl Ord for Candidate {
-    /// The least distance is the greatest. It is never NaN.
-    fn cmp(&self, other: &Candidate) -> Ordering {
-        let distances = other.least.total_cmp(&self.least);
-        distances.then_with(|| other.item.cmp(&self.item))
-    }
-}
-
-impl PartialOrd for Candidate {
-    fn partial_cmp(&self, other: &Candidate) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Candidate {
-    fn eq(&self, other: &Candidate) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for Candidate {}
-
 impl Search {
     fn new(index: &SpatialIndex, top: Top, is_selective: bool) -> Search {
         let (runs, tail) = index.tree.snapshot();
         let roots = (0..)
             .zip(&runs)
             .map(|(run, tree): (u32, &Rc<Run>)| Candidate {
-                least: 0.0,
+                bound: 0.0,
                 item: Item::Node(run, tree.top_level(), 0),
             });
         Search {
@@ -358,7 +330,7 @@ impl Search {
         let nearest = self
             .near
             .pop()
-            .filter(|near| !self.top.is_beyond(near.least));
+            .filter(|near| !self.top.is_beyond(near.bound));
         let Some(nearest) = nearest else {
             // All that is left is as far.
             self.near.clear();
@@ -400,7 +372,7 @@ impl Search {
                 for (at, bounds) in (first..).zip(nodes) {
                     if let Some(least) = measure.least(&bounds.wide(), &self.top) {
                         let item = Item::Node(run, level - 1, at);
-                        self.near.push(Candidate { least, item });
+                        self.near.push(Candidate { bound: least, item });
                     }
                 }
                 Ok(Some(NODE_UNITS))
@@ -414,7 +386,7 @@ impl Search {
         for entry in entries.iter().filter(|e| allowed.contains(e.surrogate)) {
             if let Some(least) = measure.least(&entry.bounds.wide(), &self.top) {
                 let item = Item::Row(entry.surrogate);
-                self.near.push(Candidate { least, item });
+                self.near.push(Candidate { bound: least, item });
                 added += 1;
             }
         }

@@ -46,7 +46,7 @@ impl<'a> SpatialValue<'a> {
         })
     }
 
-    fn srid(&self) -> i32 {
+    pub(super) fn srid(&self) -> i32 {
         match self {
             SpatialValue::Point { srid, .. } => *srid,
             SpatialValue::Shape(ewkb) => kind_of(ewkb).map_or(0, |(_, srid)| srid),

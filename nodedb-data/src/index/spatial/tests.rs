@@ -105,6 +105,7 @@ fn oracle(op: &Op, spatial_value: &Geometry) -> Result<bool> {
         Op::Intersects { shape: s } => planar::intersects(spatial_value, &shape(s)),
         Op::Within { shape: s } => planar::within(spatial_value, &shape(s)),
         Op::Contains { shape: s } => planar::contains(spatial_value, &shape(s)),
+        Op::Candidates { .. } => unreachable!("the SQL tests compare candidates with a scan"),
     }
 }
 
@@ -548,10 +549,7 @@ fn refusals_have_their_own_codes() {
         code(true, dwithin(&berlin, -1.0)),
         Some(SqlState::InvalidParameterValue)
     );
-    assert_eq!(
-        code(true, dwithin(&value(&line, true), 1.0)),
-        Some(SqlState::FeatureNotSupported)
-    );
+    assert_eq!(code(true, dwithin(&value(&line, true), 1.0)), None);
     assert_eq!(
         code(
             true,
@@ -580,8 +578,5 @@ fn refusals_have_their_own_codes() {
         ),
         None
     );
-    assert_eq!(
-        code(false, Op::Within { shape: mixed }),
-        Some(SqlState::FeatureNotSupported)
-    );
+    assert_eq!(code(false, Op::Within { shape: mixed }), None);
 }

@@ -10,7 +10,6 @@
 //! with small bounds, whose scores give the first threshold. A scan that is confined by a score
 //! has a threshold from the start.
 
-use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::rc::Rc;
 
@@ -21,6 +20,7 @@ use nodedb_types::vector::code::{CodeProbe, Scale, half_bytes};
 use super::points::{COARSE, FINE, Points, SCALE};
 use super::records::RecordPage;
 use crate::index::Ranked;
+use crate::index::candidate;
 use crate::index::step::{Step, paced, pay};
 use crate::index::top::Top;
 use crate::pace::Turn;
@@ -72,7 +72,7 @@ pub(super) struct ExactScan {
 }
 
 /// A row of a batch: the page of its code among those of the batch, and its slot there.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct CodePosition {
     row: u32,
     page: u16,
@@ -86,34 +86,14 @@ impl CodePosition {
     }
 }
 
-/// A row and the least that its distance can be.
-struct Candidate {
-    bound: f64,
+type Candidate = candidate::Candidate<BoundedRow>;
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct BoundedRow {
     at: CodePosition,
+    /// Whether its bound is the tight one.
     is_close: bool,
 }
-
-impl Ord for Candidate {
-    /// The least bound is the greatest. Bounds are never NaN.
-    fn cmp(&self, other: &Candidate) -> Ordering {
-        let bounds = other.bound.total_cmp(&self.bound);
-        bounds.then(other.at.row.cmp(&self.at.row))
-    }
-}
-
-impl PartialOrd for Candidate {
-    fn partial_cmp(&self, other: &Candidate) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Candidate {
-    fn eq(&self, other: &Candidate) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for Candidate {}
 
 impl ExactScan {
     pub(super) fn new(codes: Option<CodeProbe>, confined: Option<f64>) -> ExactScan {
@@ -217,11 +197,11 @@ impl ExactScan {
         let Some(nearest) = self.near.peek() else {
             return Ok(None);
         };
-        if !nearest.is_close {
+        if !nearest.item.is_close {
             self.refine(top);
             return Ok(Some(code_units(index, REFINED * 2)));
         }
-        self.score(index, probe, nearest.at.row, top)?;
+        self.score(index, probe, nearest.item.at.row, top)?;
         self.near.pop();
         Ok(Some(index.units()))
     }
@@ -244,12 +224,12 @@ impl ExactScan {
         };
         let mut rows = [None; REFINED];
         for row in &mut rows {
-            let is_due = |near: &&Candidate| !near.is_close && !top.is_beyond(near.bound);
+            let is_due = |near: &&Candidate| !near.item.is_close && !top.is_beyond(near.bound);
             let Some(near) = self.near.peek().filter(is_due) else {
                 break;
             };
-            prefetch(near.at.field(FINE, &self.pages));
-            *row = self.near.pop().map(|near| near.at);
+            prefetch(near.item.at.field(FINE, &self.pages));
+            *row = self.near.pop().map(|near| near.item.at);
         }
         for at in rows.into_iter().flatten() {
             let field = |field| at.field(field, &self.pages);
@@ -258,8 +238,7 @@ impl ExactScan {
             if !top.is_beyond(bound) {
                 self.near.push(Candidate {
                     bound,
-                    at,
-                    is_close: true,
+                    item: BoundedRow { at, is_close: true },
                 });
             }
         }
@@ -352,8 +331,10 @@ fn nearer<'a>(
     both.filter(move |(_, bound)| is_wanted(**bound))
         .map(|(at, bound)| Candidate {
             bound: *bound,
-            at: *at,
-            is_close: false,
+            item: BoundedRow {
+                at: *at,
+                is_close: false,
+            },
         })
 }
 

@@ -18,6 +18,7 @@ use super::column::Column;
 use super::pairs::Pairs;
 use super::probe::{Found, Probe, Surroundings};
 use super::program::Program;
+use super::spatial::Search;
 use super::store::{NONE, Store, place};
 use super::table::Table;
 use super::{JoinMode, extreme};
@@ -70,6 +71,22 @@ impl Probe<'_> {
     pub(super) async fn exists(&mut self, block: &Block, found: &mut [Found]) -> Result<()> {
         let program = self.around.program;
         let rows = block.rows.count;
+        if let Some(shapes) = self.shapes.as_ref().filter(|shapes| shapes.has_tree()) {
+            let (mut search, mut pairs) = (Search::default(), Pairs::default());
+            while search.row < rows {
+                pairs.clear();
+                let is_open = |row: usize| found[row] != Found::Match;
+                shapes
+                    .search(block, &mut search, is_open, program.pairs_max, &mut pairs)
+                    .map_err(wrap)?;
+                self.around.emitter.worked(program.pairs_max).await;
+                self.keep_filtered(block, &mut pairs).await?;
+                for (row, _) in pairs.iter() {
+                    found[row as usize] = Found::Match;
+                }
+            }
+            return Ok(());
+        }
         let is_open = |row: &usize| found[*row] != Found::Match && block.is_joinable(*row);
         let (with_null, without): (Vec<usize>, Vec<usize>) = (0..rows)
             .filter(is_open)

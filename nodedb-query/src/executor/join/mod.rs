@@ -3,7 +3,7 @@
 //! One operator for all joins: by equal keys, by any condition, semi, anti and mark joins. The right
 //! input is kept in memory with a hash table over its keys, the left one is read past it. A join
 //! without keys is the same with a single chain of rows. [`run`] has the steps, [`probe`] and
-//! [`exists`] find matches, [`column`] says when values are equal.
+//! [`exists`] find matches, [`column`] says when values are equal, [`spatial`] when shapes meet.
 //!
 //! * No step takes longer than about a millisecond; after some of them the poll ends ([`emitter`]).
 //! * All memory is charged to the memory pool of the task. When the right rows do not fit, both
@@ -20,6 +20,7 @@ mod probe;
 mod program;
 mod rounds;
 mod run;
+mod spatial;
 mod store;
 mod table;
 #[cfg(test)]
@@ -43,6 +44,7 @@ use super::error::wrap;
 use super::{column, emitter, size};
 use crate::expr::{CompareOp, Expr};
 use program::{Program, SIZES, Sizes};
+pub(crate) use spatial::uses_tree;
 
 /// Which rows a join gives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -16,6 +16,7 @@ use super::block::{Block, hashes};
 use super::emitter::Emitter;
 use super::pairs::{Gather, Pairs};
 use super::program::{Output, Program, Source};
+use super::spatial::{self, Search, Shapes};
 use super::store::{NONE, Store, id, place};
 use super::table::Table;
 use super::{JoinMode, size};
@@ -60,6 +61,8 @@ pub(super) struct Probe<'a> {
     /// For a mark join with comparisons, see [`super::exists`].
     pub(super) with_null: Option<Table>,
     pub(super) all: Option<Table>,
+    /// For a join on a spatial predicate.
+    pub(super) shapes: Option<Shapes<'a>>,
     /// Whether each right row had a match, by block and position, where the mode asks for it.
     matched: Vec<Vec<bool>>,
 }
@@ -79,12 +82,17 @@ impl<'a> Probe<'a> {
             true => store.per_row(false, around.emitter).await,
             false => Vec::new(),
         };
+        let shapes = match &around.program.spatial {
+            Some(of) => Some(Shapes::new(of, store, around.emitter).await.map_err(wrap)?),
+            None => None,
+        };
         Ok(Probe {
             around,
             store,
             table,
             with_null,
             all: None,
+            shapes,
             matched,
         })
     }
@@ -112,9 +120,21 @@ impl<'a> Probe<'a> {
         // Rows before it that have no match are in `shown`.
         let mut passed = 0;
         let mut steps = 0;
+        let mut search = Search::default();
         while walk.row < block.rows.count {
             pairs.clear();
-            self.walk(&mut walk, &firsts, &hashes, &mut pairs);
+            match self.shapes.as_ref().filter(|shapes| shapes.has_tree()) {
+                Some(shapes) => {
+                    shapes
+                        .search(block, &mut search, |_| true, program.pairs_max, &mut pairs)
+                        .map_err(wrap)?;
+                    walk.row = search.row;
+                    if !shows_pairs {
+                        pairs.retain(|_, _, right| !self.matched[place(right).0][place(right).1]);
+                    }
+                }
+                None => self.walk(&mut walk, &firsts, &hashes, &mut pairs),
+            }
             self.around
                 .emitter
                 .worked(program.pairs_max + 5 * pairs.len())
@@ -203,6 +223,12 @@ impl<'a> Probe<'a> {
     /// Keeps the pairs for which the filter is true.
     pub(super) async fn keep_filtered(&self, block: &Block, pairs: &mut Pairs) -> Result<()> {
         let program = self.around.program;
+        if let Some(shapes) = &self.shapes {
+            let wants_one = !program.mode.is_by_pair() && program.filter.is_none();
+            let work = pairs.len() * spatial::UNITS;
+            shapes.keep(block, pairs, wants_one).map_err(wrap)?;
+            self.around.emitter.worked(work).await;
+        }
         let Some(filter) = &program.filter else {
             return Ok(());
         };

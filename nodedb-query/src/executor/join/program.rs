@@ -12,9 +12,10 @@ use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::{DataType, Failure, Result};
 
 use super::emitter::WORK_PER_POLL;
+use super::spatial::{Spatial, Term};
 use super::{JoinKey, JoinMode, JoinSpec};
 use crate::expr::compiled::positioned;
-use crate::expr::{CompareOp, Expr, eval};
+use crate::expr::{ColumnId, CompareOp, Expr, eval};
 
 /// Bounds of one step.
 #[derive(Clone, Copy, Debug)]
@@ -119,6 +120,8 @@ pub(super) struct Program {
     pub right: Columns,
     pub keys: Vec<Key>,
     pub comparisons: Vec<Comparison>,
+    /// Tested before the filter, from which it was taken.
+    pub spatial: Option<Spatial>,
     pub filter: Option<Filter>,
     pub output: Vec<Output>,
     pub schema: SchemaRef,
@@ -258,11 +261,16 @@ impl Program {
                 op: *op,
             });
         }
-        let filter = spec.filter.map(|e| filter(e, &mut keepers)).transpose()?;
+        let (spatial, rest) = match spec.filter {
+            Some(e) if comparisons.is_empty() => spatial(e, &mut keepers)?,
+            other => (None, other),
+        };
+        let filter = rest.map(|e| filter(e, &mut keepers)).transpose()?;
         let compared = comparisons
             .iter()
             .map(|c| compare_cost(c.operands.data_type));
         let cost = compared.sum::<usize>() + filter.as_ref().map_or(1, |f| f.cost);
+        let cost = cost + spatial.as_ref().map_or(0, |_| super::spatial::UNITS);
         Ok(Program {
             mode: spec.mode,
             is_right_first: spec.is_right_first,
@@ -270,6 +278,7 @@ impl Program {
             right: keepers.right.finish(),
             keys,
             comparisons,
+            spatial,
             filter,
             output,
             schema,
@@ -300,6 +309,35 @@ fn output(spec: &JoinSpec, left: &Schema, right: &Schema, keepers: &mut Keepers)
         at => Output::Of(keepers.natural(at)),
     };
     shown.iter().map(column).collect()
+}
+
+/// The first spatial predicate between both sides in a filter, and the rest of the filter.
+fn spatial(filter: Expr, keepers: &mut Keepers) -> Result<(Option<Spatial>, Option<Expr>)> {
+    let width = keepers.left.input.fields().len();
+    let is_left = |id: ColumnId| (id.0 as usize) < width;
+    let mut terms = filter.clone().conjuncts();
+    let mut numbered = terms.iter().enumerate();
+    let Some((found, term)) = numbered.find_map(|(at, e)| Some((at, Term::of(e, &is_left)?)))
+    else {
+        return Ok((None, Some(filter)));
+    };
+    let mut arguments = Vec::new();
+    for (side, e) in term.arguments {
+        let at = match side {
+            Side::Left => keepers.left.expression(e),
+            Side::Right => {
+                let own = positioned(e.clone(), &mut |id| Some(id.0 as usize - width))?;
+                keepers.right.expression(&own)
+            }
+        };
+        arguments.push(Source { side, at });
+    }
+    let spatial = Spatial {
+        predicate: term.predicate,
+        arguments,
+    };
+    terms.remove(found);
+    Ok((Some(spatial), (!terms.is_empty()).then(|| Expr::all(terms))))
 }
 
 fn filter(expr: Expr, keepers: &mut Keepers) -> Result<Filter> {

@@ -12,8 +12,8 @@ use datafusion_execution::memory_pool::MemoryReservation;
 use super::block::{Block, is_null};
 use super::column::Column;
 use super::emitter::Emitter;
-use super::program::Program;
-use super::{size, table};
+use super::program::{Program, Side};
+use super::{size, spatial, table};
 
 /// Bits of an id that say the row's position in its block.
 const PLACE_BITS: u32 = 13;
@@ -48,13 +48,20 @@ pub(super) struct Store {
     memory: MemoryReservation,
     /// For each row, beside its block.
     bytes_per_row: usize,
+    /// The column of shapes that will be prepared, and by how many times they grow.
+    shapes: Option<(usize, usize)>,
 }
 
 /// How many tables over the rows may exist at a time, and what else is kept for a row.
 fn bytes_per_row(program: &Program) -> usize {
     let tables = 1 + usize::from(!program.comparisons.is_empty());
     // Whether the row was matched; the least and the greatest row of its group.
-    tables * table::BYTES_PER_ROW + 1 + 8 * program.comparisons.len().min(1)
+    let bytes = tables * table::BYTES_PER_ROW + 1 + 8 * program.comparisons.len().min(1);
+    bytes
+        + program
+            .spatial
+            .as_ref()
+            .map_or(0, |_| spatial::BYTES_PER_ROW)
 }
 
 impl Store {
@@ -71,6 +78,10 @@ impl Store {
             widest: vec![0; lists],
             memory,
             bytes_per_row: bytes_per_row(program),
+            shapes: program
+                .spatial
+                .as_ref()
+                .map(|of| (of.shapes(Side::Right), of.growth())),
         }
     }
 
@@ -81,7 +92,9 @@ impl Store {
             return Err(DataFusionError::ResourcesExhausted(what));
         }
         let rows = size::used(&block.rows.columns) + block.bytes_beside_rows();
-        let bytes = rows + block.rows.count * self.bytes_per_row;
+        let prepared =
+            |(at, growth): (usize, usize)| growth * size::used(&block.rows.columns[at..=at]);
+        let bytes = rows + self.shapes.map_or(0, prepared) + block.rows.count * self.bytes_per_row;
         self.memory.try_grow(bytes)
     }
 

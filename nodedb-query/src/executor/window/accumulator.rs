@@ -174,6 +174,7 @@ pub(super) fn of(call: &Call, aggregate: &AggregateCall) -> Result<Box<dyn Funct
         AggregateKind::VariancePopulation => spread(Statistic::VariancePopulation),
         AggregateKind::StringAgg
         | AggregateKind::ArrayAgg
+        | AggregateKind::Shapes(_)
         | AggregateKind::JsonAgg
         | AggregateKind::JsonObjectAgg
         | AggregateKind::JsonbAgg

@@ -1,0 +1,260 @@
+//! Cuts a segment where it meets other shapes, and tells how each piece lies in them.
+//!
+//! Relations, overlays of lines and the test of validity are built on this. Whether segments cross, touch or
+//! overlap is decided exactly. Only the point of a crossing is rounded.
+
+use ::geo::line_intersection::{LineIntersection, line_intersection};
+use ::geo::{Coord, Line};
+
+use super::prepared::{Location, Prepared, Role, Segment, by_position};
+use crate::budget;
+
+/// What two segments have in common.
+#[derive(Clone, Copy, Debug)]
+pub enum Meeting {
+    /// A point inside both. It is rounded.
+    Crossing(Coord),
+    /// An end of one of them.
+    Touch(Coord),
+    Overlap(Coord, Coord),
+}
+
+/// For two segments of lines or rings. Their order and their directions do not change the result.
+pub fn meeting(s: &Segment, t: &Segment) -> Option<Meeting> {
+    budget::spend(4);
+    let line = |s: &Segment| match by_position(&s.a, &s.b).is_le() {
+        true => Line::new(s.a, s.b),
+        false => Line::new(s.b, s.a),
+    };
+    let (p, q) = (line(s), line(t));
+    let order = by_position(&p.start, &q.start).then_with(|| by_position(&p.end, &q.end));
+    let (p, q) = if order.is_le() { (p, q) } else { (q, p) };
+    Some(match line_intersection(p, q)? {
+        LineIntersection::SinglePoint {
+            intersection,
+            is_proper: true,
+        } => Meeting::Crossing(on_axes(intersection, [p, q])),
+        LineIntersection::SinglePoint { intersection, .. } => Meeting::Touch(intersection),
+        LineIntersection::Collinear { intersection: both } if both.start == both.end => {
+            Meeting::Touch(both.start)
+        }
+        LineIntersection::Collinear { intersection: both } => {
+            Meeting::Overlap(both.start, both.end)
+        }
+    })
+}
+
+/// A crossing with a horizontal or vertical line has that line's coordinate exactly.
+fn on_axes(mut c: Coord, lines: [Line; 2]) -> Coord {
+    for Line { start, end } in lines {
+        c.x = if start.x == end.x { start.x } else { c.x };
+        c.y = if start.y == end.y { start.y } else { c.y };
+    }
+    c + Coord::zero()
+}
+
+/// A common point of two segments that have one.
+pub(super) fn common_point(s: &Segment, t: &Segment) -> Coord {
+    match (s.role, t.role) {
+        (Role::Point, _) => s.a,
+        (_, Role::Point) => t.a,
+        _ => match meeting(s, t) {
+            Some(Meeting::Crossing(c) | Meeting::Touch(c) | Meeting::Overlap(c, _)) => c,
+            None => s.a,
+        },
+    }
+}
+
+/// How a piece lies in a shape.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Cover {
+    /// Whether the shape's area is on its left, and on its right.
+    pub left: bool,
+    pub right: bool,
+    /// The first segment of a line that it runs along.
+    pub line: Option<usize>,
+}
+
+impl Cover {
+    pub fn location(&self) -> Location {
+        match (self.left, self.right, self.line) {
+            (true, true, _) | (false, false, Some(_)) => Location::Interior,
+            (false, false, None) => Location::Exterior,
+            _ => Location::Boundary,
+        }
+    }
+}
+
+/// A part of a segment that nothing crosses.
+#[derive(Clone, Copy, Debug)]
+pub struct Piece<const N: usize> {
+    pub a: Coord,
+    pub b: Coord,
+    /// For each shape.
+    pub covers: [Cover; N],
+}
+
+/// A point where a segment meets one of a shape.
+#[derive(Clone, Copy, Debug)]
+pub struct Contact {
+    pub at: Coord,
+    pub is_crossing: bool,
+    pub shape: usize,
+    pub segment: usize,
+}
+
+/// A stretch along which a segment runs with one of a shape, by positions on it.
+struct Overlap {
+    from: f64,
+    to: f64,
+    shape: usize,
+    segment: usize,
+}
+
+/// Cuts segments by the lines and rings of `N` shapes.
+pub struct Splitter<'a, const N: usize> {
+    shapes: [&'a Prepared; N],
+    /// Of the last segment, in its direction.
+    pub pieces: Vec<Piece<N>>,
+    /// Of the last segment.
+    pub contacts: Vec<Contact>,
+    overlaps: Vec<Overlap>,
+    cuts: Vec<Coord>,
+    /// For each shape, the last vertex that was located off its rings, and whether it is inside.
+    located: [Option<(Coord, bool)>; N],
+}
+
+impl<'a, const N: usize> Splitter<'a, N> {
+    pub fn new(shapes: [&'a Prepared; N]) -> Self {
+        Splitter {
+            shapes,
+            pieces: Vec::new(),
+            contacts: Vec::new(),
+            overlaps: Vec::new(),
+            cuts: Vec::new(),
+            located: [None; N],
+        }
+    }
+
+    /// Fills `pieces` and `contacts` for a segment of a line or ring.
+    pub fn split(&mut self, s: &Segment) {
+        let along = s.b - s.a;
+        let position = |c: Coord| match along.x.abs() >= along.y.abs() {
+            true => c.x * along.x.signum() + 0.0,
+            false => c.y * along.y.signum() + 0.0,
+        };
+        self.find_contacts(s, position);
+        let (start, end) = (position(s.a), position(s.b));
+        self.cuts.clear();
+        // Of cuts at one position the first is kept, so exact ones come before rounded ones.
+        for is_crossing in [false, true] {
+            let contacts = self
+                .contacts
+                .iter()
+                .filter(|c| c.is_crossing == is_crossing);
+            let inner = contacts.filter(|c| start < position(c.at) && position(c.at) < end);
+            self.cuts.extend(inner.map(|c| c.at));
+        }
+        self.cuts.extend([s.a, s.b]);
+        self.cuts
+            .sort_by(|a, b| position(*a).total_cmp(&position(*b)));
+        self.cuts.dedup_by_key(|c| position(*c));
+        let is_free = |shape: usize, vertex: Coord| {
+            let mut own = self.contacts.iter().filter(|c| c.shape == shape);
+            !own.any(|c| position(c.at) == position(vertex))
+        };
+        let free: [_; N] = std::array::from_fn(|at| [is_free(at, s.a), is_free(at, s.b)]);
+        self.pieces.clear();
+        for at in 1..self.cuts.len() {
+            let (a, b) = (self.cuts[at - 1], self.cuts[at]);
+            let covers = std::array::from_fn(|shape| {
+                let vertices = [
+                    (a == s.a && free[shape][0]).then_some(a),
+                    (b == s.b && free[shape][1]).then_some(b),
+                ];
+                self.cover(
+                    shape,
+                    s,
+                    [position(a), position(b)],
+                    vertices,
+                    (a + b) / 2.0,
+                )
+            });
+            self.pieces.push(Piece { a, b, covers });
+        }
+    }
+
+    fn find_contacts(&mut self, s: &Segment, position: impl Fn(Coord) -> f64) {
+        self.contacts.clear();
+        self.overlaps.clear();
+        for (shape, prepared) in self.shapes.into_iter().enumerate() {
+            prepared.near(&s.bounds(), |segment, t| {
+                let contact = |at, is_crossing| Contact {
+                    at,
+                    is_crossing,
+                    shape,
+                    segment,
+                };
+                match (t.role != Role::Point).then(|| meeting(s, t)).flatten() {
+                    None => {}
+                    Some(Meeting::Crossing(c)) => self.contacts.push(contact(c, true)),
+                    Some(Meeting::Touch(c)) => self.contacts.push(contact(c, false)),
+                    Some(Meeting::Overlap(p, q)) => {
+                        self.contacts.extend([contact(p, false), contact(q, false)]);
+                        self.overlaps.push(Overlap {
+                            from: position(p).min(position(q)),
+                            to: position(p).max(position(q)),
+                            shape,
+                            segment,
+                        });
+                    }
+                }
+                false
+            });
+        }
+    }
+
+    /// `vertices`: the ends of the piece that are exact and touch nothing of the shape. They tell where the piece
+    /// is better than its middle, which is rounded.
+    fn cover(
+        &mut self,
+        shape: usize,
+        s: &Segment,
+        [from, to]: [f64; 2],
+        vertices: [Option<Coord>; 2],
+        middle: Coord,
+    ) -> Cover {
+        let prepared = self.shapes[shape];
+        let mut cover = Cover::default();
+        let mut bordering = Vec::new();
+        budget::spend(1 + self.overlaps.len());
+        let is_along = |o: &&Overlap| o.shape == shape && o.from <= from && to <= o.to;
+        for overlap in self.overlaps.iter().filter(is_along) {
+            let t = &prepared.segments()[overlap.segment];
+            if t.role == Role::Line {
+                cover.line = cover.line.or(Some(overlap.segment));
+                continue;
+            }
+            match s.has_direction_of(t) {
+                true => cover.left = true,
+                false => cover.right = true,
+            }
+            bordering.push(t.polygon);
+        }
+        let known = self.located[shape].filter(|(c, _)| vertices[0] == Some(*c));
+        let is_inside = match known {
+            Some((_, is_inside)) => is_inside,
+            None if !bordering.is_empty() && !prepared.is_mixed() => false,
+            None => {
+                let c = vertices[0].or(vertices[1]).unwrap_or(middle);
+                // Segments are visited in their order, so the list is sorted.
+                let counts = |t: &Segment| bordering.binary_search(&t.polygon).is_err();
+                prepared.locate_in_area(c, counts) != Location::Exterior
+            }
+        };
+        self.located[shape] = vertices[1].map(|c| (c, is_inside));
+        cover.left |= is_inside;
+        cover.right |= is_inside;
+        cover
+    }
+}
