@@ -51,9 +51,11 @@ def query(draw, number, count):
     ][number % 4]
 
 
-def write(url, number, options, start, lateness):
+def write(url, number, options, ready, lateness):
     draw, choices = random.Random(number), max(1, round(options.queries / 4 / HITS))
     with psycopg.connect(url, autocommit=True, sslmode="disable") as connection:
+        ready.wait()
+        start = time.monotonic()
         for key in range(number, int(options.rate * options.seconds), WRITERS):
             due = start + key / options.rate
             time.sleep(max(0, due - time.monotonic()))
@@ -92,9 +94,9 @@ async def measure(server, url, options):
     print(f"{options.queries} live queries over {count} connections, started in {time.monotonic() - begun:.1f} s")
     delays, context = [], multiprocessing.get_context("spawn")
     listeners = [asyncio.create_task(listen(socket, delays)) for socket in sockets]
-    start, lateness, cpu = time.monotonic() + 3, context.Queue(), cpu_seconds(server)
+    ready, lateness, cpu = context.Barrier(WRITERS), context.Queue(), cpu_seconds(server)
     for number in range(WRITERS):
-        context.Process(target=write, args=(url, number, options, start, lateness)).start()
+        context.Process(target=write, args=(url, number, options, ready, lateness)).start()
     late = max([await asyncio.to_thread(lateness.get) for _ in range(WRITERS)])
     received = -1
     while received < len(delays):
