@@ -11,6 +11,10 @@ pub fn prefetch<T>(items: &[T]) {
         prefetch_line(item);
         at += LINE_BYTES.div_ceil(size_of::<T>().max(1));
     }
+    // Items that do not begin at a line may end in one more.
+    if let [_, .., last] = items {
+        prefetch_line(last);
+    }
 }
 
 #[cfg(target_arch = "x86_64")]
