@@ -101,9 +101,9 @@ impl LogCopy {
                 first -= 1;
             }
             let from = Position::new(first, 0);
-            if self.ends.contains_key(&id) {
+            if let Some(start) = self.ends.get_mut(&id) {
                 // `extend` copies it in one piece with the rest of this chain.
-                self.ends.insert(id, from);
+                *start = from;
             } else if from < end && segments.contains(&end.segment()) {
                 let (segments, end) = (std::mem::take(segments), Some(end));
                 let chain = Chain { id, segments, end };

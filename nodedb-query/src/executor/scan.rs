@@ -122,6 +122,7 @@ pub(super) struct Read {
 }
 
 #[derive(Clone)]
+#[expect(clippy::large_enum_variant, reason = "a scan has only one")]
 pub(crate) enum ReadSource {
     Query(SetQuery),
     Get(Get),
