@@ -36,7 +36,8 @@ INSERT = "INSERT INTO offers VALUES (%s, %s, %s, %s, %s, ST_Point(%s, %s)::geogr
 HITS = 2.5
 # Places lie in a square of so many degrees at the equator.
 SIDE, METRES_PER_DEGREE = 10, 110_950
-WRITERS = 4
+# A writer waits for each commit, so a few cannot keep the schedule.
+WRITERS = 12
 
 
 def query(draw, number, count):
