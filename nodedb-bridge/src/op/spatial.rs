@@ -147,6 +147,18 @@ fn is_cheap(collection: &Collection, index: &Index, shape: &Value) -> bool {
         || has_points && ewkb.len() <= SHAPE_BYTES_MAX
 }
 
+/// Whether an op can fail because of a row: for its reference system, its coordinates or its size on the globe.
+pub fn may_fail(collection: &Collection, index: &Index, op: &IndexOp) -> bool {
+    let IndexOp::Spatial(op) = op else {
+        return false;
+    };
+    let has_places = matches!(
+        collection.columns[index.columns[0]].data_type,
+        DataType::Geography(Some(Kind::Point))
+    );
+    !has_places && !matches!(op, Op::Candidates { .. })
+}
+
 /// An op that is true wherever a spatial predicate is true or fails, and unknown for NULL.
 pub fn candidates(index: &Index, call: &Call) -> Option<IndexOp> {
     let (shape, _, rest) = shape_beside(index, call)?;

@@ -56,6 +56,13 @@ impl Routines {
         self.waiting.iter().any(|r| may_call(expression, r))
     }
 
+    /// Whether a routine requires this table or view.
+    pub fn require(&self, relation: &str) -> bool {
+        self.dependencies
+            .iter()
+            .any(|edge| edge.text(1) == relation)
+    }
+
     /// Writes those that require nothing.
     pub fn begin(&mut self, out: &mut String) -> Result<()> {
         if !self.waiting.is_empty() {

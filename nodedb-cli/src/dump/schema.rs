@@ -164,17 +164,19 @@ impl Schema {
         routines.begin(&mut before)?;
         before.push_str(&types.constraints);
         let defaults = all.take_calling_defaults(&routines);
-        let mut tables = Vec::new();
+        let (mut tables, mut after) = (Vec::new(), String::new());
         for table in &all.tables {
             tables.push(all.write_table(table, &mut before)?);
+            // The body of a routine may search the table. Other indexes are built after the rows are loaded.
+            let out = match routines.require(table.text(0)) {
+                true => &mut before,
+                false => &mut after,
+            };
+            all.write_text_indexes(table.text(0), out)?;
             routines.after(table.text(0), &mut before)?;
         }
         all.write_owners(&mut before)?;
         all.write_late_defaults(&mut before)?;
-        let mut after = String::new();
-        for table in &all.tables {
-            all.write_text_indexes(table.text(0), &mut after)?;
-        }
         all.write_views(&mut routines, &mut after)?;
         after.extend(defaults);
         for name in routines.left_out() {
@@ -477,8 +479,8 @@ impl Definitions {
                 out,
                 "\nCREATE {kind} {name} ({columns}){with} AS {query}{end}{data};"
             )?;
-            routines.after(of_view[0].text(4), out)?;
             self.write_text_indexes(of_view[0].text(4), out)?;
+            routines.after(of_view[0].text(4), out)?;
             let has_retention = |table: &Row| table.text(1).contains("retention");
             if of_view[0].text(7) == INCREMENTAL && self.engines.iter().any(has_retention) {
                 eprintln!("left out: the frozen buckets of {name}, if it has any");

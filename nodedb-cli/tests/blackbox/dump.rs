@@ -38,6 +38,7 @@ const SCHEMA: &[&str] = &[
     "CREATE VIEW more AS SELECT \"b c\" || '*' AS more, n.* FROM \"All\" JOIN nokey AS n ON n.x = a",
     "CREATE VIEW foreign_one AS TABLE v",
     "CREATE VIEW found AS SELECT highlight(body, 'a') AS marked FROM v WHERE text_match(v, 'a')",
+    "CREATE FUNCTION marked() RETURNS text BEGIN ATOMIC SELECT highlight(body, 'a') FROM v LIMIT 1; END",
     "CREATE SEQUENCE free INCREMENT 3 START 7 CYCLE MAXVALUE 1000",
     "CREATE CHANGE STREAM st ON u WITH (retention_bytes = 1000000)",
     "COMMENT ON TABLE \"Odd.name\" IS 'it''s \\ odd'",

@@ -15,6 +15,7 @@ mod cell;
 mod centroid;
 mod collect;
 mod column;
+mod constants;
 mod cores;
 mod distinct;
 mod emitter;

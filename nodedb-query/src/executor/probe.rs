@@ -15,9 +15,8 @@ use nodedb_types::geo::{Geometry, SRID_WGS84};
 use nodedb_types::vector::Metric;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::session;
 use super::temporary::TemporaryFiles;
-use super::{RelationalPlan, RunContext};
+use super::{RelationalPlan, RunContext, constants, session};
 use crate::bind::Query;
 use crate::catalog::ResultColumn;
 use crate::expr::builder::{rows_only, single};
@@ -259,6 +258,7 @@ pub(super) async fn evaluate_subqueries(
     context: &RunContext,
     files: Option<&TemporaryFiles>,
 ) -> Result<()> {
+    let mut has_json = false;
     loop {
         // By what they are: one that stands in several places has one value.
         let mut seen = BTreeSet::new();
@@ -274,14 +274,21 @@ pub(super) async fn evaluate_subqueries(
             None
         })?;
         if innermost.is_empty() {
+            if has_json {
+                constants::lift(&mut query.rel);
+            }
             return Ok(());
         }
         let mut outcomes: BTreeMap<String, Outcome> = BTreeMap::new();
-        for (shown, subquery) in innermost {
+        for (shown, mut subquery) in innermost {
+            if has_json {
+                constants::lift(&mut subquery.rel);
+            }
             let outcome = match evaluate(subquery, environment, context, files).await {
                 Err(failure) if !failure.is_of_values() => return Err(failure),
                 outcome => outcome,
             };
+            has_json |= matches!(outcome, Ok(Value::Jsonb(_)));
             outcomes.insert(shown, outcome);
         }
         replace(&mut query.rel, &mut |subquery, _| {

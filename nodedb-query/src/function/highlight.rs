@@ -11,7 +11,7 @@ use std::rc::Rc;
 use nodedb_bridge::op::text::analyze::Analyzer;
 use nodedb_bridge::op::text::highlight::Highlighter;
 use nodedb_bridge::op::text::{parse, parse_web};
-use nodedb_types::{Failure, Result, SqlState, Value};
+use nodedb_types::{Failure, Result, SqlState, Value, budget};
 
 use super::{Argument, Function, TEXT_TYPE, check_size, row, wrong_arguments};
 
@@ -23,6 +23,7 @@ struct Kept {
     is_web: bool,
     query: String,
     definition: Vec<Value>,
+    analyzer: Rc<Analyzer>,
     highlighter: Rc<Highlighter>,
 }
 
@@ -79,10 +80,12 @@ fn highlight(values: &[Value], is_web: bool) -> Result<Value> {
 }
 
 fn highlighter(query: &str, definition: &[Value], is_web: bool) -> Result<Rc<Highlighter>> {
-    let is_same = |kept: &&Kept| {
-        kept.is_web == is_web && kept.query == query && kept.definition == definition
-    };
-    let kept = LAST.with_borrow(|last| Some(last.as_ref().filter(is_same)?.highlighter.clone()));
+    let (analyzer, kept) = LAST.with_borrow(|last| {
+        let last = last.as_ref().filter(|kept| kept.definition == definition);
+        let same = last.filter(|kept| kept.is_web == is_web && kept.query == query);
+        let analyzer = last.map(|kept| kept.analyzer.clone());
+        (analyzer, same.map(|kept| kept.highlighter.clone()))
+    });
     if let Some(kept) = kept {
         return Ok(kept);
     }
@@ -95,9 +98,19 @@ fn highlighter(query: &str, definition: &[Value], is_web: bool) -> Result<Rc<Hig
     });
     let texts: Vec<&str> = texts.collect();
     let (names, options) = texts.split_at(*columns as usize);
-    let options = options.as_chunks().0.iter();
-    let options = options.map(|[name, value]| ((*name).to_owned(), (*value).to_owned()));
-    let analyzer = Analyzer::new(&options.collect::<Vec<_>>(), *columns as u32)?;
+    let analyzer = match analyzer {
+        Some(kept) => kept,
+        None => {
+            // Each word of the lists is stemmed.
+            budget::spend(options.iter().map(|text| text.len()).sum());
+            let options = options.as_chunks().0.iter();
+            let options = options.map(|[name, value]| ((*name).to_owned(), (*value).to_owned()));
+            Rc::new(Analyzer::new(
+                &options.collect::<Vec<_>>(),
+                *columns as u32,
+            )?)
+        }
+    };
     let column = match column {
         Value::Int4(column) => Some(*column as usize),
         _ => None,
@@ -106,12 +119,13 @@ fn highlighter(query: &str, definition: &[Value], is_web: bool) -> Result<Rc<Hig
         true => parse_web(query),
         false => parse(query, names)?,
     };
-    let highlighter = Rc::new(Highlighter::new(&parsed, analyzer, column)?);
+    let highlighter = Rc::new(Highlighter::new(&parsed, analyzer.clone(), column)?);
     if query.len() <= KEPT_QUERY_BYTES_MAX {
         LAST.set(Some(Kept {
             is_web,
             query: query.to_owned(),
             definition: definition.to_vec(),
+            analyzer,
             highlighter: highlighter.clone(),
         }));
     }

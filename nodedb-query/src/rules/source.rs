@@ -108,10 +108,8 @@ impl<'a> Sources<'a> {
                 Some(source) => Ok(SetExpr::Source(self.add(source, vec![e]))),
                 None => match self.candidates(&e) {
                     Some(source) => {
-                        // The marker tells this source from those that answer the condition itself.
-                        let near = self.add(source, vec![e.clone(), Expr::bool(false)]);
-                        let exact = self.expression(e, unknown)?;
-                        Ok(SetExpr::And(vec![SetExpr::Source(near), exact]))
+                        let near = self.add_candidates(source, &e);
+                        Ok(SetExpr::And(vec![near, self.expression(e, unknown)?]))
                     }
                     None => self.expression(e, unknown),
                 },
@@ -135,6 +133,20 @@ impl<'a> Sources<'a> {
                     op,
                 })
             })
+    }
+
+    fn add_candidates(&mut self, source: Source, e: &Expr) -> SetExpr {
+        // The marker tells this source from those that answer the condition itself.
+        SetExpr::Source(self.add(source, vec![e.clone(), Expr::bool(false)]))
+    }
+
+    /// Whether a source can fail because of a row. Indexes are asked before expressions, so no condition guards it.
+    fn may_fail(&self, source: &Source) -> bool {
+        let Source::Index { index, op } = source else {
+            return false;
+        };
+        let index = self.scan.indexes.iter().find(|own| own.id == *index);
+        index.is_some_and(|index| spatial::may_fail(&self.scan.collection, index, op))
     }
 
     fn known(&self, conditions: &[Expr]) -> Option<usize> {
@@ -169,7 +181,12 @@ impl<'a> Sources<'a> {
         };
         sets.extend(met);
         for (term, source) in terms {
-            if let Some(source) = source {
+            // A spatial test stays behind the expressions that are written before it.
+            let is_guarded = !plain.is_empty() && source.as_ref().is_none_or(|s| self.may_fail(s));
+            if is_guarded && let Some(near) = self.candidates(&term) {
+                sets.extend(and.then(|| self.add_candidates(near, &term)));
+                plain.push(term);
+            } else if let Some(source) = source {
                 sets.push(SetExpr::Source(self.add(source, vec![term])));
             } else if term.constant().is_some() || self.asks_index(&term)? {
                 sets.push(self.set_of(term, unknown)?);
@@ -326,10 +343,11 @@ impl<'a> Sources<'a> {
                 continue;
             };
             if let Some(op) = (contract.predicate)(&self.scan.collection, index, &call)? {
-                return Ok(Some(Source::Index {
-                    index: index.id,
-                    op,
-                }));
+                let index = index.id;
+                let source = Source::Index { index, op };
+                // The failure would tell of a row that a policy hides (S1).
+                let may_leak = self.scan.allowed.is_some() && self.may_fail(&source);
+                return Ok((!may_leak).then_some(source));
             }
         }
         Ok(None)

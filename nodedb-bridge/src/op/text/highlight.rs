@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::rc::Rc;
 
 use nodedb_types::{Result, budget};
 
@@ -20,7 +21,7 @@ const ELLIPSIS: &str = "…";
 const LEAD_SHARE: usize = 4;
 
 pub struct Highlighter {
-    analyzer: Analyzer,
+    analyzer: Rc<Analyzer>,
     query: Compiled,
     /// The text's position among the columns of the index, if it is one of them.
     column: Option<usize>,
@@ -43,7 +44,11 @@ struct Word {
 
 impl Highlighter {
     /// Fails as [`Compiled::new`] does.
-    pub fn new(query: &Query, analyzer: Analyzer, column: Option<usize>) -> Result<Highlighter> {
+    pub fn new(
+        query: &Query,
+        analyzer: Rc<Analyzer>,
+        column: Option<usize>,
+    ) -> Result<Highlighter> {
         let mut query = Compiled::new(query, &analyzer)?;
         if column.is_none() {
             let phrases = query.phrases.iter_mut();

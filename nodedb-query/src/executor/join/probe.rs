@@ -15,7 +15,7 @@ use nodedb_types::{Failure, SqlState};
 use super::block::{Block, hashes};
 use super::emitter::Emitter;
 use super::pairs::{Gather, Pairs};
-use super::program::{Output, Program, Source};
+use super::program::{Filter, Output, Program, Source};
 use super::spatial::{self, Search, Shapes};
 use super::store::{NONE, Store, id, place};
 use super::table::Table;
@@ -223,15 +223,23 @@ impl<'a> Probe<'a> {
     /// Keeps the pairs for which the filter is true.
     pub(super) async fn keep_filtered(&self, block: &Block, pairs: &mut Pairs) -> Result<()> {
         let program = self.around.program;
-        if let Some(shapes) = &self.shapes {
+        if let Some((shapes, spatial)) = self.shapes.as_ref().zip(program.spatial.as_ref()) {
+            if let Some(guard) = &spatial.guard {
+                self.keep_true(guard, block, pairs).await?;
+            }
             let wants_one = !program.mode.is_by_pair() && program.filter.is_none();
             let work = pairs.len() * spatial::UNITS;
             shapes.keep(block, pairs, wants_one).map_err(wrap)?;
             self.around.emitter.worked(work).await;
         }
-        let Some(filter) = &program.filter else {
-            return Ok(());
-        };
+        match &program.filter {
+            Some(filter) => self.keep_true(filter, block, pairs).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn keep_true(&self, filter: &Filter, block: &Block, pairs: &mut Pairs) -> Result<()> {
+        let program = self.around.program;
         let gather = self.gather(Some(block));
         let mut passed: Vec<BooleanArray> = Vec::new();
         let mut from = 0;

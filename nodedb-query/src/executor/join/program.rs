@@ -9,10 +9,10 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use nodedb_types::arrow_map::arrow_type;
-use nodedb_types::{DataType, Failure, Result};
+use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::emitter::WORK_PER_POLL;
-use super::spatial::{Spatial, Term};
+use super::spatial::{Spatial, Term, side_of};
 use super::{JoinKey, JoinMode, JoinSpec};
 use crate::expr::compiled::positioned;
 use crate::expr::{ColumnId, CompareOp, Expr, eval};
@@ -270,6 +270,8 @@ impl Program {
             .iter()
             .map(|c| compare_cost(c.operands.data_type));
         let cost = compared.sum::<usize>() + filter.as_ref().map_or(1, |f| f.cost);
+        let guard = spatial.as_ref().and_then(|spatial| spatial.guard.as_ref());
+        let cost = cost + guard.map_or(0, |guard| guard.cost);
         let cost = cost + spatial.as_ref().map_or(0, |_| super::spatial::UNITS);
         Ok(Program {
             mode: spec.mode,
@@ -311,33 +313,46 @@ fn output(spec: &JoinSpec, left: &Schema, right: &Schema, keepers: &mut Keepers)
     shown.iter().map(column).collect()
 }
 
-/// The first spatial predicate between both sides in a filter, and the rest of the filter.
-fn spatial(filter: Expr, keepers: &mut Keepers) -> Result<(Option<Spatial>, Option<Expr>)> {
+/// The first spatial predicate between both sides in a filter, and the terms that follow it.
+fn spatial(whole: Expr, keepers: &mut Keepers) -> Result<(Option<Spatial>, Option<Expr>)> {
     let width = keepers.left.input.fields().len();
     let is_left = |id: ColumnId| (id.0 as usize) < width;
-    let mut terms = filter.clone().conjuncts();
+    let terms = whole.clone().conjuncts();
     let mut numbered = terms.iter().enumerate();
     let Some((found, term)) = numbered.find_map(|(at, e)| Some((at, Term::of(e, &is_left)?)))
     else {
-        return Ok((None, Some(filter)));
+        return Ok((None, Some(whole)));
     };
     let mut arguments = Vec::new();
+    let (before, after) = (&terms[..found], &terms[found + 1..]);
     for (side, e) in term.arguments {
+        // A row that an earlier term excludes by itself has no shape.
+        let is_own = |term: &&Expr| side_of(term, &is_left) == Some(Some(side));
+        let own: Vec<Expr> = before.iter().filter(is_own).cloned().collect();
+        let e = match own.is_empty() {
+            true => e.clone(),
+            false => Expr::Case {
+                branches: vec![(Expr::all(own), e.clone())],
+                otherwise: Box::new(Expr::Constant(Value::Null, e.data_type())),
+                data_type: e.data_type(),
+            },
+        };
         let at = match side {
-            Side::Left => keepers.left.expression(e),
+            Side::Left => keepers.left.expression(&e),
             Side::Right => {
-                let own = positioned(e.clone(), &mut |id| Some(id.0 as usize - width))?;
+                let own = positioned(e, &mut |id| Some(id.0 as usize - width))?;
                 keepers.right.expression(&own)
             }
         };
         arguments.push(Source { side, at });
     }
+    let all = |terms: &[Expr]| (!terms.is_empty()).then(|| Expr::all(terms.to_vec()));
     let spatial = Spatial {
         predicate: term.predicate,
         arguments,
+        guard: all(before).map(|e| filter(e, keepers)).transpose()?,
     };
-    terms.remove(found);
-    Ok((Some(spatial), (!terms.is_empty()).then(|| Expr::all(terms))))
+    Ok((Some(spatial), all(after)))
 }
 
 fn filter(expr: Expr, keepers: &mut Keepers) -> Result<Filter> {

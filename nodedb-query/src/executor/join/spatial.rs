@@ -17,7 +17,7 @@ use rstar::{AABB, RTree};
 use super::block::Block;
 use super::emitter::Emitter;
 use super::pairs::Pairs;
-use super::program::{Side, Source};
+use super::program::{Filter, Side, Source};
 use super::store::{Store, id, place};
 use crate::expr::{ColumnId, CompareOp, Expr};
 use crate::spatial::predicate::{Operand, Predicate};
@@ -41,7 +41,7 @@ pub(super) struct Term<'e> {
 }
 
 /// The side whose columns an expression reads. `Some(None)`: it reads none.
-fn side_of(e: &Expr, is_left: &dyn Fn(ColumnId) -> bool) -> Option<Option<Side>> {
+pub(super) fn side_of(e: &Expr, is_left: &dyn Fn(ColumnId) -> bool) -> Option<Option<Side>> {
     let columns = e.columns();
     match columns.iter().filter(|(id, _)| is_left(*id)).count() {
         _ if e.is_volatile() || e.calls_routine() => None,
@@ -98,6 +98,8 @@ pub(crate) fn uses_tree(on: &Expr, is_left: &dyn Fn(ColumnId) -> bool) -> bool {
 pub(super) struct Spatial {
     pub predicate: Predicate,
     pub arguments: Vec<Source>,
+    /// The terms that are written before it. Pairs that do not meet them are not tested.
+    pub guard: Option<Filter>,
 }
 
 impl Spatial {
@@ -256,7 +258,13 @@ impl<'a> Shapes<'a> {
         let (predicate, srid) = (self.spatial.predicate, srid_of(ewkb));
         let foreign = self.systems.iter().find(|(other, _)| *other != srid);
         if let Some((_, right)) = foreign.filter(|_| predicate.checks_srids()) {
-            search.pending.push(*right);
+            // A guard may exclude any of the pairs, so it gets all.
+            let blocks = self.store.counts.iter().enumerate();
+            let all = blocks.flat_map(|(block, rows)| (0..*rows).map(move |row| id(block, row)));
+            match self.spatial.guard {
+                Some(_) => search.pending.extend(budget::ticking(all)),
+                None => search.pending.push(*right),
+            }
             return Ok(());
         }
         predicate.boxes(ewkb, distance, &mut search.boxes)?;
