@@ -23,7 +23,6 @@ from peer_postgres import NodeDb, Postgres, cpu_seconds
 QUESTIONS = {
     "`ST_Contains`, counted by country": "SELECT c.id, count(*) FROM countries c JOIN places p ON ST_Contains(c.outline, p.at) GROUP BY 1",
     "`ST_Intersects`, counted by country": "SELECT c.id, count(*) FROM places p JOIN countries c ON ST_Intersects(p.at, c.outline) GROUP BY 1",
-    "places in no country": "SELECT 0, count(*) FROM places p WHERE NOT EXISTS (SELECT FROM countries c WHERE ST_Covers(c.outline, p.at))",
 }
 # A row must hold a country. Larger ones are stored as several rows, polygon by polygon.
 VERTICES_MAX = 25_000

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Nearest neighbours: NodeDB and pgvector in turn through SQL, with usearch and hnswlib in process beside them.
+"""Nearest neighbours: NodeDB and pgvector in turn through SQL, with usearch, hnswlib and hnsw_rs beside them.
 
 Each builds an HNSW index (m 16, ef_construction 64) and answers the same queries for the top 10. NodeDB is asked for
 the recall. The others get the least `ef` that reaches it. The table has the CPU time of the build and of one query, the
@@ -17,6 +17,7 @@ import argparse
 import os
 import shutil
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
@@ -90,6 +91,30 @@ class Hnswlib:
         return self.index.knn_query(queries, K, num_threads=1)[0]
 
 
+class HnswRs:
+    """The program in `benches/hnsw_rs`, which cargo builds."""
+
+    name = "hnsw_rs, behind a pipe"
+
+    def __init__(self, vectors):
+        manifest = os.path.join(os.path.dirname(os.path.abspath(__file__)), "hnsw_rs", "Cargo.toml")
+        command = ["--quiet", "--release", "--manifest-path", manifest]
+        subprocess.run(["cargo", "build", *command], check=True)
+        self.process = subprocess.Popen(["cargo", "run", *command], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self.vectors, self.cpu = vectors, lambda: cpu_seconds(self.process.pid)
+
+    def ask(self, ef, vectors, words):
+        self.process.stdin.write(np.array([ef, *vectors.shape], "<u4").tobytes() + vectors.astype("<f4").tobytes())
+        self.process.stdin.flush()
+        return np.frombuffer(self.process.stdout.read(4 * words), "<u4")
+
+    def build(self):
+        self.ask(0, self.vectors, 1)
+
+    def search(self, queries, ef):
+        return self.ask(ef, queries, K * len(queries)).reshape(-1, K)
+
+
 def timed(system, work):
     before = system.cpu()
     result = work()
@@ -133,7 +158,7 @@ def main():
     parser.add_argument("--queries", type=int, default=500)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--recall", type=float, default=0.95)
-    parser.add_argument("--peers", default="pgvector,usearch,hnswlib")
+    parser.add_argument("--peers", default="pgvector,usearch,hnswlib,hnsw_rs")
     parser.add_argument("--postgres", help="connection string of an empty database on this machine")
     parser.add_argument("--serve-args", default="")
     args = parser.parse_args()
@@ -143,7 +168,8 @@ def main():
     try:
         db = psycopg.connect(f"host=127.0.0.1 port={server.port} dbname=nodedb user=bench", autocommit=True)
         ours = Sql("NodeDB", db, server.process.pid, vectors)
-        peers = [peer(vectors) for name, peer in [("usearch", Usearch), ("hnswlib", Hnswlib)] if name in args.peers]
+        libraries = {"usearch": Usearch, "hnswlib": Hnswlib, "hnsw_rs": HnswRs}
+        peers = [peer(vectors) for name, peer in libraries.items() if name in args.peers]
         if "pgvector" in args.peers:
             if not args.postgres:
                 import pgserver

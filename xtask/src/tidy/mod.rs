@@ -47,8 +47,11 @@ impl Problem {
     }
 }
 
-/// The one crate outside the workspace; its manifest says why.
-const LOOM_ROOT: &str = "nodedb-bridge/loom/flag_tests.rs";
+/// The crates outside the workspace; their manifests say why.
+const OUTSIDE_ROOTS: [&str; 2] = [
+    "nodedb-bridge/loom/flag_tests.rs",
+    "benches/hnsw_rs/main.rs",
+];
 
 /// A rule that reads nothing but the tree.
 type Rule = fn(&Tree) -> Vec<Problem>;
@@ -76,7 +79,7 @@ pub(crate) fn run(root: &Path) -> Result<bool> {
     let mut problems = graph::check(&metadata, &tree)?;
     problems.extend(features::check(root)?);
     let mut roots = graph::crate_roots(&metadata)?;
-    roots.push(LOOM_ROOT.to_owned());
+    roots.extend(OUTSIDE_ROOTS.map(str::to_owned));
     problems.extend(modules::orphans(&tree, &roots));
     for (_, rule) in RULES {
         problems.extend(rule(&tree));

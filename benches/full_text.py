@@ -10,7 +10,7 @@ tantivy has one segment, gets its queries parsed beforehand, and neither counts 
 includes the call from Python, which the last line shows.
 
     pip install tantivy 'psycopg[binary]'
-    python3 benches/text.py --ndb target/release/ndb --documents docs.jsonl [--rows 60000]
+    python3 benches/full_text.py --ndb target/release/ndb --documents docs.jsonl [--rows 60000]
 
 The file has one JSON object on each line, with `title` and `body`.
 """
