@@ -652,6 +652,13 @@ impl Snapshot {
             .filter(move |index| index.collection == collection)
     }
 
+    /// The same, oldest first. Copies are made in this order, because a text search uses the oldest index that fits.
+    pub fn indexes_by_age(&self, collection: CollectionId) -> Vec<&Arc<Index>> {
+        let mut all: Vec<_> = self.indexes_of(collection).collect();
+        all.sort_by_key(|index| index.id.0);
+        all
+    }
+
     /// The foreign keys that refer to a collection, each with its own.
     pub fn references_to(
         &self,

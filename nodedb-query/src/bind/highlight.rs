@@ -72,7 +72,7 @@ impl Binder<'_> {
             .indexes
             .iter()
             .filter(|index| index.method == "fulltext");
-        let index = indexes.min_by_key(|index| !index.columns.contains(&position))?;
+        let index = indexes.min_by_key(|index| (!index.columns.contains(&position), index.id.0))?;
         let number = |n: Option<usize>| {
             let value = n.map_or(Value::Null, |n| Value::Int4(n as i32));
             Expr::Constant(value, DataType::Int4)

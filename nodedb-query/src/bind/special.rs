@@ -568,15 +568,11 @@ impl Binder<'_> {
             )));
         }
         let position = column.and_then(|id| scan.position(id));
-        let index = scan
-            .indexes
-            .iter()
-            .find(|index| {
-                index.method == "fulltext"
-                    && position.is_none_or(|column| index.columns == [column])
-            })
-            .cloned();
-        let Some(index) = index else {
+        let fitting = scan.indexes.iter().filter(|index| {
+            index.method == "fulltext" && position.is_none_or(|column| index.columns == [column])
+        });
+        // The oldest, so that a new or renamed index does not change what a view finds.
+        let Some(index) = fitting.min_by_key(|index| index.id.0).cloned() else {
             let columns: Vec<&str> = scan
                 .collection
                 .shown()

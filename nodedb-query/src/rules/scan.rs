@@ -42,6 +42,15 @@ pub(crate) fn plan_scan(chain: &Chain, shown: &[Expr]) -> Result<Option<ScanPlan
     let Some((order, ranked)) = order_of(&chain.scan, &chain.conjuncts, &keys, limited)? else {
         return Ok(None);
     };
+    // A score needs a ranking by it. Another order, or a limit, is left to the executor.
+    let is_other_score = |(id, _): (ColumnId, DataType)| {
+        let mut extras = chain.scan.extras.iter();
+        extras.any(|extra| extra.column == id && extra.is_score())
+            && ranked.as_ref().and_then(bare_column) != Some(id)
+    };
+    if (limited || !keys.is_empty()) && shown.iter().flat_map(Expr::columns).any(is_other_score) {
+        return Ok(None);
+    }
     let request = ScanRequest {
         scan: &chain.scan,
         conjuncts: chain.conjuncts.clone(),

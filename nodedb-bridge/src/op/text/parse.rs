@@ -22,8 +22,8 @@ const TERMS_MAX: usize = 1024;
 const DEPTH_MAX: usize = 48;
 /// Work of reading one token, in the units of [`budget`].
 const TOKEN_UNITS: usize = 8;
-/// Digits of a number behind `~` or `^`, before the point and behind it. So products of boosts are finite.
-const DIGITS_MAX: usize = 4;
+/// A larger number behind `~` or `^` counts as this one. So products of boosts are finite.
+const SUFFIX_MAX: f64 = 9999.0;
 
 #[derive(Debug)]
 enum Token {
@@ -231,16 +231,16 @@ fn ends_word(c: char) -> bool {
 
 /// Splits `word~1^2` into its parts. `~0` counts as none.
 fn split_suffixes(chunk: &str) -> (&str, Option<u32>, Option<f64>) {
-    let is_digits = |digits: &str| {
-        (1..=DIGITS_MAX).contains(&digits.len()) && digits.bytes().all(|b| b.is_ascii_digit())
-    };
+    let is_digits = |digits: &str| !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
+    let number = |text: &str| Some(text.parse::<f64>().ok()?.min(SUFFIX_MAX));
     let (chunk, boost) = match chunk.rsplit_once('^') {
-        Some((rest, boost)) if boost.splitn(2, '.').all(is_digits) => (rest, boost.parse().ok()),
+        Some((rest, boost)) if boost.splitn(2, '.').all(is_digits) => (rest, number(boost)),
         _ => (chunk, None),
     };
     match chunk.rsplit_once('~') {
         Some((rest, distance)) if is_digits(distance) => {
-            (rest, distance.parse().ok().filter(|n| *n > 0), boost)
+            let distance = number(distance).map(|n| n as u32);
+            (rest, distance.filter(|n| *n > 0), boost)
         }
         _ => (chunk, None, boost),
     }

@@ -219,7 +219,8 @@ impl Copied<'_> {
         for index in self
             .ddl
             .catalog()
-            .indexes_of(self.source.id)
+            .indexes_by_age(self.source.id)
+            .into_iter()
             .filter(|index| !is_constraint(index))
         {
             let element = |(at, column): (usize, &usize)| {

@@ -331,7 +331,7 @@ async fn put_in_place(
     ddl.note(Change::DropCollection(old.id));
     ddl.note(Change::MakeCollection(new.clone()));
     ddl.note(Change::FillCollection(new.id));
-    for index in catalog.indexes_of(old.id) {
+    for index in catalog.indexes_by_age(old.id) {
         ddl.delete(system::INDEXES, key(index.id.0)).await?;
         if let Some(unique) = index.unique {
             ddl.note(Change::DropHidden(unique.entries));

@@ -32,6 +32,8 @@ use crate::pace::{EXPRESSION_CALL, ROWS_PER_UNIT};
 
 /// What the groups of a statement may take on one core before they are sent, bytes.
 const GROUPS_BYTES_MAX: usize = 16 << 20;
+/// A computed value may be held in its batch, twice in a growing table of groups, and in what is sent.
+const VALUE_COPIES: usize = 4;
 
 fn arrow_failure(error: arrow::error::ArrowError) -> Failure {
     Failure::internal(format!("groups: {error}"))
@@ -249,11 +251,22 @@ impl<'a> Groups<'a> {
 
     async fn group(&mut self, batch: &RecordBatch) -> Result<()> {
         let mut values = Vec::with_capacity(self.values.len());
+        let mut computed_bytes = 0;
         for value in &self.values {
             values.push(match value {
                 Value::Column(at) => batch.column(*at).clone(),
-                Value::Computed(computed) => computed.evaluate(self.cx, batch).await?,
+                Value::Computed(computed) => {
+                    let array = computed.evaluate(self.cx, batch).await?;
+                    computed_bytes += array.get_buffer_memory_size();
+                    array
+                }
             });
+            if computed_bytes > GROUPS_BYTES_MAX {
+                self.held.set(computed_bytes * VALUE_COPIES)?;
+            }
+        }
+        if computed_bytes > GROUPS_BYTES_MAX {
+            self.batch_rows = (batch.num_rows() / computed_bytes.div_ceil(GROUPS_BYTES_MAX)).max(1);
         }
         for set in &mut self.sets {
             set.add(self.cx, &values, batch.num_rows()).await?;

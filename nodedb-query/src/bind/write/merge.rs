@@ -203,7 +203,7 @@ impl Binder<'_> {
             self.guard(&mut target, &scan, &Expr::all(alive));
         }
         let inserts = clauses.iter().any(|clause| !clause.is_matched);
-        let joined = Rel::Join {
+        let mut joined = Rel::Join {
             kind: match inserts {
                 true => JoinKind::Left,
                 false => JoinKind::Inner,
@@ -212,6 +212,7 @@ impl Binder<'_> {
             right: Box::new(target),
             on,
         };
+        self.attach_extras(&mut joined);
         let surrogate = Expr::column(scan.identity[0], DataType::Int8);
         let is_new = Expr::IsNull(Box::new(surrogate));
         let null = Expr::Constant(Value::Null, DataType::Int4);
@@ -244,6 +245,10 @@ impl Binder<'_> {
         let mut known = joined.columns();
         known.retain(|(id, _)| !scan.identity.contains(id));
         known.extend(identity.iter().copied());
+        let searches = crate::planner::visible(&joined).into_iter();
+        let is_search = |id: ColumnId| self.extras.values().flatten().any(|x| x.column == id);
+        let searches = searches.filter(|column| is_search(column.0) && !known.contains(column));
+        known.extend(searches.collect::<Vec<_>>());
         let mut expressions: Vec<(ColumnId, Expr)> = known
             .into_iter()
             .map(|(id, data_type)| (id, Expr::column(id, data_type)))

@@ -46,6 +46,11 @@ impl Binder<'_> {
                     "a subquery or volatile function in RETURNING",
                 ));
             }
+            let mut searches = self.extras.values().flatten();
+            if let Some(search) = searches.find(|x| read.iter().any(|(id, _)| *id == x.column)) {
+                let name = search.function.name;
+                return Err(Failure::unsupported(format!("{name} in RETURNING")));
+            }
             columns.push(ResultColumn {
                 name,
                 data_type: e.data_type(),
