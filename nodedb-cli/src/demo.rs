@@ -175,7 +175,15 @@ async fn prepare(client: &Client, full: Option<&Path>) -> Result<()> {
     let rows = match full {
         Some(dir) => {
             let path = dir.join("packages.parquet");
-            load::source::file(client, &path, None, "packages", &progress).await?
+            load::source::file(
+                client,
+                &path,
+                None,
+                "packages",
+                &Default::default(),
+                &progress,
+            )
+            .await?
         }
         None => {
             let packages = Bytes::from_static(PACKAGES);

@@ -64,7 +64,7 @@ struct Cli {
 enum Command {
     /// Run statements on a server
     Sql(Sql),
-    /// Load a CSV, TSV, NDJSON or Parquet file into a collection
+    /// Load a CSV, TSV, NDJSON, Parquet or .npy file into a collection
     Import(Import),
     /// Back up a server while it works
     Backup(backup::Backup),
@@ -107,7 +107,7 @@ struct Sql {
 
 #[derive(Args)]
 struct Import {
-    /// A .csv, .tsv, .ndjson, .jsonl or .parquet file, text also as .zst; - is standard input
+    /// A .csv, .tsv, .ndjson, .jsonl, .parquet or .npy file, text also as .zst; - is standard input
     file: PathBuf,
     /// What the file holds, whatever its name ends with
     #[arg(long, value_enum)]
@@ -118,6 +118,8 @@ struct Import {
     /// The server; without it an embedded node in ./ndb-data
     #[arg(long)]
     url: Option<String>,
+    #[command(flatten)]
+    placement: load::npy::Placement,
 }
 
 #[derive(Args)]
@@ -285,6 +287,7 @@ async fn import_file(import: Import) -> Result<Exit> {
         &import.file,
         import.format,
         &import.into,
+        &import.placement,
         &progress,
     )
     .await;

@@ -9,8 +9,10 @@ use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::plan::{Direction, Order, Output, ScanReport, SetExpr, SetQuery, Source};
 use nodedb_types::{Collection, Index, IndexId, Result};
 
+use crate::array::{Shape, is_tile_index};
 use crate::catalog::Catalog;
 use crate::plan::{GetPlan, Plan, SetPlan, WritePlan, WriteSource};
+use crate::rules::slice;
 use crate::{Outline, ScanRun};
 
 /// What a run of the plan has shown.
@@ -153,6 +155,11 @@ impl Lines<'_> {
         let name_of = |id| index_name(&indexes, id);
         let shown = |id: IndexId, op: &IndexOp| {
             let found = indexes.iter().find(|i| i.id == id);
+            if found.is_some_and(|index| is_tile_index(collection, index))
+                && let Some(tiles) = Shape::of(collection).and_then(|shape| slice::show(&shape, op))
+            {
+                return tiles;
+            }
             let columns = found.iter().flat_map(|i| &i.columns);
             let columns = columns.map(|c| &*collection.columns[*c].name);
             op.show(&columns.collect::<Vec<_>>())

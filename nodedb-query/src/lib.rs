@@ -10,6 +10,7 @@
 //! Deliberately absent: sessions, the wire, DDL and transactions (control), storage and indexes
 //! (data). Engines are known through their contracts only.
 
+pub mod array;
 pub mod catalog;
 pub mod equivalence;
 pub mod live;

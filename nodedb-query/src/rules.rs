@@ -16,6 +16,7 @@ pub(crate) mod grouped;
 pub(crate) mod hints;
 mod key_read;
 pub mod scan;
+pub(crate) mod slice;
 mod source;
 
 use std::collections::HashSet;

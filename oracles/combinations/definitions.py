@@ -18,9 +18,27 @@ def column_definition(draw, column):
     return text
 
 
+def create_array(draw, table, columns):
+    """Its bounds include every value that statements draw, and its tiles are small, so that conditions choose among them."""
+    count = draw.randint(1, min(2, len(columns) - 1))
+    dimensions, attributes = columns[:count], [column_definition(draw, column) for column in columns[count:]]
+    if draw.chance(0.5):
+        attributes.append(f"{SECRET_COLUMN} text DEFAULT '{SECRET}'")
+    bounded = ", ".join(f"{column.sql} integer [-1000000..1000000]" for column in dimensions)
+    extents = ", ".join(str(draw.randint(1, 4)) for _ in dimensions)
+    items = [f"{column.sql} integer" for column in dimensions] + attributes
+    return Statement(
+        f"CREATE ARRAY {table.sql} DIMS ({bounded}) ATTRS ({', '.join(attributes)}) TILE_EXTENTS ({extents}) WITH (dense = true)",
+        f"CREATE TABLE {table.sql} ({', '.join(items)}, PRIMARY KEY ({listed(dimensions)}))",
+        f"COMMENT ON TABLE {table.sql} IS 'array'",
+    )
+
+
 def create_table(draw):
     table = draw.new_relation(draw.choice(ENGINES))
     columns = [Column(name, draw.type()) for name in draw.names(draw.randint(2, 5))]
+    if table.kind == "array":
+        return create_array(draw, table, columns)
     columns[0].type = draw.choice(["integer", "integer", "text"])
     items = [column_definition(draw, column) for column in columns]
     options, modelled = [f"engine = '{table.kind}'"], []

@@ -17,7 +17,7 @@ NAMES = [
     "back\\slash", "--dash", "$1", "1st", "a=b, c", "(x)",
 ]
 SCHEMAS = ["public", 'Other "schema"']
-ENGINES = ["document_strict", "document", "kv", "columnar", "timeseries"]
+ENGINES = ["document_strict", "document", "kv", "columnar", "timeseries", "array"]
 # Fields of documents. No column gets one of these names, except by REQUIRE.
 FIELDS = {"size": "integer", "group": "text", "is hidden": "boolean"}
 

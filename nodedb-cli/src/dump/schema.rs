@@ -101,7 +101,7 @@ const STREAMS: &str = "SELECT name, relid, retention_bytes, columns, filter, sna
 const CONSTRAINTS: &str = "SELECT conrelid, contype, quote_ident(conname), \
      pg_get_constraintdef(oid), conindid, confrelid FROM pg_constraint \
      ORDER BY conrelid, contype DESC, conname";
-const INDEXES: &str = "SELECT indrelid, indexrelid, pg_get_indexdef(indexrelid) FROM pg_index \
+const INDEXES: &str = "SELECT indrelid, indexrelid, pg_get_indexdef(indexrelid), c.relname FROM pg_index \
      JOIN pg_class c ON c.oid = indexrelid \
      WHERE NOT indisprimary AND indisvalid AND c.relpersistence = 'p' ORDER BY indexrelid";
 
@@ -151,6 +151,7 @@ impl Schema {
         if dump.postgres {
             all.leave_out_foreign();
         }
+        all.take_tile_indexes();
         all.refuse_shadowed(&ask(client, SHADOWED).await?)?;
         let name = |sequence: &Row| sequence.text(0).to_owned();
         let mut before = String::new();
@@ -264,8 +265,9 @@ impl Definitions {
         let documents: BTreeSet<&str> = tables.map(|table| table.text(0)).collect();
         let is_of_fields =
             |index: &Row| documents.contains(index.text(0)) && index.text(2).contains("((");
-        self.indexes
-            .retain(|index| is_kept(index, &[0]) && is_btree(index) && !is_of_fields(index));
+        self.indexes.retain(|index| {
+            is_kept(index, &[0]) && is_btree(index) && !is_of_fields(index) && !is_over_tiles(index)
+        });
         self.sequences
             .retain(|s| s.text(10) != "i" || is_kept(s, &[8]));
         let Definitions {
@@ -289,6 +291,19 @@ impl Definitions {
         let comments = self.comments.iter().filter(has_object).cloned();
         self.comments = comments.collect();
         self.streams.clear();
+    }
+
+    /// An array is created with its tile index, so that index becomes an option with its name.
+    fn take_tile_indexes(&mut self) {
+        for engine in &mut self.engines {
+            let is_its = |index: &Row| index.text(0) == engine.text(0) && is_over_tiles(index);
+            if engine.text(1).starts_with("engine = 'array'")
+                && let Some(at) = self.indexes.iter().position(is_its)
+            {
+                let name = literal(self.indexes.remove(at).text(3));
+                engine.0[1] = Some(format!("{}, tile_index = {name}", engine.text(1)));
+            }
+        }
     }
 
     /// Those that no identity column makes.
@@ -578,6 +593,10 @@ pub(super) fn plain(constraint: &str) -> String {
         Some(condition) => format!("CHECK ({condition})"),
         None => constraint.to_owned(),
     }
+}
+
+fn is_over_tiles(index: &Row) -> bool {
+    index.text(2).contains(" USING btree (pg_catalog.ndb_tile(")
 }
 
 fn is_text_index(index: &Row) -> bool {

@@ -1,11 +1,13 @@
 //! Files as tables: `SELECT … FROM 'file.parquet'`, also CSV, TSV and NDJSON, compressed or not. `COPY … TO` writes
-//! Parquet.
+//! Parquet and `.npy`.
 //!
 //! A Parquet file has a schema. For text formats the schema is inferred from the first rows ([`text`]); a later row
 //! that does not fit fails the statement, with its row number. Columns of several files are matched by name and get a
 //! common type. A column that a statement does not read cannot fail it. Nothing is cached between statements.
 
 mod infer;
+mod npy;
+mod output;
 mod parquet;
 mod text;
 
@@ -47,10 +49,14 @@ impl Files for LocalFiles {
     fn create(&self, path: &str, columns: &[ResultColumn]) -> Result<Box<dyn FileWriter>> {
         let path = Path::new(path);
         match by_ending(path) {
-            Ok((Some(FileFormat::Parquet), false)) => {}
-            _ => return Err(Failure::unsupported("writing a file that is not Parquet")),
+            Ok((Some(FileFormat::Parquet), false)) => {
+                Ok(Box::new(parquet::Writer::create(path, columns)?))
+            }
+            Ok((Some(FileFormat::Npy), false)) => Ok(Box::new(npy::Writer::create(path, columns)?)),
+            _ => Err(Failure::unsupported(
+                "writing a file that is not Parquet or .npy",
+            )),
         }
-        Ok(Box::new(parquet::Writer::create(path, columns)?))
     }
 }
 
@@ -192,7 +198,9 @@ fn format_of(path: &Path) -> Result<(FileFormat, bool)> {
             .with_hint("The file name must end in .parquet, .csv, .tsv, .ndjson or .jsonl. For text files, .zst may follow.")
     };
     match by_ending(path) {
-        Ok((Some(FileFormat::Parquet), true)) | Ok((None, _)) | Err(_) => Err(unknown()),
+        Ok((Some(FileFormat::Parquet), true)) | Ok((None | Some(FileFormat::Npy), _)) | Err(_) => {
+            Err(unknown())
+        }
         Ok((Some(format), is_compressed)) => Ok((format, is_compressed)),
     }
 }

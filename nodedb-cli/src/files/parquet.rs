@@ -4,9 +4,8 @@
 
 use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, StringBuilder};
 use arrow::compute::cast;
@@ -20,6 +19,7 @@ use parquet::arrow::{ArrowWriter, ProjectionMask};
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::WriterProperties;
 
+use super::output::Output;
 use super::{Columns, place_of, places};
 use crate::load::parquet_values::{self, Nanoseconds};
 
@@ -193,8 +193,7 @@ pub(super) struct Writer {
     writer: Option<ArrowWriter<File>>,
     types: Vec<DataType>,
     schema: Arc<Schema>,
-    path: PathBuf,
-    unfinished: PathBuf,
+    output: Output,
 }
 
 /// Whether values are written as they travel, and not as text.
@@ -219,17 +218,7 @@ impl Writer {
             Field::new(&column.name, data_type, true)
         });
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        let name = path.file_name().and_then(|name| name.to_str());
-        let name = name.ok_or_else(|| {
-            let message = format!("\"{}\" is not a file name", path.display());
-            Failure::new(SqlState::UndefinedFile, message)
-        })?;
-        // Several statements may write the same file at a time; the last one to end counts.
-        static NUMBER: AtomicU64 = AtomicU64::new(0);
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let unfinished = format!(".{name}.{}-{number}", std::process::id());
-        let unfinished = path.with_file_name(unfinished);
-        let file = File::create(&unfinished).map_err(|error| unwritten(path, &error))?;
+        let (output, file) = Output::create(path)?;
         let compression = Compression::ZSTD(ZstdLevel::default());
         let properties = WriterProperties::builder()
             .set_compression(compression)
@@ -238,8 +227,7 @@ impl Writer {
             writer: None,
             types: columns.iter().map(|column| column.data_type).collect(),
             schema: schema.clone(),
-            path: path.to_owned(),
-            unfinished,
+            output,
         };
         let made = ArrowWriter::try_new(file, schema, Some(properties));
         writer.writer = Some(made.map_err(|error| Failure::unsupported(error.to_string()))?);
@@ -247,23 +235,12 @@ impl Writer {
     }
 
     fn failed(&self, error: &dyn std::fmt::Display) -> Failure {
-        let path = self.path.display();
+        let path = self.output.path.display();
         Failure::new(
             SqlState::IoError,
             format!("cannot write \"{path}\": {error}"),
         )
     }
-}
-
-fn unwritten(path: &Path, error: &std::io::Error) -> Failure {
-    let code = match error.kind() {
-        std::io::ErrorKind::NotFound => SqlState::UndefinedFile,
-        std::io::ErrorKind::PermissionDenied => SqlState::InsufficientPrivilege,
-        std::io::ErrorKind::StorageFull => SqlState::DiskFull,
-        _ => SqlState::IoError,
-    };
-    let message = format!("cannot write \"{}\": {error}", path.display());
-    Failure::new(code, message)
 }
 
 impl FileWriter for Writer {
@@ -286,24 +263,7 @@ impl FileWriter for Writer {
         let writer = self.writer.take();
         let writer = writer.ok_or_else(|| Failure::internal("a file is finished twice"))?;
         let file = writer.into_inner().map_err(|error| self.failed(&error))?;
-        file.sync_all()
-            .map_err(|error| unwritten(&self.path, &error))?;
-        std::fs::rename(&self.unfinished, &self.path)
-            .map_err(|error| unwritten(&self.path, &error))?;
-        let folder = self
-            .path
-            .parent()
-            .filter(|folder| !folder.as_os_str().is_empty());
-        File::open(folder.unwrap_or(Path::new(".")))
-            .and_then(|folder| folder.sync_all())
-            .map_err(|error| unwritten(&self.path, &error))
-    }
-}
-
-impl Drop for Writer {
-    fn drop(&mut self) {
-        // After it was finished there is none.
-        let _ = std::fs::remove_file(&self.unfinished);
+        self.output.publish(&file)
     }
 }
 

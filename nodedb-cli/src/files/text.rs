@@ -58,7 +58,7 @@ impl Reader {
         let delimiter = match format {
             FileFormat::Tsv => b'\t',
             FileFormat::Csv => b',',
-            FileFormat::Ndjson | FileFormat::Parquet => {
+            _ => {
                 return Ok(Reader::Objects(lines, Vec::new()));
             }
         };

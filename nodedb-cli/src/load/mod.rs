@@ -1,13 +1,14 @@
-//! Imports CSV, NDJSON and Parquet into a collection, for `ndb import` and the demo.
+//! Imports CSV, NDJSON, Parquet and `.npy` into a collection, for `ndb import` and the demo.
 //!
 //! Columns are matched by name, and text is cast to the column's type. Each batch of rows is one `INSERT`; the next
 //! batch is read while the server works. After a bad row, the error names it and all rows before it are committed.
 //!
-//! Each format provides [`Rows`]: [`csv`], [`ndjson`], [`parquet`]. [`source`] detects the format and opens the file.
+//! Each format provides [`Rows`]: [`csv`], [`ndjson`], [`parquet`], [`npy`]. [`source`] detects the format and opens the file.
 //! [`watch`] handles interrupts.
 
 pub mod csv;
 pub mod ndjson;
+pub mod npy;
 mod parquet;
 pub mod parquet_values;
 pub mod source;
@@ -65,6 +66,7 @@ pub struct Loader<'a> {
     columns: Vec<(String, DataType)>,
     /// Positions in `columns` of the source's columns.
     chosen: Vec<usize>,
+    batch_rows: usize,
     pending: Vec<Value>,
     pending_rows: usize,
     pending_bytes: usize,
@@ -136,6 +138,7 @@ impl<'a> Loader<'a> {
             collection: collection.to_owned(),
             columns,
             chosen,
+            batch_rows: BATCH_ROWS,
             pending: Vec::new(),
             pending_rows: 0,
             pending_bytes: 0,
@@ -175,7 +178,7 @@ impl<'a> Loader<'a> {
         self.pending.extend(row);
         self.pending_rows += 1;
         let parameters = self.pending.len() + self.chosen.len() > PARAMETERS_MAX;
-        if self.pending_rows >= BATCH_ROWS || self.pending_bytes >= BATCH_BYTES || parameters {
+        if self.pending_rows >= self.batch_rows || self.pending_bytes >= BATCH_BYTES || parameters {
             self.flush().await?;
         }
         Ok(())

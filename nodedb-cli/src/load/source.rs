@@ -12,7 +12,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use nodedb_client::Client;
 
 use super::watch::Progress;
-use super::{csv, ndjson, parquet};
+use super::{csv, ndjson, npy, parquet};
 
 /// What a file holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -25,6 +25,8 @@ pub enum FileFormat {
     #[value(alias = "jsonl")]
     Ndjson,
     Parquet,
+    /// An array of NumPy
+    Npy,
 }
 
 /// A record of text that is longer is none: a row takes half a mebibyte at most.
@@ -50,6 +52,7 @@ pub fn by_ending(path: &Path) -> Result<(Option<FileFormat>, bool)> {
         Some("tsv") => Some(FileFormat::Tsv),
         Some("ndjson" | "jsonl") => Some(FileFormat::Ndjson),
         Some("parquet") => Some(FileFormat::Parquet),
+        Some("npy") => Some(FileFormat::Npy),
         _ => None,
     };
     Ok((format, compressed))
@@ -61,6 +64,7 @@ pub async fn file(
     path: &Path,
     format: Option<FileFormat>,
     collection: &str,
+    placement: &npy::Placement,
     progress: &Arc<Progress>,
 ) -> Result<u64> {
     let is_stdin = path == Path::new("-");
@@ -70,13 +74,16 @@ pub async fn file(
     };
     let Some(format) = format.or(known) else {
         bail!(
-            "{}: the format is not known\n  name it: --format csv, tsv, ndjson or parquet",
+            "{}: the format is not known\n  name it: --format csv, tsv, ndjson, parquet or npy",
             match is_stdin {
                 true => "standard input".into(),
                 false => path.display().to_string(),
             }
         );
     };
+    if format != FileFormat::Npy && *placement != npy::Placement::default() {
+        bail!("--attribute and --origin are for .npy files");
+    }
     let open = || File::open(path).with_context(|| format!("cannot open {}", path.display()));
     if format == FileFormat::Parquet {
         if is_stdin || compressed {
@@ -89,14 +96,15 @@ pub async fn file(
         (false, true) => Box::new(zstd::stream::read::Decoder::new(open()?)?),
         (false, false) => Box::new(open()?),
     };
+    if format == FileFormat::Npy {
+        return npy::load(client, bytes, collection, placement, progress).await;
+    }
     let lines = Lines::new(BufReader::new(bytes))
         .with_context(|| format!("cannot read {}", path.display()))?;
     match format {
         FileFormat::Csv => csv::load(client, lines, b',', collection, progress).await,
         FileFormat::Tsv => csv::load(client, lines, b'\t', collection, progress).await,
-        FileFormat::Ndjson | FileFormat::Parquet => {
-            ndjson::load(client, lines, collection, progress).await
-        }
+        _ => ndjson::load(client, lines, collection, progress).await,
     }
 }
 

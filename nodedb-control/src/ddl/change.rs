@@ -563,6 +563,7 @@ pub async fn drop_index(
     held?;
     let table = ddl.catalog().collection_by_id(index.collection).cloned();
     let table = table.ok_or_else(dropped)?;
+    super::table::array::check_droppable(&ddl.catalog(), &index)?;
     let what = Address::part(&table.name, Part::Index, name);
     let foreign_keys = || {
         let catalog = ddl.catalog();

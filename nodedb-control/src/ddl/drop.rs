@@ -1,5 +1,6 @@
 //! The `DROP` statement: finds its targets and checks the role's rights. [`cascade`] drops them.
 
+use nodedb_query::array::{is_array, not_an_array};
 use nodedb_query::user_type::UserType;
 use nodedb_sql::name;
 use nodedb_sql::statement::schema::{DropKind, DropStatement};
@@ -69,15 +70,19 @@ async fn target(
             let name = Group::key(&name::relation(name)?.1);
             return owned(ddl, Kind::Group, name, if_exists, stop).await;
         }
-        DropKind::Table | DropKind::MaterializedView | DropKind::Topic => {
+        DropKind::Table | DropKind::Array | DropKind::MaterializedView | DropKind::Topic => {
             let name = relation()?;
             let what = match statement.kind {
-                DropKind::Table => "table",
+                DropKind::Table | DropKind::Array => "table",
                 DropKind::Topic => "topic",
                 _ => "materialized view",
             };
             let exists = change::lock_to_drop(ddl, &name, stop).await?;
-            let found = ddl.catalog().collection(&name).map(|c| c.kind_name());
+            let found = ddl.catalog().collection(&name).cloned();
+            if statement.kind == DropKind::Array && found.as_ref().is_some_and(|c| !is_array(c)) {
+                return Err(not_an_array(&name));
+            }
+            let found = found.map(|c| c.kind_name());
             let exists = exists && found == Some(what);
             (name.clone(), what, exists.then_some(Address::Table(name)))
         }

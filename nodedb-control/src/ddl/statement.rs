@@ -17,7 +17,9 @@ use super::index::computed;
 use super::object::{group, schedule, user_type, view, webhook};
 use super::stop::Stop;
 use super::table::definition::free_key_name;
-use super::table::{alter, constraint, create, like, materialized, rename, rewrite, serial, topic};
+use super::table::{
+    alter, array, constraint, create, like, materialized, rename, rewrite, serial, topic,
+};
 use super::{comment, drop, grant, namespace, policy, role, sequence};
 
 /// The names of temporary relations must have their session's schema already. `CREATE TABLE AS` runs through
@@ -150,6 +152,7 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
             constraint::constraints(all.chain(&table.constraints), &collection, &catalog)?;
     }
     expanded.describe(&mut collection, &mut indexes);
+    indexes.extend(array::tile_index(&mut collection, &catalog));
     collection.access = ddl.access_of_new(ObjectKind::Table, name.schema());
     let made = change::create_collection(ddl, collection, indexes, skip, stop).await?;
     if made == Outcome::Done {

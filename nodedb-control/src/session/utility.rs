@@ -450,7 +450,7 @@ impl Session {
                     text(if c.is_topic() {
                         "topic"
                     } else {
-                        c.engine.name()
+                        nodedb_query::array::engine_name(c)
                     }),
                     Value::Int8(c.shown().count() as i64),
                 ]

@@ -14,6 +14,7 @@ mod asof;
 mod at_time;
 mod bound;
 mod catalog;
+mod cells;
 mod define;
 mod document;
 mod domain;

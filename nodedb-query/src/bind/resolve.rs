@@ -49,6 +49,17 @@ pub(super) struct Renamed {
     table: Option<RenamedTable>,
 }
 
+impl Renamed {
+    /// For a relation that shows columns of this one under their names. `ids`: each column here, and its id there.
+    pub(super) fn passed_on(self, ids: &[(ColumnId, ColumnId)]) -> Renamed {
+        let found = ids.iter().find(|(own, _)| Some(*own) == self.column);
+        Renamed {
+            column: found.map(|(_, there)| *there),
+            table: None,
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum RenamedTable {
     /// It gets its old name as an alias, so it has no schema any more.

@@ -200,6 +200,9 @@ impl Binder<'_> {
             return Err(self.at(Failure::unsupported(what), span));
         }
         self.relation_id()?;
+        if function == super::cells::ARRAY_CELLS {
+            return self.array_cells(arguments, alias);
+        }
         let mut bound = Vec::new();
         for argument in arguments {
             let ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e)) = argument else {

@@ -639,7 +639,7 @@ fn index_view(snapshot: &Snapshot) -> Vec<Row> {
 /// The options of a table as `name=value`; an engine that is not the usual one is the first of them.
 fn reloptions(collection: &Collection) -> Vec<String> {
     let engine = Some(collection.engine).filter(|engine| *engine != Engine::DocumentStrict);
-    let engine = engine.map(|engine| format!("engine={}", engine.name()));
+    let engine = engine.map(|_| format!("engine={}", crate::array::engine_name(collection)));
     let audit = collection.is_audited.then(|| "audit=true".to_owned());
     let incremental = collection.consumer().map(|_| "incremental=true".to_owned());
     let own = collection.options.iter();

@@ -10,6 +10,7 @@ use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 
 use super::compiled::positioned;
 use super::{ColumnId, Expr, eval};
+use crate::array::Tiling;
 use crate::bind::RowCheck;
 use crate::plan::{Violation, check_not_null, failing_row};
 
@@ -37,6 +38,8 @@ pub(crate) struct Checks {
     policies: Vec<RowCheck>,
     /// Columns of the row that they read.
     reads: Vec<usize>,
+    /// Set for an array.
+    tiling: Option<Box<Tiling>>,
 }
 
 impl Checks {
@@ -69,6 +72,7 @@ impl Checks {
             .map(|(name, e)| Ok((name, positioned(e, &mut place)?)))
             .collect::<Result<_>>()?;
         Ok(Arc::new(Checks {
+            tiling: Tiling::of(&collection),
             collection,
             generated,
             conditions,
@@ -117,9 +121,13 @@ impl Checks {
 
     /// Computes the generated columns of a row, then checks it.
     pub(crate) fn complete(&self, values: &mut [Value]) -> Result<()> {
-        if !self.generated.is_empty() {
+        if let Some(tiling) = &self.tiling {
+            tiling.fill(values);
+        }
+        let filled = self.tiling.as_ref().map(|tiling| tiling.tile_column);
+        if self.generated.len() > usize::from(filled.is_some()) {
             let input = self.input(values)?;
-            for (column, e) in &self.generated {
+            for (column, e) in self.generated.iter().filter(|(at, _)| Some(*at) != filled) {
                 let data_type = &self.collection.columns[*column].data_type;
                 values[*column] = value_at(&eval::evaluate(e, &input)?, 0, data_type)?;
             }
@@ -170,6 +178,9 @@ impl Checks {
         self.check_policies(values)?;
         check_not_null(&self.collection, values)?;
         values.iter().try_for_each(check_readable)?;
+        if let Some(tiling) = &self.tiling {
+            tiling.check(values)?;
+        }
         if self.conditions.is_empty() {
             return Ok(());
         }

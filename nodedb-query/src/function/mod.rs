@@ -48,6 +48,7 @@ mod spatial;
 mod string;
 mod system;
 mod template;
+pub(crate) mod tile;
 mod time;
 pub(crate) mod time_bucket;
 mod trigonometry;
@@ -375,6 +376,7 @@ static TABLES: &[&[Function]] = &[
     spatial::compute::FUNCTIONS,
     spatial::cell::FUNCTIONS,
     array::FUNCTIONS,
+    tile::FUNCTIONS,
     record::FUNCTIONS,
     system::FUNCTIONS,
     registry::FUNCTIONS,

@@ -131,6 +131,7 @@ impl ScanRequest<'_> {
     /// Makes the set query that gives `shown`.
     pub(crate) fn plan(mut self, shown: Vec<Expr>) -> Result<ScanPlan> {
         let mut sources = Sources::new(self.scan);
+        sources.walks_keys = matches!(self.order, Order::Key(_)) && self.limit.is_some();
         let hints = hints_of(self.scan, &self.conjuncts);
         let indexed = IndexedExpressions::of(self.scan, &self.conjuncts);
         let shown: Vec<Expr> = shown.into_iter().map(|e| indexed.value(e)).collect();

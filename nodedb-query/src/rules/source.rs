@@ -6,7 +6,8 @@ use nodedb_bridge::op::{contract, ordered, spatial};
 use nodedb_bridge::plan::{KeyList, SetExpr, Source};
 use nodedb_types::{DataType, Failure, Index, Result, Value};
 
-use super::{call_of, composite, extra_call, keys_of};
+use super::{call_of, composite, extra_call, keys_of, slice};
+use crate::array::is_array;
 use crate::expr::Expr;
 use crate::expr::compiled::Compiled;
 use crate::rel::{ColumnId, Extra, Scan};
@@ -17,6 +18,8 @@ pub(crate) struct Sources<'a> {
     pub list: Vec<Source>,
     /// The conditions that each source stands for, so that one asked twice is one source.
     asked: Vec<Asked>,
+    /// The query walks along the key up to a limit, so a condition on the key says where to begin.
+    pub walks_keys: bool,
 }
 
 /// Whether it matters that a condition is unknown, or unknown is as good as false.
@@ -45,6 +48,7 @@ impl<'a> Sources<'a> {
             scan,
             list: Vec::new(),
             asked: Vec::new(),
+            walks_keys: false,
         }
     }
 
@@ -70,7 +74,34 @@ impl<'a> Sources<'a> {
                 false => SetExpr::And(vec![by_key, self.junction(rest, true, Unknown::IsFalse)?]),
             });
         }
-        self.junction(known, true, Unknown::IsFalse)
+        match is_array(&scan.collection) && keys_of(scan, known.clone())?.is_none() {
+            true => self.slice(known),
+            false => self.junction(known, true, Unknown::IsFalse),
+        }
+    }
+
+    /// The cells of an array for which every condition is true.
+    fn slice(&mut self, mut conjuncts: Vec<Expr>) -> Result<SetExpr> {
+        let all = self.walks_keys.then(|| conjuncts.clone());
+        let tiles = slice::tiles(self.scan, &mut conjuncts)?;
+        let conjuncts = all.unwrap_or(conjuncts);
+        let Some(tiles) = tiles else {
+            return self.junction(conjuncts, true, Unknown::IsFalse);
+        };
+        let tiles = SetExpr::Source(self.add(tiles, Vec::new()));
+        Ok(match self.junction(conjuncts, true, Unknown::IsFalse)? {
+            SetExpr::All => tiles,
+            SetExpr::And(rest) => SetExpr::And([vec![tiles], rest].concat()),
+            rest => SetExpr::And(vec![tiles, rest]),
+        })
+    }
+
+    /// Whether the key index should answer a condition on the first key column. In an array it costs more for each
+    /// cell than the tiles and the columns do.
+    fn asks_keys(&self, op: &ordered::Op) -> bool {
+        let collection = &self.scan.collection;
+        let names_cells = collection.key.len() == 1 && matches!(op, ordered::Op::In(_));
+        !is_array(collection) || names_cells || self.walks_keys
     }
 
     /// A NULL text query is unknown for every row.
@@ -325,6 +356,7 @@ impl<'a> Sources<'a> {
         if let Some(first) = collection.key.first()
             && collection.has_primary_key()
             && let Some(op) = ordered::of_column(collection, *first, &call)
+            && self.asks_keys(&op)
         {
             let placed = self.scan.shards.filter(|_| collection.key.len() == 1);
             return Ok(Some(match (op, placed) {

@@ -6,6 +6,7 @@
 
 pub mod access_token;
 pub mod alter_table;
+pub mod array;
 pub mod block;
 pub mod comment;
 pub mod consumer;

@@ -85,6 +85,7 @@ pub struct DropStatement {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DropKind {
     Table,
+    Array,
     Index,
     View,
     MaterializedView,
@@ -99,9 +100,10 @@ pub enum DropKind {
     Domain,
 }
 
-const DROP_KINDS: [(&str, DropKind); 14] = [
+const DROP_KINDS: [(&str, DropKind); 15] = [
     ("TABLE", DropKind::Table),
     ("COLLECTION", DropKind::Table),
+    ("ARRAY", DropKind::Array),
     ("INDEX", DropKind::Index),
     ("VIEW", DropKind::View),
     ("MATERIALIZED VIEW", DropKind::MaterializedView),

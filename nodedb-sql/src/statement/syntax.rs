@@ -109,6 +109,8 @@ pub const STATEMENTS: &[Syntax] = &[
     row("alter collection", alter_table::alter, "ALTER TABLE", Schema, "The same. `REQUIRE` makes a column of a field."),
     row("drop table", schema::drop, "DROP TABLE", Schema, "Drops tables."),
     row("drop collection", schema::drop, "DROP TABLE", Schema, "The same as `DROP TABLE`."),
+    row("create array", super::array::create, "CREATE ARRAY", Schema, "Creates a sparse or dense array with dimensions, attributes and tiles."),
+    row("drop array", schema::drop, "DROP ARRAY", Schema, "Drops arrays."),
     row("truncate", schema::truncate, "TRUNCATE TABLE", Schema, "Deletes all rows of tables."),
     row("create index", index::create, "CREATE INDEX", Schema, "Creates an index over columns or expressions."),
     row("alter index", index::alter, "ALTER INDEX", Schema, "Renames an index."),

@@ -63,6 +63,7 @@ pub async fn alter(
     let owns = |found: &Collection| {
         ddl.owns(&found.access, found.kind_name(), table)?;
         super::topic::check_operation(found, &operation)?;
+        super::array::check_operation(found, &operation)?;
         super::materialized::check_operation(found, &operation)
     };
     let mut collection = ddl.table(table, owns, stop).await?;

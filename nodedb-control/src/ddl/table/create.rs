@@ -17,7 +17,7 @@ use nodedb_types::{
 };
 use sqlparser::ast::{DataType as SqlType, Expr, Ident};
 
-use super::{options, serial, timeseries};
+use super::{array, options, serial, timeseries};
 use crate::catalog::Snapshot;
 use crate::catalog::{key_value, type_use};
 
@@ -107,6 +107,9 @@ fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
     };
     key_value::apply(&mut collection, true)?;
     check_key_types(&collection)?;
+    if given.is_array {
+        array::complete(&mut collection)?;
+    }
     Ok(collection)
 }
 

@@ -1,5 +1,6 @@
 //! Computes a table's new definition for `ALTER TABLE`.
 
+use nodedb_query::array::is_array;
 use nodedb_sql::statement::table::{ColumnDefinition, CreateTable};
 use nodedb_types::datatype::PRECISION_MAX;
 use nodedb_types::schema::{DOCUMENT, Reference};
@@ -112,10 +113,8 @@ fn refuse_key_of_points(collection: &Collection) -> Result<()> {
 /// A collection with the options of `ALTER TABLE … SET (…)`.
 pub fn with_options(collection: &Collection, given: options::Given) -> Result<Collection> {
     let mut changed = collection.clone();
-    if given
-        .engine
-        .is_some_and(|engine| engine != collection.engine)
-    {
+    let is_other = |engine| engine != collection.engine || given.is_array != is_array(collection);
+    if given.engine.is_some_and(is_other) {
         return Err(Failure::unsupported("changing the engine of a table"));
     }
     changed.is_audited = given.is_audited.unwrap_or(changed.is_audited);

@@ -5,6 +5,7 @@
 use crate::catalog::Snapshot;
 use crate::ddl::change::DdlContext;
 use nodedb_query::Rename;
+use nodedb_query::array::is_tile_index;
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::ident;
 use nodedb_sql::statement::index::{CreateIndex, Element};
@@ -221,7 +222,7 @@ impl Copied<'_> {
             .catalog()
             .indexes_by_age(self.source.id)
             .into_iter()
-            .filter(|index| !is_constraint(index))
+            .filter(|index| !is_constraint(index) && !is_tile_index(self.source, index))
         {
             let element = |(at, column): (usize, &usize)| {
                 let (column, order) = (&self.source.columns[*column], index.declared_order(at));

@@ -1,6 +1,7 @@
 //! `CREATE TABLE` and `ALTER TABLE`.
 
 pub mod alter;
+pub mod array;
 pub mod columns;
 pub mod constraint;
 pub mod create;

@@ -1,8 +1,9 @@
 //! Options of a table: `CREATE TABLE … WITH (…)`, `ALTER TABLE … SET (…)` and `… RESET (…)`.
 
+use nodedb_sql::statement::array::ENGINE as ARRAY;
 use nodedb_types::{Engine, Failure, Result, SqlState};
 
-use super::timeseries;
+use super::{array, timeseries};
 use crate::catalog::key_value::{DURABILITY, TTL};
 
 fn invalid(message: String) -> Failure {
@@ -32,6 +33,8 @@ pub struct Given {
     /// Whether writes of the table's rows are in the audit log.
     pub is_audited: Option<bool>,
     pub engine: Option<Engine>,
+    /// The engine is `array`, whose tables are columnar.
+    pub is_array: bool,
     /// Options of the engine with their values, in the order of their names. Those that `RESET` names are
     /// not among them.
     pub of_engine: Vec<(String, String)>,
@@ -70,7 +73,10 @@ fn read<'a>(
                 return Err(invalid(message));
             }
             ("engine" | "fillfactor", None) => {}
-            ("engine", Some(name)) => given.engine = Some(engine_of(name)?),
+            ("engine", Some(name)) => {
+                given.engine = Some(engine_of(name)?);
+                given.is_array = name == ARRAY;
+            }
             // Rows are not kept in pages that could be left partly free.
             ("fillfactor", Some(value)) => {
                 let percent = value.parse::<u8>();
@@ -85,7 +91,10 @@ fn read<'a>(
     }
     let engine = given.engine.unwrap_or(engine);
     let own = ENGINES.iter().find(|(of, _)| *of == engine);
-    let own = own.map_or(&[][..], |(_, names)| names);
+    let (engine, own) = match given.is_array {
+        true => (ARRAY, array::OPTIONS),
+        false => (engine.name(), own.map_or(&[][..], |(_, names)| names)),
+    };
     for (name, value) in others {
         if !own.contains(&name.as_str()) {
             let message = format!("unrecognized parameter \"{name}\"");
@@ -93,8 +102,7 @@ fn read<'a>(
             known.extend(["audit", "engine", "fillfactor"]);
             known.sort_unstable();
             let hint = format!(
-                "The parameters of a table with the engine {} are {}.",
-                engine.name(),
+                "The parameters of a table with the engine {engine} are {}.",
                 known.join(", ")
             );
             return Err(invalid(message).with_hint(hint));
@@ -109,11 +117,15 @@ fn read<'a>(
 }
 
 fn engine_of(name: &str) -> Result<Engine> {
+    if name == ARRAY {
+        return Ok(Engine::Columnar);
+    }
     let mut known = ENGINES.iter().map(|(engine, _)| *engine);
     if let Some(engine) = known.find(|engine| engine.name() == name) {
         return Ok(engine);
     }
     let names = ENGINES.iter().map(|(engine, _)| engine.name());
+    let names = names.chain([ARRAY]);
     let hint = format!("Engines are: {}.", names.collect::<Vec<_>>().join(", "));
     Err(Failure::unsupported(format!("the engine \"{name}\"")).with_hint(hint))
 }

@@ -64,6 +64,7 @@ pub async fn preview(
     .await?;
     let mut lines = vec![format!("Alter Table on {table}")];
     for operation in operations {
+        super::array::check_operation(collection, operation)?;
         let of = Subject {
             ddl,
             collection,

@@ -54,24 +54,30 @@ impl Session {
     }
 }
 
-/// Only Parquet is written. For text formats, clients use `COPY … TO STDOUT`.
+/// Parquet is written, or NumPy's format if the name ends in `.npy`. For text formats, clients use `COPY … TO STDOUT`.
 fn check_format(copy: &CopyTo, path: &str) -> Result<()> {
-    let mut is_parquet = path.to_lowercase().ends_with(".parquet");
+    let path = path.to_lowercase();
+    let own = if path.ends_with(".npy") {
+        "npy"
+    } else {
+        "parquet"
+    };
+    let mut is_known = path.ends_with(&format!(".{own}"));
     for (name, value) in &copy.options {
         match (&**name, value) {
-            ("format", CopyValue::Text(format)) => is_parquet = format == "parquet",
+            ("format", CopyValue::Text(format)) => is_known = format == own,
             _ => {
                 let message = format!("the option \"{name}\" of COPY to a file");
                 return Err(Failure::unsupported(message));
             }
         }
     }
-    match is_parquet {
+    match is_known {
         true => Ok(()),
-        false => Err(
-            Failure::unsupported("COPY to a server file in a format other than Parquet")
-                .with_hint("psql's \\copy command and COPY … TO STDOUT give text and CSV."),
-        ),
+        false => Err(Failure::unsupported(
+            "COPY to a server file in a format other than Parquet or .npy",
+        )
+        .with_hint("psql's \\copy command and COPY … TO STDOUT give text and CSV.")),
     }
 }
 

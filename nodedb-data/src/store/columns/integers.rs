@@ -32,8 +32,8 @@ use std::ops::Range;
 pub const VECTOR: usize = 1024;
 /// Numbers of a vector of differences from one that is there as it is to the next.
 const STRIDE: usize = 128;
-/// Where fewer than one of so many numbers of a vector are wanted, each is read alone.
-const READ_ALONE: usize = 32;
+/// Reading one number alone costs as much as so many in a whole vector.
+const READ_ALONE: usize = 3;
 /// Differences from one of a sample to the next. It is prime, so that it meets no period of the numbers.
 const SAMPLE_STEP: usize = 31;
 const HEADER_BYTES: usize = 32;
@@ -288,6 +288,44 @@ impl Vector<'_> {
         }
     }
 
+    /// Appends the numbers at these places, which ascend and count from the start of the column.
+    fn pick(&self, places: &[u32], out: &mut Vec<i64>) {
+        let places = places.iter().map(|place| *place as usize % VECTOR);
+        let mut patches = self.patches.iter();
+        let patch_at = |patch: Option<&[u8; PATCH_BYTES]>| {
+            patch.map_or((VECTOR, 0), |patch| (u16_at(patch, 0), u64_at(patch, 2)))
+        };
+        let mut patch = patch_at(patches.next());
+        let mut kept = |at: usize| {
+            while patch.0 < at {
+                patch = patch_at(patches.next());
+            }
+            let kept = if patch.0 == at {
+                patch.1
+            } else {
+                self.bits_at(at)
+            };
+            kept.wrapping_mul(self.divisor) as i64
+        };
+        let Some(whole) = self.whole else {
+            out.extend(places.map(|at| self.least.wrapping_add(kept(at))));
+            return;
+        };
+        // Differences are added up from the previous place, or from a full number if that is nearer.
+        let (mut reached, mut number) = (0, u64_at(whole, 0) as i64);
+        out.extend(places.map(|at| {
+            if reached / STRIDE < at / STRIDE {
+                reached = at / STRIDE * STRIDE;
+                number = u64_at(whole, at / STRIDE * 8) as i64;
+            }
+            while reached < at {
+                reached += 1;
+                number = number.wrapping_add(kept(reached).wrapping_add(self.least_step));
+            }
+            number
+        }));
+    }
+
     /// The sum of what is kept at these places.
     fn sum(&self, from: usize, to: usize) -> u64 {
         let packed = (from..to).fold(0u64, |sum, at| sum.wrapping_add(self.bits_at(at)));
@@ -407,17 +445,26 @@ impl<'a> Integers<'a> {
     /// Appends the numbers at these places, which ascend.
     pub fn read_each(&self, places: &[u32], out: &mut Vec<i64>) {
         debug_assert!(places.is_sorted(), "positions ascend");
-        let mut vector = Vec::new();
-        for some in places.chunk_by(|a, b| *a as usize / VECTOR == *b as usize / VECTOR) {
+        let (mut numbers, mut left) = (Vec::new(), places);
+        while let Some(&first) = left.first() {
+            let number = first as usize / VECTOR;
+            let some;
+            (some, left) =
+                left.split_at(left.partition_point(|at| *at as usize / VECTOR == number));
+            let vector = self.vector(number);
             // One number of a vector of differences is a sum of many.
-            let is_stepped = self.vector(some[0] as usize / VECTOR).whole.is_some();
-            if some.len() * if is_stepped { STRIDE } else { READ_ALONE } < VECTOR {
-                out.extend(some.iter().map(|place| self.get(*place as usize)));
+            let span = (some[some.len() - 1] - first) as usize;
+            let steps = match vector.whole {
+                Some(_) => (span + STRIDE / 2).min(some.len() * STRIDE / 2),
+                None => some.len(),
+            };
+            if steps * READ_ALONE < VECTOR {
+                vector.pick(some, out);
                 continue;
             }
-            vector.clear();
-            self.read(some[0] as usize / VECTOR, &mut vector);
-            out.extend(some.iter().map(|place| vector[*place as usize % VECTOR]));
+            numbers.clear();
+            self.read(number, &mut numbers);
+            out.extend(some.iter().map(|place| numbers[*place as usize % VECTOR]));
         }
     }
 
@@ -447,6 +494,15 @@ mod tests {
         assert_eq!(all, numbers);
         let each: Vec<i64> = (0..numbers.len()).map(|at| found.get(at)).collect();
         assert_eq!(each, numbers);
+        for (period, length) in [(2, 1), (7, 1), (500, 1), (700, 150), (1024, 3)] {
+            let places = (0..numbers.len() as u32).filter(|at| (at + 600) % period < length);
+            let (places, mut some) = (places.collect::<Vec<_>>(), Vec::new());
+            found.read_each(&places, &mut some);
+            assert!(
+                some.iter()
+                    .eq(places.iter().map(|at| &numbers[*at as usize]))
+            );
+        }
         bytes.len()
     }
 

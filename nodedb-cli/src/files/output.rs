@@ -1,0 +1,61 @@
+//! A file that gets its name only when it is complete and durable.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use nodedb_types::{Failure, Result, SqlState};
+
+/// The names of a file that is being written. Dropping it removes the file, unless it is published.
+pub(super) struct Output {
+    pub(super) path: PathBuf,
+    unfinished: PathBuf,
+}
+
+impl Output {
+    pub(super) fn create(path: &Path) -> Result<(Output, File)> {
+        let name = path.file_name().and_then(|name| name.to_str());
+        let name = name.ok_or_else(|| {
+            let message = format!("\"{}\" is not a file name", path.display());
+            Failure::new(SqlState::UndefinedFile, message)
+        })?;
+        // Several statements may write the same file at a time; the last one to end counts.
+        static NUMBER: AtomicU64 = AtomicU64::new(0);
+        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
+        let unfinished = format!(".{name}.{}-{number}", std::process::id());
+        let output = Output {
+            path: path.to_owned(),
+            unfinished: path.with_file_name(unfinished),
+        };
+        let file = File::create(&output.unfinished).map_err(|error| output.failure(&error))?;
+        Ok((output, file))
+    }
+
+    pub(super) fn publish(&self, file: &File) -> Result<()> {
+        let folder = self.path.parent();
+        let folder = folder.filter(|folder| !folder.as_os_str().is_empty());
+        file.sync_all()
+            .and_then(|()| std::fs::rename(&self.unfinished, &self.path))
+            .and_then(|()| File::open(folder.unwrap_or(Path::new("."))))
+            .and_then(|folder| folder.sync_all())
+            .map_err(|error| self.failure(&error))
+    }
+
+    pub(super) fn failure(&self, error: &std::io::Error) -> Failure {
+        let code = match error.kind() {
+            std::io::ErrorKind::NotFound => SqlState::UndefinedFile,
+            std::io::ErrorKind::PermissionDenied => SqlState::InsufficientPrivilege,
+            std::io::ErrorKind::StorageFull => SqlState::DiskFull,
+            _ => SqlState::IoError,
+        };
+        let message = format!("cannot write \"{}\": {error}", self.path.display());
+        Failure::new(code, message)
+    }
+}
+
+impl Drop for Output {
+    fn drop(&mut self) {
+        // A published file has another name.
+        let _ = std::fs::remove_file(&self.unfinished);
+    }
+}

@@ -1,0 +1,143 @@
+//! Tables with the engine `array`: the hidden column and the index of their tiles, and what keeps their shape intact.
+//!
+//! [`nodedb_query::array`] describes how an array is stored.
+
+use nodedb_query::array::{DENSE, Shape, TILE_FUNCTION, is_array, is_tile_index};
+use nodedb_sql::build::Sql;
+use nodedb_sql::name::fold;
+use nodedb_sql::print::stored_expression;
+use nodedb_sql::sql;
+use nodedb_sql::statement::alter_table::{ColumnChange, Operation};
+use nodedb_sql::statement::array::{BOUNDS, TILE_EXTENTS};
+use nodedb_types::limits::NAME_BYTES_MAX;
+use nodedb_types::schema::IndexState;
+use nodedb_types::{
+    Collection, Column, DataType, Failure, Index, IndexId, Result, SqlState, Value, text,
+};
+
+use super::create::check_width;
+use crate::catalog::Snapshot;
+
+/// The option that names the tile index of a new array. Dumps use it, and it is not stored.
+const TILE_INDEX: &str = "tile_index";
+
+pub(super) const OPTIONS: &[&str] = &[BOUNDS, DENSE, TILE_EXTENTS, TILE_INDEX];
+
+/// Checks the shape of a new array and adds the column of its tiles.
+pub(super) fn complete(array: &mut Collection) -> Result<()> {
+    if let Some(same) = array.options.windows(2).find(|two| two[0].0 == two[1].0) {
+        let message = format!("parameter \"{}\" specified more than once", same[0].0);
+        return Err(Failure::new(SqlState::InvalidParameterValue, message));
+    }
+    if let Some((_, value)) = array.options.iter_mut().find(|(name, _)| name == DENSE) {
+        let Ok(Value::Bool(is_dense)) = text::parse(value, &DataType::Bool) else {
+            let message = format!("invalid value for boolean option \"{DENSE}\": {value}");
+            return Err(Failure::new(SqlState::InvalidParameterValue, message));
+        };
+        *value = is_dense.to_string();
+    }
+    let arguments = Shape::read(array)?.dimensions.into_iter().flat_map(|d| {
+        let name = Sql::name(&array.columns[d.column].name);
+        // The smallest bigint is no literal of its type.
+        let number = |n: i64| match n {
+            i64::MIN => sql!("CAST({} AS bigint)", Sql::integer(n)),
+            _ => Sql::integer(n),
+        };
+        [name, number(d.low), number(d.high), number(d.extent)]
+    });
+    let call = sql!(
+        "pg_catalog.{}({})",
+        Sql::fill(TILE_FUNCTION, &[]),
+        Sql::list(arguments)
+    );
+    let call = stored_expression(&call.expr()?)?;
+    check_width(array.columns.len() + 1)?;
+    array.columns.push(Column {
+        default: Some(call.clone()),
+        is_generated: true,
+        is_hidden: true,
+        ..Column::new(call, DataType::Int8)
+    });
+    Ok(())
+}
+
+/// The tile index that a new table needs if it is an array. Its ids are still to be drawn.
+pub fn tile_index(table: &mut Collection, catalog: &Snapshot) -> Option<Index> {
+    if !is_array(table) {
+        return None;
+    }
+    let given = table
+        .options
+        .iter()
+        .position(|(name, _)| name == TILE_INDEX);
+    let given = given.map(|at| table.options.remove(at).1);
+    let name = given.unwrap_or_else(|| {
+        let stem = &table.name[..table.name.floor_char_boundary(NAME_BYTES_MAX - 12)];
+        let own = format!("{stem}_tiles");
+        let numbered = (1..u32::MAX).map(|n| format!("{own}{n}"));
+        let mut names = std::iter::once(own.clone()).chain(numbered);
+        let free = names.find(|name| !catalog.has_relation(&table.name.beside(name)));
+        free.unwrap_or_default()
+    });
+    Some(Index {
+        id: IndexId(0),
+        name: table.name.beside(name),
+        collection: table.id,
+        method: "btree".to_owned(),
+        columns: vec![table.columns.len() - 1],
+        orders: Vec::new(),
+        operator_class: None,
+        options: Vec::new(),
+        state: IndexState::WriteOnly,
+        unique: None,
+        condition: None,
+        included: Vec::new(),
+        comments: Default::default(),
+    })
+}
+
+/// Fails with 0A000 for an operation of `ALTER TABLE` that would change the shape of an array.
+pub(super) fn check_operation(table: &Collection, operation: &Operation) -> Result<()> {
+    if !is_array(table) {
+        return Ok(());
+    }
+    let is_own = |name: &String| OPTIONS.contains(&name.as_str());
+    let changes_shape = match operation {
+        Operation::DropColumn { name, .. }
+        | Operation::AlterColumn {
+            name,
+            change: ColumnChange::SetType { .. },
+        } => table
+            .column(&fold(name)?)
+            .is_some_and(|at| table.is_key(at)),
+        Operation::DropConstraint { name, .. } => fold(name)? == table.key_name(),
+        Operation::SetOptions(options) => options.iter().any(|(name, _)| is_own(name)),
+        Operation::ResetOptions(names) => names.iter().any(is_own),
+        _ => false,
+    };
+    match changes_shape {
+        false => Ok(()),
+        true => Err(Failure::unsupported(format!(
+            "changing the shape of array \"{}\"",
+            table.name
+        ))
+        .with_hint("Create another array, and copy the cells with INSERT … SELECT.")),
+    }
+}
+
+/// Fails with 2BP01 for the only tile index of an array.
+pub fn check_droppable(catalog: &Snapshot, index: &Index) -> Result<()> {
+    let array = catalog.collection_by_id(index.collection);
+    let Some(array) = array.filter(|array| is_tile_index(array, index)) else {
+        return Ok(());
+    };
+    let mut others = catalog.indexes_of(array.id);
+    if others.any(|other| other.id != index.id && is_tile_index(array, other)) {
+        return Ok(());
+    }
+    let message = format!(
+        "cannot drop index {} because array {} requires it",
+        index.name, array.name
+    );
+    Err(Failure::new(SqlState::DependentObjectsStillExist, message))
+}
