@@ -43,7 +43,7 @@ pub struct Dump {
     #[arg(long, default_value = URL)]
     url: String,
     /// Leave out what PostgreSQL does not know: tables with vectors or places, other indexes than
-    /// btree, change streams
+    /// btree, change streams, property graphs
     #[arg(long)]
     postgres: bool,
     /// Leave out who owns what

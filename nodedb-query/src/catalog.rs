@@ -21,6 +21,7 @@ use nodedb_types::{
 };
 
 use crate::extension::Extension;
+use crate::property_graph::PropertyGraph;
 use crate::routine::Routine;
 use crate::user_type::UserType;
 
@@ -46,7 +47,7 @@ pub trait Catalog: Send + Sync {
     /// The owner and the privileges of the database.
     fn database_access(&self) -> Access;
 
-    /// Whether a collection, an index, a sequence or a view has this name.
+    /// Whether a collection, an index, a sequence, a view or a property graph has this name.
     fn has_relation(&self, name: &RelationName) -> bool;
 
     /// A user collection by its name.
@@ -74,6 +75,15 @@ pub trait Catalog: Send + Sync {
         let mut all = self.views();
         all.extend(materialized.map(Arc::new));
         all
+    }
+
+    fn property_graph(&self, _name: &RelationName) -> Option<Arc<PropertyGraph>> {
+        None
+    }
+
+    /// Every property graph, by name.
+    fn property_graphs(&self) -> Vec<Arc<PropertyGraph>> {
+        Vec::new()
     }
 
     /// The functions and procedures of one name.

@@ -15,6 +15,7 @@ pub mod catalog;
 pub mod equivalence;
 pub mod live;
 pub mod plan;
+pub mod property_graph;
 pub mod routine;
 pub mod user_type;
 
@@ -50,7 +51,7 @@ pub use bind::{Place, check_column_type, check_domain, rebound, resolve_type};
 pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_view};
 pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutions};
 pub use bind::{async_trigger, trigger_condition, truncate_triggers};
-pub use bind::{is_policy_shadowed, is_view_shadowed};
+pub use bind::{graph_of, is_policy_shadowed, is_view_shadowed};
 pub use catalog_tables::collection_oid;
 pub use executor::{
     Executor, ExecutorConfig, Outline, RelationalPlan, Reports, RowStream, RunContext, ScanItem,

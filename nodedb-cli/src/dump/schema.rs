@@ -52,7 +52,7 @@ struct Definitions {
     columns: Vec<Row>,
     constraints: Vec<Row>,
     indexes: Vec<Row>,
-    /// Each column of each, after those that it may read.
+    /// Each column of each, after those that it may read. A property graph has one row.
     views: Vec<Row>,
     streams: Vec<Row>,
     /// What stands in `WITH (…)` of tables that have another engine than the usual one, each with its table's OID.
@@ -92,6 +92,9 @@ const VIEWS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relna
      FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid \
      JOIN pg_namespace n ON n.oid = c.relnamespace \
      WHERE c.relkind IN ('v', 'm') AND c.relpersistence = 'p' ORDER BY c.oid, a.attnum";
+/// Property graphs, with the columns of `VIEWS`. The owner is in place of a column's name.
+const GRAPHS: &str = "SELECT quote_ident(schema_name) || '.' || quote_ident(name), quote_ident(owner), definition, \
+     name, oid, 'g', true, NULL FROM pg_catalog.ndb_property_graphs ORDER BY oid";
 const VIEW_DEPENDENCIES: &str = "SELECT relid, refrelid FROM pg_catalog.ndb_view_dependencies";
 /// Kind, name, and the view or the policy's table.
 const SHADOWED: &str = "SELECT s.kind, quote_ident(s.name), quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
@@ -142,6 +145,8 @@ impl Schema {
             comments: ask(client, COMMENTS).await?,
             is_for_postgres: dump.postgres,
         };
+        all.views
+            .extend(ask_definitions(client, GRAPHS, &[2]).await?);
         let dependencies = ask(client, VIEW_DEPENDENCIES).await?;
         let mut routines = Routines::read(client).await?;
         let views = all.views.chunk_by(|a, b| a.text(0) == b.text(0));
@@ -149,7 +154,7 @@ impl Schema {
         edges.extend(dependencies.iter().cloned());
         sort_views(&mut all.views, &edges);
         if dump.postgres {
-            all.leave_out_foreign();
+            all.leave_out_foreign(&dependencies);
         }
         all.take_tile_indexes();
         all.refuse_shadowed(&ask(client, SHADOWED).await?)?;
@@ -195,6 +200,10 @@ impl Schema {
         // Last, because a refresh needs the privileges of the view's owner.
         all.write_refreshes(&dependencies, &mut after)?;
         after.push_str(&types.owners);
+        for graph in all.views.iter().filter(|v| is_graph(v) && !dump.no_owner) {
+            let (name, owner) = (graph.text(0), graph.text(1));
+            writeln!(after, "\nALTER PROPERTY GRAPH {name} OWNER TO {owner};")?;
+        }
         after.push_str(&async_triggers);
         Ok(Schema {
             before,
@@ -234,7 +243,7 @@ impl Definitions {
     }
 
     /// Keeps what PostgreSQL knows without extensions.
-    fn leave_out_foreign(&mut self) {
+    fn leave_out_foreign(&mut self, dependencies: &[Row]) {
         let is_foreign = |c: &&Row| FOREIGN_TYPES.iter().any(|t| c.text(3).starts_with(t));
         let foreign = self.columns.iter().filter(is_foreign);
         let mut left: BTreeSet<String> = foreign.map(|c| c.text(0).to_owned()).collect();
@@ -245,7 +254,10 @@ impl Definitions {
         self.views.retain(|view| {
             let is_part = |c: char| c.is_alphanumeric() || c == '_';
             let mut words = view.text(2).split(|c| !is_part(c));
-            let is_foreign = words.any(|word| names.contains(word));
+            let mut reads = dependencies.iter().filter(|e| e.text(0) == view.text(4));
+            let is_foreign = is_graph(view)
+                || reads.any(|edge| left.contains(edge.text(1)))
+                || words.any(|word| names.contains(word));
             if is_foreign {
                 names.insert(view.text(3).to_owned());
                 left.insert(view.text(4).to_owned());
@@ -475,6 +487,12 @@ impl Definitions {
 
     fn write_views(&self, routines: &mut Routines, out: &mut String) -> Result<()> {
         for of_view in self.views.chunk_by(|a, b| a.text(0) == b.text(0)) {
+            if is_graph(&of_view[0]) {
+                // Its indexes are written with the others.
+                writeln!(out, "\n{} WITH (indexes = false);", of_view[0].text(2))?;
+                routines.after(of_view[0].text(4), out)?;
+                continue;
+            }
             let columns: Vec<&str> = of_view.iter().map(|row| row.text(1)).collect();
             let (name, query) = (of_view[0].text(0), of_view[0].text(2));
             let columns = columns.join(", ");
@@ -597,6 +615,10 @@ pub(super) fn plain(constraint: &str) -> String {
 
 fn is_over_tiles(index: &Row) -> bool {
     index.text(2).contains(" USING btree (pg_catalog.ndb_tile(")
+}
+
+fn is_graph(view: &Row) -> bool {
+    view.text(5) == "g"
 }
 
 fn is_text_index(index: &Row) -> bool {

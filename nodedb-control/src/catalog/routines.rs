@@ -151,11 +151,9 @@ pub(super) fn callers(catalog: &Snapshot, id: CollectionId, names: &[&str]) -> V
         },
     };
     let views = catalog
-        .all_views()
+        .stored_queries()
         .filter(|view| search.finds(CallSite::View(view)));
-    let mut all: Vec<Address> = views
-        .map(|view| Address::Object(Kind::View, view.name.clone()))
-        .collect();
+    let mut all: Vec<Address> = views.map(|view| catalog.address_of_query(view)).collect();
     let routines = catalog
         .all_routines()
         .filter(|other| other.id != id && search.is_called_by(other));

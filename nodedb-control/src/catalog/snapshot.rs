@@ -10,6 +10,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use nodedb_query::catalog::{Catalog, Files, SequenceState, Setting, SystemTable, VirtualTable};
 use nodedb_query::denied;
 use nodedb_query::extension::Extension;
+use nodedb_query::property_graph::PropertyGraph;
 use nodedb_query::routine::Routine;
 use nodedb_query::user_type::UserType;
 use nodedb_sql::name;
@@ -549,28 +550,6 @@ impl Snapshot {
         self.by_kind.values().flat_map(BTreeMap::values)
     }
 
-    pub fn view(&self, name: &RelationName) -> Option<&Arc<View>> {
-        self.object(Kind::View, name)?.as_view()
-    }
-
-    pub fn all_views(&self) -> impl Iterator<Item = &Arc<View>> {
-        self.all_objects().filter_map(Object::as_view)
-    }
-
-    /// A view, or the query of a materialized view as one.
-    pub fn view_definition(&self, name: &RelationName) -> Option<Arc<View>> {
-        let materialized = || self.collection(name)?.defining_view().map(Arc::new);
-        self.view(name).cloned().or_else(materialized)
-    }
-
-    /// The same for all views and materialized views that name a relation.
-    pub fn views_over(&self, relation: &RelationName) -> Vec<Arc<View>> {
-        let materialized = self.all_collections().filter_map(|c| c.defining_view());
-        let all = self.all_views().cloned().chain(materialized.map(Arc::new));
-        all.filter(|view| view.reads.iter().any(|(read, _)| read == relation))
-            .collect()
-    }
-
     pub fn sequence(&self, name: &RelationName) -> Option<&NodeSequence> {
         self.sequences.get(name)
     }
@@ -606,6 +585,8 @@ impl Snapshot {
             ("a sequence", "SEQUENCE")
         } else if self.view(name).is_some() {
             ("a view", "VIEW")
+        } else if self.graph(name).is_some() {
+            ("a property graph", "PROPERTY GRAPH")
         } else {
             return None;
         };
@@ -626,7 +607,7 @@ impl Snapshot {
     /// The collection, or 42P01 with the closest name as hint.
     pub fn require(&self, name: &RelationName) -> Result<&Arc<Collection>> {
         self.collection(name).ok_or_else(|| {
-            if self.sequences.contains_key(name) || self.view(name).is_some() {
+            if self.sequences.contains_key(name) || self.view_definition(name).is_some() {
                 let message = format!("\"{name}\" is not a table");
                 return Failure::new(SqlState::WrongObjectType, message);
             }
@@ -705,6 +686,7 @@ impl Snapshot {
             || self.indexes.contains_key(name)
             || self.sequences.contains_key(name)
             || self.view(name).is_some()
+            || self.graph(name).is_some()
             || self.key_names.contains(name)
     }
 }
@@ -828,6 +810,14 @@ impl Catalog for SessionCatalog {
 
     fn views(&self) -> Vec<Arc<View>> {
         self.snapshot.all_views().cloned().collect()
+    }
+
+    fn property_graph(&self, name: &RelationName) -> Option<Arc<PropertyGraph>> {
+        self.snapshot.graph(name).cloned()
+    }
+
+    fn property_graphs(&self) -> Vec<Arc<PropertyGraph>> {
+        self.snapshot.all_graphs().cloned().collect()
     }
 
     fn routines_named(&self, name: &RelationName) -> Vec<Arc<Routine>> {

@@ -201,7 +201,7 @@ pub fn of_view(catalog: &Snapshot, view: &View) -> Vec<Use> {
         .filter_map(|(_, of)| Declared::from(*of).object());
     let types = shown.chain(named(catalog, &view.query, true));
     types
-        .map(|id| (Address::Object(Kind::View, view.name.clone()), id))
+        .map(|id| (catalog.address_of_query(view), id))
         .chain(of_triggers(catalog, &view.name, &view.triggers))
         .collect()
 }
@@ -260,7 +260,9 @@ pub fn dependents(catalog: &Snapshot, name: &RelationName) -> Vec<Address> {
     let tables = catalog
         .all_collections()
         .flat_map(|table| of_table(catalog, table));
-    let views = catalog.all_views().flat_map(|view| of_view(catalog, view));
+    let views = catalog
+        .stored_queries()
+        .flat_map(|view| of_view(catalog, view));
     let uses = types
         .chain(tables)
         .chain(views)

@@ -96,14 +96,12 @@ async fn target(
                 exists.then_some(Address::Sequence(name)),
             )
         }
-        DropKind::View => {
-            let name = relation()?;
-            let view = object::lock(ddl, Kind::View, &name, stop).await?;
-            (
-                name.clone(),
-                "view",
-                view.map(|_| Address::Object(Kind::View, name)),
-            )
+        DropKind::View | DropKind::PropertyGraph => {
+            let is_view = statement.kind == DropKind::View;
+            let (name, kind) = (relation()?, if is_view { Kind::View } else { Kind::Graph });
+            let found = object::lock(ddl, kind, &name, stop).await?;
+            let address = found.map(|_| Address::Object(kind, name.clone()));
+            (name, kind.name(), address)
         }
     };
     // The previous holder of the lock may have changed the owner.

@@ -88,6 +88,8 @@ impl DdlContext {
             Some((&table.access, table.kind_name()))
         } else if let Some(view) = catalog.view(name) {
             Some((&view.access, "view"))
+        } else if let Some(graph) = catalog.graph(name) {
+            Some((&graph.view.access, "property graph"))
         } else if let Some(sequence) = catalog.sequence(name) {
             Some((&sequence.definition.access, "sequence"))
         } else {

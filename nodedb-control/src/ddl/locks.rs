@@ -12,6 +12,7 @@ use nodedb_types::{CollectionId, NamespaceId, RelationName, Result, RoleId, Sequ
 use super::change::DdlContext;
 use super::object;
 use super::stop::Stop;
+use crate::catalog::object::Kind;
 use crate::transaction::locks::table;
 
 /// Ids from here on are no collections'.
@@ -65,6 +66,11 @@ impl DdlContext {
                     .is_some_and(|view| locked.insert(view.id))
                 {
                     object::view::lock(self, &name, stop).await?;
+                } else if catalog
+                    .graph(&name)
+                    .is_some_and(|graph| locked.insert(graph.view.id))
+                {
+                    object::lock(self, Kind::Graph, &name, stop).await?;
                 } else if catalog
                     .sequence(&name)
                     .is_some_and(|found| locked.insert(sequence(found.definition.id)))

@@ -14,7 +14,7 @@ use sqlparser::ast;
 
 use super::change::{self, DdlContext, Outcome};
 use super::index::computed;
-use super::object::{group, schedule, user_type, view, webhook};
+use super::object::{group, property_graph, schedule, user_type, view, webhook};
 use super::stop::Stop;
 use super::table::definition::free_key_name;
 use super::table::{
@@ -68,6 +68,7 @@ async fn dispatch(
         SchemaStatement::Webhook(statement) => Box::pin(webhook::run(ddl, statement, stop)).await,
         SchemaStatement::Group(statement) => Box::pin(group::run(ddl, statement, stop)).await,
         SchemaStatement::Schedule(statement) => Box::pin(schedule::run(ddl, statement, stop)).await,
+        SchemaStatement::Graph(graph) => Box::pin(property_graph::run(ddl, graph, stop)).await,
         SchemaStatement::CreateSchema {
             name,
             owner,
@@ -175,7 +176,9 @@ async fn alter_table(ddl: &DdlContext, altered: AlterTable, stop: &mut Stop) -> 
     }
     let catalog = ddl.catalog();
     let is_view = catalog.view(&name).is_some();
-    let is_materialized = !is_view && catalog.view_definition(&name).is_some();
+    let is_materialized = catalog
+        .collection(&name)
+        .is_some_and(|t| t.materialized.is_some());
     match altered.kind {
         _ if !catalog.has_relation(&name) => {}
         RelationKind::MaterializedView if !is_materialized => {

@@ -276,6 +276,11 @@ impl Binder<'_> {
             let message = format!("cannot change sequence \"{name}\"");
             return Failure::new(SqlState::WrongObjectType, message);
         }
+        if catalog.property_graph(&relation).is_some() {
+            let message = format!("\"{name}\" is a property graph");
+            return Failure::new(SqlState::WrongObjectType, message)
+                .with_hint("Read it with GRAPH_TABLE or with a graph algorithm.");
+        }
         if catalog.streams().iter().any(|stream| stream.name == name) {
             return failure.with_hint(format!(
                 "To read the change stream of that name, use SELECT … FROM STREAM {shown}."

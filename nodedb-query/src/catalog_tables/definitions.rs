@@ -1,14 +1,19 @@
 //! What `ndb dump` must know about stored definitions.
 //!
-//! * `ndb_view_dependencies`: the views that each view reads, materialized or not, which must be created before it.
+//! * `ndb_view_dependencies`: the views, materialized views and property graphs that each of these reads.
+//! * `ndb_property_graphs`: each graph with the statement that creates it.
 //! * `ndb_shadowed_definitions`: views and row policies of earlier releases, whose names were stored unresolved, where a
 //!   later column would now capture one. They work, but cannot be dumped.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use nodedb_sql::print;
 
 use super::lookup::collection_oid;
-use super::{Row, Snapshot, Table, oid, table_of, text};
+use super::{NULL, Row, Snapshot, Table, oid, table_of, text};
 use crate::bind::{BindContext, is_policy_shadowed, is_view_shadowed};
+use crate::property_graph::PropertyGraph;
 
 pub(super) static TABLES: &[Table] = &[
     table_of(
@@ -23,10 +28,36 @@ pub(super) static TABLES: &[Table] = &[
         "kind text, name name, relid oid",
         shadowed,
     ),
+    table_of(
+        "pg_catalog",
+        "ndb_property_graphs",
+        "oid oid, schema_name name, name name, owner name, definition text",
+        property_graphs,
+    ),
 ];
 
+fn property_graphs(snapshot: &Snapshot) -> Vec<Row> {
+    let roles = snapshot.catalog.roles();
+    let row = |graph: Arc<PropertyGraph>| {
+        let owner = roles.iter().find(|role| role.id == graph.view.access.owner);
+        vec![
+            oid(collection_oid(graph.view.id)),
+            text(graph.name().schema()),
+            text(&**graph.name()),
+            owner.map_or(NULL, |role| text(&*role.name)),
+            graph
+                .definition()
+                .map_or(NULL, |tree| text(print::text(&tree))),
+        ]
+    };
+    let graphs = snapshot.catalog.property_graphs();
+    graphs.into_iter().map(row).collect()
+}
+
 fn view_dependencies(snapshot: &Snapshot) -> Vec<Row> {
-    let views = snapshot.catalog.view_definitions();
+    let mut views = snapshot.catalog.view_definitions();
+    let graphs = snapshot.catalog.property_graphs();
+    views.extend(graphs.iter().map(|graph| graph.view.clone()));
     let ids: BTreeMap<_, _> = views.iter().map(|view| (&view.name, view.id)).collect();
     let mut rows = Vec::new();
     for view in &views {

@@ -175,6 +175,8 @@ pub(crate) fn relation_names(catalog: &Arc<dyn Catalog>) -> Vec<(i64, RelationNa
     }
     let views = catalog.views().into_iter();
     names.extend(views.map(|view| (collection_oid(view.id), view.name.clone())));
+    let graphs = catalog.property_graphs().into_iter();
+    names.extend(graphs.map(|graph| (collection_oid(graph.view.id), graph.name().clone())));
     let sequences = catalog.sequences().into_iter().map(|s| s.definition);
     names.extend(sequences.map(|s| (sequence_oid(&s), s.name.clone())));
     let system = SYSTEM_RELATIONS.iter();

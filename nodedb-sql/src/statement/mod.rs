@@ -19,6 +19,7 @@ pub mod index;
 pub mod maintenance;
 pub mod notification;
 pub mod policy;
+pub mod property_graph;
 pub mod role;
 pub mod routine;
 pub mod schedule;

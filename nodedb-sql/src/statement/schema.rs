@@ -35,6 +35,7 @@ pub enum SchemaStatement {
     Group(super::topic::GroupStatement),
     Webhook(super::webhook::WebhookStatement),
     Schedule(super::schedule::ScheduleStatement),
+    Graph(super::property_graph::GraphStatement),
     CreateSchema {
         name: Ident,
         owner: Option<Ident>,
@@ -93,6 +94,7 @@ pub enum DropKind {
     ConsumerGroup,
     Webhook,
     Schedule,
+    PropertyGraph,
     Sequence,
     Extension,
     Schema,
@@ -111,6 +113,7 @@ const DROP_KINDS: [(&str, DropKind); 15] = [
     ("WEBHOOK", DropKind::Webhook),
     ("CONSUMER GROUP", DropKind::ConsumerGroup),
     ("SCHEDULE", DropKind::Schedule),
+    ("PROPERTY GRAPH", DropKind::PropertyGraph),
     ("SEQUENCE", DropKind::Sequence),
     ("EXTENSION", DropKind::Extension),
     ("SCHEMA", DropKind::Schema),
@@ -204,6 +207,7 @@ impl Print for SchemaStatement {
             SchemaStatement::Webhook(statement) => out.put(statement),
             SchemaStatement::Group(statement) => out.put(statement),
             SchemaStatement::Schedule(statement) => out.put(statement),
+            SchemaStatement::Graph(statement) => out.put(statement),
             SchemaStatement::CreateSchema {
                 name,
                 owner,

@@ -74,9 +74,9 @@ pub(super) fn dependents(catalog: &Snapshot, name: &str) -> Vec<Address> {
             None => Address::part(&table.name, Part::Column, &column.name),
         }));
     }
-    let views = catalog.all_views();
+    let views = catalog.stored_queries();
     let views = views.filter(|view| view.columns.iter().any(|(_, of)| package.has_type(*of)));
-    all.extend(views.map(|view| Address::Object(Kind::View, view.name.clone())));
+    all.extend(views.map(|view| catalog.address_of_query(view)));
     all
 }
 

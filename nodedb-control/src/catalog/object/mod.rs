@@ -14,6 +14,7 @@
 
 mod extension;
 mod group;
+mod property_graph;
 mod routine;
 mod schedule;
 mod user_type;
@@ -23,6 +24,7 @@ mod webhook;
 use std::sync::Arc;
 
 use nodedb_query::extension::Extension;
+use nodedb_query::property_graph::PropertyGraph;
 use nodedb_query::routine::Routine;
 use nodedb_query::user_type::UserType;
 use nodedb_types::access::Access;
@@ -50,10 +52,12 @@ pub enum Kind {
     /// A consumer group.
     Group,
     Webhook,
+    /// A property graph.
+    Graph,
 }
 
 impl Kind {
-    const ALL: [Kind; 7] = [
+    const ALL: [Kind; 8] = [
         Kind::Extension,
         Kind::Type,
         Kind::View,
@@ -61,6 +65,7 @@ impl Kind {
         Kind::Schedule,
         Kind::Group,
         Kind::Webhook,
+        Kind::Graph,
     ];
 
     /// The name in stored rows and in messages.
@@ -73,6 +78,7 @@ impl Kind {
             Kind::Schedule => "schedule",
             Kind::Webhook => "webhook",
             Kind::Group => "consumer group",
+            Kind::Graph => "property graph",
         }
     }
 
@@ -87,7 +93,7 @@ impl Kind {
             Kind::Type => super::type_use::dependents(catalog, name),
             Kind::Extension => extension::dependents(catalog, name),
             Kind::Schedule | Kind::Group | Kind::Webhook => Vec::new(),
-            Kind::View => super::dependency::readers(catalog, name),
+            Kind::View | Kind::Graph => super::dependency::readers(catalog, name),
             Kind::Routine => {
                 let routine = catalog.routine(name);
                 routine.map_or_else(Vec::new, |routine| {
@@ -101,7 +107,7 @@ impl Kind {
     pub fn is_relation(self) -> bool {
         match self {
             Kind::Extension => false,
-            Kind::Type | Kind::View => true,
+            Kind::Type | Kind::View | Kind::Graph => true,
             Kind::Routine | Kind::Schedule | Kind::Group | Kind::Webhook => false,
         }
     }
@@ -117,6 +123,7 @@ pub enum Object {
     Schedule(Arc<Schedule>),
     Group(Arc<Group>),
     Webhook(Arc<Webhook>),
+    Graph(Arc<PropertyGraph>),
 }
 
 /// What every kind of object has.
@@ -157,6 +164,7 @@ impl Object {
             Object::Schedule(own) => schedule::header(own),
             Object::Group(own) => group::header(own),
             Object::Webhook(own) => webhook::header(own),
+            Object::Graph(own) => property_graph::header(own),
         }
     }
 
@@ -168,6 +176,7 @@ impl Object {
                 false
             }
             Object::View(view) => view.reads.iter().any(|(read, _)| read == relation),
+            Object::Graph(graph) => graph.view.reads.iter().any(|(read, _)| read == relation),
             Object::Routine(_, routine) => {
                 routine.required_relations().any(|name| name == relation)
             }
@@ -203,6 +212,7 @@ impl Object {
             Object::Schedule(own) => schedule::encode(own, &mut definition),
             Object::Group(own) => group::encode(own, &mut definition),
             Object::Webhook(own) => webhook::encode(own, &mut definition),
+            Object::Graph(own) => property_graph::encode(own, &mut definition),
         };
         Ok(vec![
             key(header.id),
@@ -245,6 +255,7 @@ impl Object {
             Kind::Schedule => schedule::decode(stored),
             Kind::Group => group::decode(stored),
             Kind::Webhook => webhook::decode(stored),
+            Kind::Graph => property_graph::decode(stored),
         };
         database.zip(object).ok_or_else(bad)
     }

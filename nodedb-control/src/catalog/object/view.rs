@@ -1,14 +1,14 @@
-//! The stored form of a view.
+//! The stored form of a view, and the views of a snapshot.
 
 use std::sync::Arc;
 
-use nodedb_types::DataType;
 use nodedb_types::schema::View;
 use nodedb_types::view::ViewOptions;
+use nodedb_types::{DataType, RelationName};
 use serde_json::{Map, Value as Json, json};
 
 use super::{Header, Kind, Object, Stored};
-use crate::catalog::{access, comment};
+use crate::catalog::{Snapshot, access, comment};
 
 pub(super) fn header(view: &View) -> Header<'_> {
     Header {
@@ -57,4 +57,32 @@ pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
         triggers: crate::catalog::trigger::member(stored.definition)?,
         options,
     })))
+}
+
+impl Snapshot {
+    pub fn view(&self, name: &RelationName) -> Option<&Arc<View>> {
+        self.object(Kind::View, name)?.as_view()
+    }
+
+    pub fn all_views(&self) -> impl Iterator<Item = &Arc<View>> {
+        self.all_objects().filter_map(Object::as_view)
+    }
+
+    /// A view, or the query of a materialized view or a property graph as one.
+    pub fn view_definition(&self, name: &RelationName) -> Option<Arc<View>> {
+        let materialized = || self.collection(name)?.defining_view().map(Arc::new);
+        let graph = self.graph(name).map(|graph| &graph.view);
+        self.view(name).or(graph).cloned().or_else(materialized)
+    }
+
+    /// The same for all of them that name a relation.
+    pub fn views_over(&self, relation: &RelationName) -> Vec<Arc<View>> {
+        let materialized = self.all_collections().filter_map(|c| c.defining_view());
+        let all = self
+            .stored_queries()
+            .cloned()
+            .chain(materialized.map(Arc::new));
+        all.filter(|view| view.reads.iter().any(|(read, _)| read == relation))
+            .collect()
+    }
 }

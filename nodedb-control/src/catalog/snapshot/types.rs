@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use nodedb_query::property_graph::PropertyGraph;
 use nodedb_query::user_type::{Declared, UserType, declared};
 use nodedb_sql::name;
 use nodedb_types::datatype::{RowType, oid};
@@ -90,17 +91,23 @@ impl Snapshot {
     pub(super) fn linked_object(&self, object: &Object) -> Option<Object> {
         match object {
             Object::Type(own) => Some(Object::Type(Arc::new(own.linked(|of| self.linked(of))?))),
-            Object::View(view) => {
-                view.columns.iter().find_map(|(_, of)| self.linked(*of))?;
-                let mut view = View::clone(view);
-                for (_, of) in &mut view.columns {
-                    *of = self.linked(*of).unwrap_or(*of);
-                }
-                Some(Object::View(Arc::new(view)))
-            }
+            Object::View(view) => Some(Object::View(self.linked_view(view)?)),
+            Object::Graph(graph) => Some(Object::Graph(Arc::new(PropertyGraph {
+                view: self.linked_view(&graph.view)?,
+                elements: graph.elements.clone(),
+            }))),
             // Other kinds, such as routines, store only the names of types.
             _ => None,
         }
+    }
+
+    fn linked_view(&self, view: &View) -> Option<Arc<View>> {
+        view.columns.iter().find_map(|(_, of)| self.linked(*of))?;
+        let mut view = view.clone();
+        for (_, of) in &mut view.columns {
+            *of = self.linked(*of).unwrap_or(*of);
+        }
+        Some(Arc::new(view))
     }
 
     /// Notes the name of a type that has been added or changed, and passes its definition on.

@@ -33,7 +33,7 @@ impl Uses {
                 self.add_table(table)
             }
             Change::MakeIndex(index) => self.add_texts(&index.condition),
-            Change::PutObject(Object::View(view)) => {
+            Change::PutObject(object) if let Some(view) = object.stored_query() => {
                 self.add_texts([&view.query]);
                 self.add_triggers(&view.triggers);
                 self.types.extend(view.columns.iter().map(|(_, of)| *of));

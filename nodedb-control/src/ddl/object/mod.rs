@@ -4,6 +4,7 @@ mod called;
 pub mod extension;
 pub mod group;
 pub(super) mod owned;
+pub mod property_graph;
 pub mod routine;
 pub mod schedule;
 pub mod user_type;

@@ -1,4 +1,5 @@
 //! What schedules, consumer groups and webhooks share: a name of their own kind, an owner, no privileges, and rows of state.
+//! Property graphs are owned in the same way.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::ddl::consumer::{self, Start};
 use crate::ddl::stop::Stop;
 use crate::persist::store;
 
-const KINDS: [Kind; 3] = [Kind::Schedule, Kind::Group, Kind::Webhook];
+const KINDS: [Kind; 4] = [Kind::Schedule, Kind::Group, Kind::Webhook, Kind::Graph];
 
 /// Its row of `sys.names`, which no relation can have. It only orders concurrent transactions, so a start may delete it.
 pub(super) fn name_key(kind: Kind, name: &RelationName) -> Value {
@@ -136,6 +137,9 @@ pub(super) async fn give(
         Object::Schedule(own) => Arc::make_mut(own).access.give_to(to),
         Object::Webhook(own) => Arc::make_mut(own).access.give_to(to),
         Object::Group(own) => Arc::make_mut(own).access.give_to(to),
+        Object::Graph(own) => Arc::make_mut(&mut Arc::make_mut(own).view)
+            .access
+            .give_to(to),
         _ => return Err(Failure::internal("an object of another kind")),
     }
     super::replace(ddl, object).await

@@ -250,7 +250,8 @@ fn check_captures_nothing(ddl: &DdlContext, key: &RelationName) -> Result<()> {
     let is_by_name = |caller: &Address| {
         matches!(
             caller,
-            Address::Object(Kind::Type | Kind::View | Kind::Routine, _) | Address::Table(_)
+            Address::Object(Kind::Type | Kind::View | Kind::Graph | Kind::Routine, _)
+                | Address::Table(_)
         ) || caller.is_expression()
     };
     match callers_of_routine(&catalog, routine)

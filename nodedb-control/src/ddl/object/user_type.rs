@@ -138,7 +138,9 @@ pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> 
                         .flat_map(|t| type_use::of_table(&known, t)),
                 );
             }
-            Change::PutObject(Object::View(view)) => uses.extend(type_use::of_view(&known, view)),
+            Change::PutObject(object) if let Some(view) = object.stored_query() => {
+                uses.extend(type_use::of_view(&known, view));
+            }
             Change::PutObject(Object::Type(new)) => uses.extend(type_use::of_type(&known, new)),
             Change::PutObject(Object::Routine(_, new)) => {
                 uses.extend(type_use::of_routine(&known, new))

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use nodedb_query::Rename;
 use nodedb_query::plan::Command;
+use nodedb_query::property_graph::PropertyGraph;
 use nodedb_sql::statement::alter_table::Operation;
 use nodedb_sql::statement::view::CreateView;
 use nodedb_types::access::Authority;
@@ -151,7 +152,7 @@ pub async fn lock(
     Ok(object.as_ref().and_then(Object::as_view).cloned())
 }
 
-/// Stores another definition of a locked view, or another query of a locked materialized view.
+/// Stores another definition of a locked view, or another query of a locked materialized view or property graph.
 pub async fn replace(ddl: &DdlContext, view: View) -> Result<()> {
     if let Some(mut table) = ddl
         .catalog()
@@ -162,7 +163,15 @@ pub async fn replace(ddl: &DdlContext, view: View) -> Result<()> {
         (materialized.query, materialized.reads) = (view.query, view.reads);
         return ddl.replace(table).await;
     }
-    super::replace(ddl, Object::View(Arc::new(view))).await
+    let view = Arc::new(view);
+    let object = match ddl.catalog().graph(&view.name) {
+        Some(old) => Object::Graph(Arc::new(PropertyGraph {
+            view,
+            elements: old.elements.clone(),
+        })),
+        None => Object::View(view),
+    };
+    super::replace(ddl, object).await
 }
 
 /// The views and materialized views that read a table, locked, with a new name of the table or of a column.
@@ -225,11 +234,12 @@ fn all_reads(catalog: &Snapshot, view: &View) -> Vec<RelationName> {
     all
 }
 
-/// The node of a view or a materialized view in the dependency graph.
+/// The node of a view, a materialized view or a property graph in the dependency graph.
 fn address(ddl: &DdlContext, view: &View) -> Address {
-    match ddl.catalog().view(&view.name) {
-        Some(_) => Address::Object(Kind::View, view.name.clone()),
-        None => Address::Table(view.name.clone()),
+    let catalog = ddl.catalog();
+    match catalog.collection(&view.name) {
+        Some(_) => Address::Table(view.name.clone()),
+        None => catalog.address_of_query(view),
     }
 }
 
@@ -262,17 +272,23 @@ pub async fn revalidate(
     let Some(first) = broken().into_iter().next() else {
         return Ok(Vec::new());
     };
-    let refused = |what: &str| {
+    let (kind, title) = match ddl.catalog().graph(&first.name) {
+        Some(_) => ("property graph", "Property graph"),
+        None => ("view", "View"),
+    };
+    let refused = |what: String| {
         Err(Failure::unsupported(what)
-            .with_detail(format!("View {} reads it.", first.name))
-            .with_hint("Drop the view first, and create it again afterwards."))
+            .with_detail(format!("{title} {} reads it.", first.name))
+            .with_hint(format!(
+                "Drop the {kind} first, and create it again afterwards."
+            )))
     };
     match altering {
         Altering::Drop { what, cascade } => {
             let views = || broken().iter().map(|view| address(ddl, view)).collect();
             cascade::drop_dependents(ddl, &what, views, cascade, stop).await
         }
-        Altering::Type => refused("altering the type of a column that a view reads"),
-        Altering::Other => refused("changing a table that a view reads in this way"),
+        Altering::Type => refused(format!("altering the type of a column that a {kind} reads")),
+        Altering::Other => refused(format!("changing a table that a {kind} reads in this way")),
     }
 }

@@ -9,7 +9,7 @@ use crate::ddl::object::view;
 use nodedb_query::Rename;
 use nodedb_types::access::Policies;
 use nodedb_types::comment::Described;
-use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState};
+use nodedb_types::{Collection, CollectionId, Failure, Index, RelationName, Result, SqlState};
 
 use super::timeseries;
 use crate::catalog::pending::Change;
@@ -55,7 +55,7 @@ async fn replace(
     stop: &mut Stop,
 ) -> Result<()> {
     // Definitions are bound against the catalog as it is, so all of this comes before the table changes.
-    let others = others_renamed(ddl, collection, rename, stop).await?;
+    let others = others_renamed(ddl, collection.id, rename, stop).await?;
     let views = view::renamed_readers(ddl, rename, stop).await?;
     let reword = |text: &str| {
         ddl.bind(|context| nodedb_query::renamed_expression(collection, text, rename, context))
@@ -105,16 +105,16 @@ async fn replace(
 }
 
 /// The other tables whose policies read the renamed one, locked, with the new name in their policies.
-async fn others_renamed(
+pub async fn others_renamed(
     ddl: &DdlContext,
-    renamed: &Collection,
+    renamed: CollectionId,
     rename: &Rename,
     stop: &mut Stop,
 ) -> Result<Vec<Collection>> {
     let (catalog, mut others) = (ddl.catalog(), Vec::new());
     for other in catalog
         .all_collections()
-        .filter(|other| other.id != renamed.id)
+        .filter(|other| other.id != renamed)
     {
         let conditions = other
             .policies
@@ -149,7 +149,7 @@ fn renamed_policies(ddl: &DdlContext, of: &Arc<Collection>, rename: &Rename) -> 
 }
 
 /// Takes a name that no relation has, in place of another.
-async fn relation(
+pub async fn relation(
     ddl: &DdlContext,
     old: &RelationName,
     new: &RelationName,

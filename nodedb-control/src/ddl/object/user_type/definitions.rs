@@ -133,8 +133,10 @@ async fn reset_streams(ddl: &DdlContext, changed: &UserType, stop: &mut Stop) ->
 impl Reworded {
     /// [`Reworded::of`] the catalog after all that it changes is locked.
     async fn locked(ddl: &DdlContext, reword: Reword<'_>, stop: &mut Stop) -> Result<Reworded> {
-        let addresses =
-            || Reworded::of(&ddl.catalog(), reword).map_or(Vec::new(), |all| all.addresses());
+        let addresses = || {
+            Reworded::of(&ddl.catalog(), reword)
+                .map_or(Vec::new(), |all| all.addresses(&ddl.catalog()))
+        };
         cascade::lock_all(ddl, addresses, stop).await?;
         Reworded::of(&ddl.catalog(), reword)
     }
@@ -170,7 +172,7 @@ impl Reworded {
                 }
             }
         }
-        for view in catalog.all_views() {
+        for view in catalog.stored_queries() {
             let mut new = View::clone(view);
             new.query = reword(Place::View(view), &view.query)?;
             new.triggers = of_triggers(&view.as_table(), reword)?;
@@ -196,15 +198,12 @@ impl Reworded {
         Ok(all)
     }
 
-    fn addresses(&self) -> Vec<Address> {
+    fn addresses(&self, catalog: &Snapshot) -> Vec<Address> {
         let tables = self.tables.iter().map(|table| &table.name);
         let tables = tables.chain(self.indexes.iter().map(|(table, _)| table));
         let tables = tables.chain(self.streams.iter().map(|(table, _)| table));
         let tables = tables.map(|table| Address::part(table, Part::Column, ""));
-        let views = self
-            .views
-            .iter()
-            .map(|view| Address::Object(Kind::View, view.name.clone()));
+        let views = self.views.iter().map(|view| catalog.address_of_query(view));
         let domains = self
             .domains
             .iter()

@@ -1,0 +1,145 @@
+//! Property graphs in statements: finds one by its name, and binds the rows of its element tables.
+//!
+//! The tables are read as if the statement had named them, so its privileges and row policies apply (law S1).
+
+mod define;
+
+use std::sync::Arc;
+
+use nodedb_types::{DataType, Failure, Result, SqlState};
+use sqlparser::ast;
+
+use super::from::named;
+use super::name::{NamedRelation, Scope, schema_and_name};
+use super::{Binder, Clause};
+use crate::expr::Expr;
+use crate::property_graph::{ElementQuery, PropertyGraph};
+use crate::rel::Rel;
+
+pub use define::graph_of;
+
+/// A graph that a statement names, with its stored query parsed.
+pub(super) struct NamedGraph {
+    pub definition: Arc<PropertyGraph>,
+    queries: Vec<ElementQuery>,
+}
+
+/// One read of an element table. The expressions are over the columns of `rel`.
+pub(super) struct ElementRows {
+    /// The table with its row policies, or the query of a view.
+    pub rel: Rel,
+    /// For an edge table without a key, the row's identity as `bytea`.
+    pub key: Vec<Expr>,
+    /// The source key and the destination key, in the order of their vertices' keys. Both are empty for a vertex table.
+    pub ends: [Vec<Expr>; 2],
+    pub properties: Vec<(String, Expr)>,
+}
+
+impl Binder<'_> {
+    /// The graph of a name. A definition that is being bound depends on it, and follows its rename. Fails with 42P01, or
+    /// with 42809 for another kind of relation.
+    pub(super) fn property_graph(&mut self, written: &ast::ObjectName) -> Result<NamedGraph> {
+        let (schema, name, span) = schema_and_name(written)?;
+        let graph = self.graph_named(schema.as_deref(), &name);
+        let graph = graph.map_err(|failure| self.at(failure, span))?;
+        let mut relation = named(name, Vec::new(), None)?;
+        self.note_relation((written, None), graph.definition.name(), &mut relation)?;
+        Ok(graph)
+    }
+
+    fn graph_named(&mut self, schema: Option<&str>, name: &str) -> Result<NamedGraph> {
+        schema.map(|schema| self.may_use(schema)).transpose()?;
+        let (catalog, name) = (&self.context.catalog, self.relation_name(schema, name));
+        let Some(definition) = catalog.property_graph(&name) else {
+            let (code, problem) = match catalog.has_relation(&name) {
+                true => (
+                    SqlState::WrongObjectType,
+                    format!("\"{name}\" is not a property graph"),
+                ),
+                false => (
+                    SqlState::UndefinedTable,
+                    format!("property graph \"{}\" does not exist", name.wanted()),
+                ),
+            };
+            return Err(Failure::new(code, problem));
+        };
+        self.depend_on(name);
+        Ok(NamedGraph {
+            queries: definition.element_queries()?,
+            definition,
+        })
+    }
+
+    /// Binds another read of the element table at a position. The role needs `SELECT` on the columns of its keys and of
+    /// the properties that are `wanted`.
+    pub(super) fn element_rows(
+        &mut self,
+        graph: &NamedGraph,
+        element: usize,
+        wanted: &dyn Fn(&str) -> bool,
+    ) -> Result<ElementRows> {
+        let query = &graph.queries[element];
+        let names = &graph.definition.elements[element].properties;
+        self.in_graph(&graph.definition, |binder| {
+            let (rel, relation) = binder.table(&query.table, query.alias.as_ref())?;
+            let identity = relation.scan.as_ref().map(|scan| scan.identity[3]);
+            binder.over_element(relation, |binder| {
+                let mut columns = |key: &[ast::Expr]| -> Result<Vec<Expr>> {
+                    key.iter().map(|column| binder.typed(column)).collect()
+                };
+                let mut key = columns(&query.key)?;
+                let ends = [columns(&query.ends[0])?, columns(&query.ends[1])?];
+                if key.is_empty() {
+                    key.extend(identity.map(|id| Expr::column(id, DataType::Bytea)));
+                }
+                let mut properties = Vec::new();
+                for (name, value) in names.iter().zip(&query.properties) {
+                    if wanted(name) {
+                        properties.push((name.clone(), binder.typed(value)?));
+                    }
+                }
+                Ok(ElementRows {
+                    rel,
+                    key,
+                    ends,
+                    properties,
+                })
+            })
+        })
+    }
+
+    /// Binds parts of a graph's query. They see nothing of the statement, but keep its role.
+    fn in_graph<T>(
+        &mut self,
+        graph: &PropertyGraph,
+        bind: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        let ctes = std::mem::take(&mut self.ctes);
+        let reads = std::mem::take(&mut self.reads);
+        let path = std::mem::take(&mut self.path);
+        let policy_reads = self.policy_reads.replace(graph.view.reads.clone());
+        let locks_rows = std::mem::take(&mut self.effects.locks_rows);
+        let bound = self.unresolved(|binder| binder.nested(|binder| binder.seeing(0, bind)));
+        self.effects.locks_rows = locks_rows;
+        self.policy_reads = policy_reads;
+        self.path = path;
+        self.reads = reads;
+        self.ctes = ctes;
+        bound
+    }
+
+    /// Binds expressions over one row of an element table.
+    fn over_element<T>(&mut self, relation: NamedRelation, bind: impl FnOnce(&mut Self) -> T) -> T {
+        self.scopes.push(Scope {
+            relations: vec![relation],
+            merged: Vec::new(),
+        });
+        let clause = std::mem::replace(&mut self.clause, Clause::Named("property expressions"));
+        let sets = self.sets.take();
+        let bound = bind(self);
+        self.sets = sets;
+        self.clause = clause;
+        self.scopes.pop();
+        bound
+    }
+}
