@@ -20,6 +20,7 @@ pub mod routine;
 pub mod user_type;
 
 mod aggregate;
+mod algorithm;
 mod bind;
 mod catalog_tables;
 mod executor;

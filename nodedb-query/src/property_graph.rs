@@ -140,7 +140,7 @@ impl PropertyGraph {
             let label = |label: &Label| {
                 let values = label.properties.iter().filter_map(|name| {
                     let at = element.properties.iter().position(|own| own == name)?;
-                    let (value, name) = (query.properties[at].clone(), Some(ident(name)));
+                    let (value, name) = (tidied(&query.properties[at]), Some(ident(name)));
                     Some(syntax::Property { value, name })
                 });
                 syntax::Label {
@@ -169,6 +169,16 @@ fn select_of(query: ast::Query) -> Option<ast::Select> {
     match *query.body {
         ast::SetExpr::Select(select) => Some(*select),
         _ => None,
+    }
+}
+
+/// A column's name without needless quotes, so that a definition is the same after it was dumped and loaded.
+fn tidied(value: &ast::Expr) -> ast::Expr {
+    match value {
+        ast::Expr::CompoundIdentifier(parts) => {
+            ast::Expr::CompoundIdentifier(parts.iter().map(|part| ident(&lowered(part))).collect())
+        }
+        other => other.clone(),
     }
 }
 

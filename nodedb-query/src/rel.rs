@@ -122,6 +122,12 @@ pub(crate) enum Rel {
         input: Box<Rel>,
         calls: Vec<(ColumnId, SetCall)>,
     },
+    /// A graph algorithm. It reads all rows of its inputs, which the call describes.
+    Algorithm {
+        call: Arc<crate::algorithm::Call>,
+        inputs: Vec<Rel>,
+        columns: Vec<(ColumnId, DataType)>,
+    },
     /// `generate_series(start, stop, step)`.
     Series {
         column: ColumnId,
@@ -494,6 +500,7 @@ impl Rel {
                 vec![left, right]
             }
             Rel::Recursive { start, step, .. } => vec![start, step],
+            Rel::Algorithm { inputs, .. } => inputs.iter().collect(),
         }
     }
 
@@ -520,6 +527,7 @@ impl Rel {
                 vec![left, right]
             }
             Rel::Recursive { start, step, .. } => vec![start, step],
+            Rel::Algorithm { inputs, .. } => inputs.iter_mut().collect(),
         }
     }
 
@@ -531,6 +539,7 @@ impl Rel {
         match self {
             Rel::Scan(scan) => scan.extras.iter().map(|e| &e.query).collect(),
             Rel::Virtual { .. }
+            | Rel::Algorithm { .. }
             | Rel::Working { .. }
             | Rel::Shared { .. }
             | Rel::SetOperation { .. }
@@ -565,6 +574,7 @@ impl Rel {
             order.iter_mut().map(|k| &mut k.expr)
         }
         match self {
+            Rel::Algorithm { .. } => Vec::new(),
             Rel::Scan(scan) => scan.extras.iter_mut().map(|e| &mut e.query).collect(),
             Rel::Virtual { .. } | Rel::Working { .. } | Rel::Shared { .. } => Vec::new(),
             Rel::SetOperation { .. } | Rel::Recursive { .. } => Vec::new(),
@@ -639,6 +649,7 @@ impl Rel {
                 named.map(|(id, c)| (*id, c.data_type)).collect()
             }
             Rel::Values { columns, .. }
+            | Rel::Algorithm { columns, .. }
             | Rel::SetOperation { columns, .. }
             | Rel::Recursive { columns, .. }
             | Rel::Shared { columns, .. }

@@ -239,6 +239,7 @@ fn check<'r>(rel: &'r Rel, scans: &mut Vec<&'r Scan>, digest: &mut DefaultHasher
         Rel::Window { .. } => return Err(refused("a window function")),
         Rel::SetOperation { .. } => return Err(refused("a set operation")),
         Rel::Expand { .. } | Rel::Series { .. } => return Err(refused("a set-returning function")),
+        Rel::Algorithm { .. } => return Err(refused("a graph algorithm")),
         Rel::Virtual { .. } => return Err(refused("a system table or a file")),
         _ => return Err(refused("a recursive query")),
     }

@@ -100,6 +100,16 @@ impl Resolver {
         })
     }
 
+    /// The name that a relation has from now on.
+    pub(super) fn name_afterwards(&self, name: &RelationName) -> RelationName {
+        match &self.rename {
+            Some(rename) if rename.table == *name && rename.column.is_none() => {
+                name.beside(&*rename.to)
+            }
+            _ => name.clone(),
+        }
+    }
+
     /// The name that a column of a relation has from now on, if that is another.
     fn new_name(&mut self, relation: &NamedRelation, column: ColumnId) -> Option<Ident> {
         let rename = self

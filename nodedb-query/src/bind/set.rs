@@ -10,7 +10,9 @@ use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope, fold_case, schema_and_name};
 use super::populate::Populate;
 use super::{Binder, type_of};
+use crate::algorithm::Algorithm;
 use crate::catalog::CatalogType;
+use crate::catalog_tables::PG_CATALOG;
 use crate::expr::{CompareOp, Expr};
 use crate::function::notification::CHANNELS;
 use crate::function::resolve::undefined;
@@ -192,7 +194,13 @@ impl Binder<'_> {
         if let Some(bound) = self.routine_relation(name, arguments, with_ordinality, alias)? {
             return Ok(bound);
         }
-        let (_, function, span) = schema_and_name(name)?;
+        let (schema, function, span) = schema_and_name(name)?;
+        let is_built_in = schema.is_none_or(|schema| schema == PG_CATALOG);
+        if let Some(found) = Algorithm::named(&function).filter(|_| is_built_in && !with_ordinality)
+        {
+            let relation = self.algorithm_relation(found, name, arguments, alias);
+            return relation.map_err(|f| self.at(f, span));
+        }
         let numbered = numbered(&function).filter(|_| with_ordinality);
         // The one that psql asks has no rows to count.
         if with_ordinality && numbered.is_none() && function != "pg_partition_ancestors" {

@@ -9,6 +9,7 @@
 //! [`run_inline`] runs a query wherever it is polled, for the simulation.
 
 mod aggregate;
+mod algorithm;
 mod at_time;
 mod call;
 mod cell;

@@ -12,6 +12,7 @@ use futures::{StreamExt, stream};
 use nodedb_types::{DataType, Failure, Value};
 
 use super::RunContext;
+use super::algorithm::algorithm;
 use super::cell::{Cell, Computed, Form, compute, single_rows};
 use super::error::wrap;
 use super::expand::{self, expand};
@@ -163,7 +164,7 @@ impl Physical {
                 input,
                 ..
             } => !matches!(**input, Rel::Sort { .. }),
-            Rel::Sort { .. } | Rel::Aggregate { .. } => false,
+            Rel::Sort { .. } | Rel::Aggregate { .. } | Rel::Algorithm { .. } => false,
             _ => above,
         };
         let built = self.operator(rel, &with_effects(rel, wanted), filters);
@@ -370,6 +371,7 @@ impl Physical {
                 Ok(Built { rows, columns })
             }
             Rel::Values { columns, rows } => values(columns, rows),
+            Rel::Algorithm { .. } => self.algorithm(rel),
             Rel::Series {
                 column,
                 data_type,
@@ -386,9 +388,8 @@ impl Physical {
                 };
                 let series = Series::new(*data_type, &constants).map_err(wrap)?;
                 let columns = vec![(*column, *data_type)];
-                let rows = source("Series", schema_of(&columns), move || {
-                    series.clone().batches()
-                });
+                let batches = move || series.clone().batches();
+                let rows = source("Series", schema_of(&columns), batches);
                 Ok(Built { rows, columns })
             }
         }
@@ -438,6 +439,16 @@ impl Physical {
             }
         }
         joined(mode, left, right, on.clone(), wanted, is_right_first)
+    }
+
+    fn algorithm(&mut self, rel: &Rel) -> Result<Built> {
+        let Rel::Algorithm { call, inputs, .. } = rel else {
+            return Err(wrap(Failure::internal("no graph algorithm")));
+        };
+        let inputs = inputs.iter().map(|input| Ok(self.exact(input)?.rows));
+        let (inputs, columns) = (inputs.collect::<Result<_>>()?, rel.columns());
+        let rows = algorithm(call.clone(), inputs, schema_of(&columns));
+        Ok(Built { rows, columns })
     }
 
     /// Exactly the relation's own columns, in their order.

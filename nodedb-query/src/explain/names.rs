@@ -103,6 +103,11 @@ impl Names {
                     self.set(*id, format!("{name}({})", self.show_all(&call.arguments)));
                 }
             }
+            Rel::Algorithm { call, columns, .. } => {
+                for ((id, _), (name, _)) in columns.iter().zip(call.columns()) {
+                    self.set(*id, name);
+                }
+            }
             Rel::Series { column, .. } => self.set(*column, "generate_series".to_owned()),
             Rel::Mark { column, .. } => {
                 self.marks += 1;

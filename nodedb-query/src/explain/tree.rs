@@ -165,6 +165,10 @@ impl Lines<'_> {
             Rel::Recursive { name, .. } => self.node(depth, format!("Recursive {name}")),
             Rel::Working { name, .. } => self.node(depth, format!("Working Table {name}")),
             Rel::Expand { .. } => self.node(depth, "ProjectSet".to_owned()),
+            Rel::Algorithm { call, .. } => {
+                let (name, graph) = (call.algorithm.name, &call.graph);
+                self.node(depth, format!("Graph Algorithm {name} on {graph}"));
+            }
             Rel::Series { .. } => self.node(depth, "Function generate_series".to_owned()),
             Rel::Shared { part, .. } => {
                 if std::mem::replace(&mut tree.parts[*part], true) {

@@ -49,6 +49,10 @@ pub(crate) fn of_inputs(rel: &Rel, wanted: &Wanted) -> Vec<Wanted> {
             }
             vec![inner]
         }
+        Rel::Algorithm { inputs, .. } => {
+            let all = |input: &Rel| input.columns().into_iter().map(|c| c.0).collect();
+            inputs.iter().map(all).collect()
+        }
         // What is distinct is decided by all columns.
         Rel::Distinct { input, .. } => vec![input.columns().into_iter().map(|c| c.0).collect()],
         Rel::SetOperation { left, right, .. }

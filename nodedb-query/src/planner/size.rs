@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use nodedb_types::{CollectionId, Value};
 
 use super::graph::Graph;
+use crate::algorithm::Call;
 use crate::expr::{CompareOp, Expr};
 use crate::rel::{JoinKind, Rel, Scan};
 
@@ -94,6 +95,10 @@ impl Graph {
             Rel::SetOperation { left, right, .. } => self.size(left) + self.size(right),
             Rel::Recursive { start, .. } => self.size(start) * 10.0,
             Rel::Shared { part, .. } => self.size(&self.parts[*part].rel),
+            Rel::Algorithm { call, inputs, .. } => {
+                let vertices = &inputs[Call::FIRST_TABLE..][..call.tables.len()];
+                vertices.iter().map(|table| self.size(table)).sum()
+            }
             Rel::Values { rows, .. } => rows.len() as f64,
             Rel::Virtual { table, .. } => table.table.count().map_or(100.0, |rows| rows as f64),
             Rel::Working { .. } | Rel::Series { .. } => 100.0,

@@ -431,6 +431,9 @@ impl Push<'_> {
                 self.bind_all(&mut rel, &domain);
                 Ok((rel, domain))
             }
+            Rel::Algorithm { .. } => Err(Failure::unsupported(
+                "a column of an outer query as an argument of a graph algorithm",
+            )),
             Rel::Scan(_) | Rel::Virtual { .. } => Err(Failure::unsupported(
                 "a text search for a column of an outer query",
             )),

@@ -126,7 +126,7 @@ fn functions_page() -> Page {
         .text(
             "Constructs that the binder handles itself are not in these tables: window functions, \
              [full-text search](../guides/text.md), [`rrf` and `facet`](../guides/hybrid-search.md), \
-             [gap filling](../guides/time-series.md#gap-filling), \
+             [gap filling](../guides/time-series.md#gap-filling), [graph algorithms](../guides/graph-algorithms.md), \
              `COALESCE` and similar syntax, and most functions that read the catalog.",
         )
         .text("## Functions")

@@ -102,7 +102,7 @@ pub enum DropKind {
     Domain,
 }
 
-const DROP_KINDS: [(&str, DropKind); 15] = [
+const DROP_KINDS: [(&str, DropKind); 16] = [
     ("TABLE", DropKind::Table),
     ("COLLECTION", DropKind::Table),
     ("ARRAY", DropKind::Array),

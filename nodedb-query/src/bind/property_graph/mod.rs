@@ -2,6 +2,7 @@
 //!
 //! The tables are read as if the statement had named them, so its privileges and row policies apply (law S1).
 
+mod algorithm;
 mod define;
 
 use std::sync::Arc;
