@@ -204,7 +204,8 @@ class Run:
         while not self.is_linked():
             if time.monotonic() > deadline:
                 raise SystemExit(f"the rows are not linked:\n{self.plan(self.vectors[0])}")
-            time.sleep(0.05)
+            # Each test is a search, which takes longer in a large table.
+            time.sleep(0.05 + len(self.vectors) / 200_000)
 
     def ask(self, where, queries):
         """The answers, and the server's CPU seconds."""
