@@ -22,6 +22,9 @@ import statistics
 import tempfile
 import time
 
+# Idle threads of OpenMP spin, which would count as CPU time of igraph.
+os.environ["OMP_NUM_THREADS"] = os.environ["OPENBLAS_NUM_THREADS"] = "1"
+
 import igraph
 import numpy as np
 import psycopg

@@ -26,9 +26,6 @@ import networkx as nx
 import psycopg
 import pyarrow.parquet as pq
 
-# `nx.pagerank` is the same iteration, and needs SciPy.
-from networkx.algorithms.link_analysis.pagerank_alg import _pagerank_python
-
 from server import Server
 
 KEY_TYPES = {
@@ -160,7 +157,7 @@ class Run:
 
     def ranks(self, graph, weight, sources=None, damping=0.85):
         jumps = sources and {vertex: int(vertex in sources) for vertex in graph}
-        return _pagerank_python(graph, damping, jumps, max_iter=1000, tol=1e-13, nstart=jumps, weight=weight)
+        return nx.pagerank(graph, damping, jumps, max_iter=1000, tol=1e-15, nstart=jumps, weight=weight)
 
     def all_algorithms(self, graph, sources, directions):
         both, compare = undirected(graph), self.compare
@@ -191,18 +188,20 @@ class Run:
                 exact = f"{options}, tolerance => 1e-14"
                 compare(f"pagerank('g', {exact})", "rank", self.ranks(followed, weight), tolerance=1e-6)
                 compare(f"pagerank('g', sources => %s, damping => 0.7, {exact})", "rank", self.ranks(followed, weight, sources, 0.7), sources, tolerance=1e-6)
+                compare(f"closeness('g', {options})", "centrality", nx.closeness_centrality(lightest, distance=weight))
+                if len(graph) > self.options.betweenness_vertices:
+                    continue
                 normalized = weight is None
                 compare(f"betweenness('g', {options}, normalized => {normalized})", "centrality", nx.betweenness_centrality(lightest, None, normalized, weight))
-                compare(f"closeness('g', {options})", "centrality", nx.closeness_centrality(lightest, distance=weight))
         self.ask("louvain('g', weight => 'w')", "community")
 
-    def atlas(self):
-        table = pq.read_table(Path(self.options.data) / "data/atlas/depends.parquet").to_pylist()[: self.options.atlas_edges]
+    def atlas(self, count):
+        table = pq.read_table(Path(self.options.data) / "data/atlas/depends.parquet").to_pylist()[:count]
         weights = {"depends": 1.0, "recommends": 2.0, "suggests": 4.0}
         edges = [(row["from_name"], row["to_name"], weights[row["kind"]]) for row in table]
         graph = nx.MultiDiGraph()
         graph.add_weighted_edges_from(edges, "w")
-        self.case = "atlas"
+        self.case = f"atlas, {len(edges)} edges"
         self.create("text", list(graph), edges)
         sources = sorted(graph, key=lambda vertex: (-graph.out_degree(vertex), vertex))[:3]
         self.all_algorithms(graph, sources, self.options.atlas_directions.split(","))
@@ -294,13 +293,15 @@ def main():
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--graphs", type=int, default=120, help="random graphs for each server")
     parser.add_argument("--cores", default="1,2,4", help="one server for each; the first also gets the data sets")
-    parser.add_argument("--atlas-edges", type=int, help="the first so many; NetworkX needs minutes for all of them")
+    parser.add_argument("--atlas-edges", default="2000,30000", help="a graph of the first so many edges, for each number")
+    parser.add_argument("--betweenness-vertices", type=int, default=3000, help="larger graphs get no betweenness:\nNetworkX needs many minutes for the whole atlas")
     parser.add_argument("--atlas-directions", default="out", help="of out, in and both")
     parser.add_argument("--times", action="store_true", help="print the time of each step")
     run = Run(options := parser.parse_args())
     graphs = [lambda seed=seed: run.random_graph(seed) for seed in range(options.seed, options.seed + options.graphs)]
+    atlases = [lambda count=count: run.atlas(int(count)) for count in options.atlas_edges.split(",")]
     for at, cores in enumerate(options.cores.split(",")):
-        run.on_server(cores, graphs + ([] if at else [run.graphalytics, run.atlas]))
+        run.on_server(cores, graphs + ([] if at else [run.graphalytics, *atlases]))
     run.on_server(1, [run.limits], ["--memory", "64MB"])
     print(f"algorithms: {run.passed} passed {run.failed} failed")
     sys.exit(1 if run.failed else 0)
