@@ -278,7 +278,7 @@ class Run:
         if tiles == every or self.connection.info.transaction_status != psycopg.pq.TransactionStatus.IDLE:
             return None
         plan = "\n".join(line for line, in self.ask(f"EXPLAIN ANALYZE SELECT sum(v) FROM a WHERE {self.inside(box)}"))
-        found = re.search(r"(\d+) of (\d+) tiles by a_tiles \(btree\) \(rows=(\d+)", plan)
+        found = re.search(r"(\d+) of (\d+) tiles by a_tiles \(btree\).*?rows=(\d+)", plan)
         read, cells = sum(map(int, re.findall(r"(?:fetched|examined)=(\d+)", plan))), array.written[whole].sum()
         return (*map(int, found.groups()), read <= cells) if found else plan, (tiles, every, cells, True)
 
