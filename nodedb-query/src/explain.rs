@@ -3,10 +3,13 @@
 mod names;
 mod tree;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nodedb_bridge::op::IndexOp;
-use nodedb_bridge::plan::{Direction, Order, Output, ScanReport, SetExpr, SetQuery, Source};
+use nodedb_bridge::plan::{
+    Direction, Order, Output, ScanReport, SetExpr, SetQuery, SortedKeys, Source,
+};
 use nodedb_types::{Collection, Index, IndexId, Result};
 
 use crate::array::{Shape, is_tile_index};
@@ -190,17 +193,39 @@ impl Lines<'_> {
                 let of = |r: &ScanReport| r.sources.get(i).map_or((0, 0), |s| (s.rows, s.blocks));
                 let total = runs.iter().map(|run| of(&run.report));
                 let (rows, blocks) = total.fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1));
-                line.push_str(&format!(" (rows={rows} blocks={blocks})"));
+                if source.sorted_keys().iter().any(SortedKeys::is_bitmap) {
+                    line.push_str(", as a roaring bitmap");
+                }
+                let keys = keys_sent(source, i, runs);
+                let keys = keys.map_or_else(String::new, |keys| format!("keys={keys} "));
+                line.push_str(&format!(" ({keys}rows={rows} blocks={blocks})"));
             }
             self.detail(depth, format!("Source {}: {line}", i + 1));
         }
-        for run in runs.unwrap_or_default() {
-            self.core(&run.report, depth);
+        self.cores(runs.unwrap_or_default(), depth);
+    }
+
+    /// What each core did. A scan that ran several times, as in a recursion, has the sums.
+    fn cores(&mut self, runs: &[&ScanRun], depth: usize) {
+        let mut cores: BTreeMap<u16, (ScanReport, usize)> = BTreeMap::new();
+        for ScanRun { report, .. } in runs {
+            let add = |(sum, loops): &mut (ScanReport, usize)| {
+                sum.set_rows = sum.set_rows.zip(report.set_rows).map(|(a, b)| a + b);
+                sum.rows_fetched += report.rows_fetched;
+                sum.rows_from_index += report.rows_from_index;
+                sum.rows_examined += report.rows_examined;
+                sum.cpu_ns += report.cpu_ns;
+                *loops += 1;
+            };
+            let entry = cores.entry(report.core).and_modify(add);
+            entry.or_insert_with(|| (report.clone(), 1));
+        }
+        for (report, loops) in cores.values() {
+            self.core(report, *loops, depth);
         }
     }
 
-    /// What one core did.
-    fn core(&mut self, report: &ScanReport, depth: usize) {
+    fn core(&mut self, report: &ScanReport, loops: usize, depth: usize) {
         let mut line = format!("Core {}:", report.core);
         if let Some(rows) = report.set_rows {
             let reused = if report.is_set_reused {
@@ -213,6 +238,12 @@ impl Lines<'_> {
         if let Some(ranking) = &report.ranking {
             line.push_str(&format!(" {ranking},"));
         }
+        if loops > 1 {
+            line.push_str(&format!(" loops={loops}"));
+        }
+        if report.rows_from_index > 0 {
+            line.push_str(&format!(" index_only={}", report.rows_from_index));
+        }
         line.push_str(&format!(
             " fetched={} examined={} cpu={:.3} ms",
             report.rows_fetched,
@@ -221,6 +252,18 @@ impl Lines<'_> {
         ));
         self.detail(depth, line);
     }
+}
+
+/// The keys that the source at a position carried to the cores, in all runs of its scan.
+fn keys_sent(source: &Source, at: usize, runs: &[&ScanRun]) -> Option<usize> {
+    source.sorted_keys().first()?;
+    let core = runs.first()?.report.core;
+    let of_run = |run: &&ScanRun| match &run.query {
+        Some(query) => query.sources.get(at).map_or(0, Source::key_count),
+        None => source.key_count(),
+    };
+    let of_core = runs.iter().filter(|run| run.report.core == core);
+    Some(of_core.map(of_run).sum())
 }
 
 /// An index and its method.

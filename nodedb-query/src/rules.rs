@@ -15,6 +15,7 @@ mod extreme;
 pub(crate) mod grouped;
 pub(crate) mod hints;
 mod key_read;
+pub(crate) mod lookup;
 pub mod scan;
 pub(crate) mod slice;
 mod source;
@@ -574,7 +575,7 @@ fn key_values(e: &Expr, key: ColumnId, data_type: &DataType) -> Option<Vec<Value
         Expr::InList(column, list) if bare_column(column) == Some(key) => {
             list.iter().map(Expr::constant).collect::<Option<_>>()?
         }
-        Expr::InSet(column, set) if bare_column(column) == Some(key) => {
+        Expr::InSet(column, set) if bare_column(column) == Some(key) && !set.is_computed() => {
             set.values().iter().collect()
         }
         _ => return None,
@@ -732,7 +733,7 @@ pub(crate) fn call_of(scan: &Scan, e: &Expr) -> Option<Call> {
             ("in".to_owned(), arguments)
         }
         // A NULL in it makes unknown what is not found, which an index does not say.
-        Expr::InSet(operand, set) if !set.has_null() => {
+        Expr::InSet(operand, set) if !set.has_null() && !set.is_computed() => {
             let mut arguments = vec![argument(operand)?];
             arguments.extend(set.values().iter().cloned().map(Argument::Constant));
             ("in".to_owned(), arguments)

@@ -34,6 +34,15 @@ def by_index(draw):
     ])
 
 
+def by_keys(draw):
+    """A subquery hands its keys to an ordered index, which may have all the columns that are read."""
+    table, index = draw.pick((t, index) for t in draw.schema.tables for index in t.indexes if index.method == "btree")
+    first, last = index.items[0][0], index.items[-1][0]
+    keys = f"SELECT {first} FROM {table.sql} WHERE {draw.condition(table)}"
+    among = draw.choice([f"IN ({keys})", f"IN ({keys} UNION ALL {keys})"])
+    return f"SELECT count(*), count(DISTINCT {last}) FROM {table.sql} WHERE ({first}) {among} AND {index.condition or 'true'}"
+
+
 def counted(draw):
     table = draw.table()
     return f"SELECT count(*) FROM {table.sql} WHERE {draw.condition(table)}"
@@ -111,7 +120,7 @@ def grouping_sets(draw):
     return f"SELECT GROUPING({column.sql}), count(*) FROM {table.sql} GROUP BY ROLLUP ({column.sql})"
 
 
-QUERIES = [fused, faceted, grouping_sets, filtered, *[by_index] * 4, counted, locked, first_rows, grouped, text_search, within_distance, nearest]
+QUERIES = [fused, faceted, grouping_sets, filtered, *[by_index] * 4, by_keys, counted, locked, first_rows, grouped, text_search, within_distance, nearest]
 
 
 def query(draw):

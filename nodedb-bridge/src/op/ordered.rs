@@ -1,13 +1,14 @@
 //! Ordered indexes (`btree`, the plain `CREATE INDEX`): equality, ranges, sets of values, NULLs.
 
 use std::ops::Bound;
-use std::sync::Arc;
 
+use nodedb_types::datatype::Physical;
 use nodedb_types::numeric::Numeric;
 use nodedb_types::schema::{Collection, Index};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, key};
 
 use super::{Argument, Call, Contract, IndexOp, IndexOptions, IndexRank, shown};
+use crate::plan::SortedKeys;
 
 /// A predicate over the first column of an index. Values have the column's type. Rows with NULL in it
 /// are unknown to all but [`Op::IsNull`] and [`Op::Leading`].
@@ -41,29 +42,56 @@ const SHOWN_MAX: usize = 5;
 /// Values as an index has them.
 #[derive(Debug, Clone, PartialEq)]
 pub struct List {
+    /// Those that `EXPLAIN` shows.
     first: Vec<Value>,
-    bytes: Arc<[Box<[u8]>]>,
+    bytes: SortedKeys,
 }
 
 impl List {
     /// Of values of one type; NULLs among them equal nothing.
     pub fn new(mut values: Vec<Value>) -> Result<List> {
-        let known = values.iter().filter(|value| !value.is_null());
-        let bytes = known.map(|value| Ok(key::of(value)?.into_boxed_slice()));
-        let mut bytes = bytes.collect::<Result<Vec<_>>>()?;
-        bytes.sort_unstable();
-        bytes.dedup();
+        let bytes = SortedKeys::of_values(&values)?;
         values.truncate(SHOWN_MAX + 1);
         Ok(List {
             first: values,
-            bytes: bytes.into(),
+            bytes,
         })
     }
 
-    /// Ascending, none twice.
-    pub fn bytes(&self) -> &Arc<[Box<[u8]>]> {
+    /// Of keys that the statement has computed. They are not shown: they may come from the tables behind a view.
+    pub fn of_sorted(bytes: SortedKeys) -> List {
+        List {
+            first: Vec::new(),
+            bytes,
+        }
+    }
+
+    pub fn bytes(&self) -> &SortedKeys {
         &self.bytes
     }
+}
+
+/// How many of an index's columns, from the first on, can be read from its entries. The key of a float, a numeric or
+/// an interval does not tell equal values apart.
+pub fn readable_columns(collection: &Collection, index: &Index) -> usize {
+    let is_readable = |(at, column): &(usize, &usize)| {
+        let is_exact = matches!(
+            collection.columns[**column].data_type.physical(),
+            Physical::Bool
+                | Physical::Int2
+                | Physical::Int4
+                | Physical::Int8
+                | Physical::Text
+                | Physical::Bytea
+                | Physical::Uuid
+                | Physical::Date
+                | Physical::Timestamp
+                | Physical::TimestampTz
+        );
+        is_exact && !index.walk_order(*at).descending
+    };
+    let columns = index.columns.iter().enumerate();
+    columns.take_while(is_readable).count()
 }
 
 /// The first values of a list, as SQL says it.
@@ -96,6 +124,7 @@ impl Op {
                 [value] => format!("{column} = {}", shown(value)),
                 values => shown_list(column, values),
             },
+            Op::Listed(list) if list.first.is_empty() => format!("{column} IN (computed keys)"),
             Op::Listed(list) => shown_list(column, &list.first),
             Op::Range { low, high } => {
                 let low = match low {

@@ -4,6 +4,7 @@ mod hints;
 mod row_list;
 mod schema_step;
 mod set_query;
+mod sorted_keys;
 mod write;
 
 pub use hints::{Hints, SharedSet};
@@ -13,6 +14,7 @@ pub use set_query::{
     Direction, Grouping, KeyList, Measure, Operand, Order, Output, OutputColumn, PartialAggregate,
     RankSpec, ScanReport, SetExpr, SetQuery, Source, SourceReport, TextStatistics,
 };
+pub use sorted_keys::{SortedCursor, SortedKeys};
 pub use write::{
     CommandNumber, CommitDecision, Expected, Finish, Get, GetRow, LoadRows, Lock, LockRow,
     LockRows, LockWait, LockWaiting, Locked, OnConflict, Outcome, Prepare, RowAction, RowWrite,

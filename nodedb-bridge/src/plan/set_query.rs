@@ -7,9 +7,9 @@
 
 use std::sync::Arc;
 
-use nodedb_types::{CollectionId, IndexId, Result, ShardId, Value, key};
+use nodedb_types::{CollectionId, IndexId, Result, ShardId, Value};
 
-use super::Hints;
+use super::{Hints, SortedKeys};
 use crate::expression::BatchExpression;
 use crate::op::vector::RecallSample;
 use crate::op::{IndexOp, IndexRank, ordered};
@@ -47,6 +47,65 @@ impl SetQuery {
             hints: Hints::default(),
         }
     }
+
+    /// The sources that all rows of the set meet, if the set is nothing but that.
+    pub fn conjuncts(&self) -> Option<impl Iterator<Item = usize> + Clone> {
+        let terms = match &self.set {
+            SetExpr::All => &[],
+            SetExpr::And(terms) => &terms[..],
+            one => std::slice::from_ref(one),
+        };
+        let source = |term: &SetExpr| match term {
+            SetExpr::Source(at) if *at < self.sources.len() => Some(*at),
+            _ => None,
+        };
+        let is_plain = terms.iter().all(|term| source(term).is_some());
+        is_plain.then(|| terms.iter().filter_map(source))
+    }
+
+    /// The one source that is no expression, in a query without an order whose set is a conjunction of sources.
+    pub fn sole_lookup(&self) -> Option<usize> {
+        if !matches!(self.order, Order::Any) || self.hints.shared.is_some() {
+            return None;
+        }
+        let mut lookups = self.conjuncts()?;
+        let mut next = || lookups.find(|at| !matches!(self.sources[*at], Source::Expression(_)));
+        next().filter(|_| next().is_none())
+    }
+
+    /// The columns that the output and the expressions read, if they need nothing else of a row.
+    pub fn columns_read(&self) -> Option<Vec<usize>> {
+        let mut columns = Vec::new();
+        let mut expressions = Vec::new();
+        match &self.output {
+            Output::Count => {}
+            Output::Rows(output) => {
+                for column in output {
+                    let OutputColumn::Column(at) = column else {
+                        return None;
+                    };
+                    columns.push(*at);
+                }
+            }
+            Output::Groups(grouping) => {
+                for value in &grouping.values {
+                    match value {
+                        Operand::Column(at) => columns.push(*at),
+                        Operand::Expression(expression) => expressions.push(expression),
+                    }
+                }
+            }
+        }
+        for source in &self.sources {
+            if let Source::Expression(expression) = source {
+                expressions.push(expression);
+            }
+        }
+        for input in expressions.iter().flat_map(|e| e.inputs()) {
+            columns.push(input.path.is_none().then_some(input.column)?);
+        }
+        Some(columns)
+    }
 }
 
 /// A predicate with SQL's three values: a source knows which rows are true and which unknown.
@@ -62,26 +121,49 @@ pub enum Source {
     Expression(Arc<dyn BatchExpression>),
 }
 
+impl Source {
+    /// The sets of keys that it carries: one for each shard, one for all of them, or none.
+    pub fn sorted_keys(&self) -> &[SortedKeys] {
+        match self {
+            Source::KeyList(list) => &list.by_shard,
+            Source::Keys(ordered::Op::Listed(list))
+            | Source::Index {
+                op: IndexOp::Ordered(ordered::Op::Listed(list)),
+                ..
+            } => std::slice::from_ref(list.bytes()),
+            _ => &[],
+        }
+    }
+
+    /// The keys in these sets.
+    pub fn key_count(&self) -> usize {
+        self.sorted_keys().iter().map(SortedKeys::len).sum()
+    }
+}
+
 /// Keys that a condition names. A shard looks up its own ones only: no other can hold them.
 #[derive(Debug, Clone, PartialEq)]
 pub struct KeyList {
     op: Option<ordered::Op>,
-    by_shard: Vec<Arc<[Box<[u8]>]>>,
+    by_shard: Vec<SortedKeys>,
 }
 
 impl KeyList {
     /// `values` have the key column's type; NULLs among them equal no key. `shards` and `seed` are
     /// those of the data directory.
     pub fn new(values: Vec<Value>, shards: u16, seed: u64) -> Result<KeyList> {
-        let known = values.iter().filter(|value| !value.is_null());
-        let placed = known.map(|value| {
-            let bytes = key::of(value)?.into_boxed_slice();
-            Ok((key::shard_of(&bytes, seed, shards), bytes))
-        });
-        let placed = placed.collect::<Result<Vec<_>>>()?;
-        let mut list = KeyList::of_bytes(placed, shards);
-        list.op = Some(ordered::Op::In(values));
-        Ok(list)
+        Ok(KeyList {
+            by_shard: SortedKeys::of_values(&values)?.by_shard(shards, seed),
+            op: Some(ordered::Op::In(values)),
+        })
+    }
+
+    /// The same of keys that the statement has computed.
+    pub fn of_sorted(keys: SortedKeys, shards: u16, seed: u64) -> KeyList {
+        KeyList {
+            by_shard: keys.by_shard(shards, seed),
+            op: Some(ordered::Op::Listed(ordered::List::of_sorted(keys))),
+        }
     }
 
     /// Keys that are known as bytes only.
@@ -90,29 +172,22 @@ impl KeyList {
         for (shard, key) in keys {
             by_shard[usize::from(shard.0)].push(key);
         }
-        let ordered = |mut keys: Vec<Box<[u8]>>| {
-            keys.sort_unstable();
-            keys.dedup();
-            keys.into()
-        };
         KeyList {
             op: None,
-            by_shard: by_shard.into_iter().map(ordered).collect(),
+            by_shard: by_shard.into_iter().map(SortedKeys::of_bytes).collect(),
         }
     }
 
     /// Hidden keys, as bytes. They do not tell the shard of their row, so each shard looks up all of them.
-    pub fn of_hidden(mut keys: Vec<Box<[u8]>>, shards: u16) -> KeyList {
-        keys.sort_unstable();
-        keys.dedup();
+    pub fn of_hidden(keys: Vec<Box<[u8]>>, shards: u16) -> KeyList {
         KeyList {
             op: None,
-            by_shard: vec![keys.into(); usize::from(shards)],
+            by_shard: vec![SortedKeys::of_bytes(keys); usize::from(shards)],
         }
     }
 
-    /// The keys that a shard may hold, as bytes, ascending, none twice.
-    pub fn of_shard(&self, shard: ShardId) -> Arc<[Box<[u8]>]> {
+    /// The keys that a shard may hold.
+    pub fn of_shard(&self, shard: ShardId) -> SortedKeys {
         let keys = self.by_shard.get(usize::from(shard.0)).cloned();
         keys.unwrap_or_default()
     }
@@ -293,6 +368,8 @@ pub struct ScanReport {
     pub sample: Option<RecallSample>,
     /// Rows whose stored bytes were read for output.
     pub rows_fetched: u64,
+    /// Rows whose values were taken from the entries of an index instead.
+    pub rows_from_index: u64,
     /// Rows whose stored bytes were read to decide a predicate or a score.
     pub rows_examined: u64,
     /// CPU time of this query's work on the core, nanoseconds.

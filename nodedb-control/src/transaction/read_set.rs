@@ -13,6 +13,8 @@ type RowKey = (ShardId, Box<[u8]>);
 /// Queries and keys that are remembered one by one. Beyond that a transaction has read whole
 /// collections.
 const READS_MAX: usize = 10_000;
+/// Keys in the lists of a query that count as one more read.
+const KEYS_PER_READ: usize = 16;
 
 #[derive(Default)]
 pub struct Reads(RefCell<All>);
@@ -62,6 +64,9 @@ impl Reads {
 
     pub fn note_set(&self, query: &Arc<SetQuery>) {
         let mut all = self.0.borrow_mut();
+        if !query.collection.is_system() && !all.whole.contains(&query.collection) {
+            all.count += query.sources.iter().map(Source::key_count).sum::<usize>() / KEYS_PER_READ;
+        }
         if all.count(query.collection) {
             all.sets.push(query.clone());
         }

@@ -15,8 +15,8 @@ use nodedb_types::{Result, Surrogate};
 use super::pages::Pages;
 use super::step::Step;
 use super::{
-    Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, OrderPosition, Ranked, SharedIndex,
-    Truth,
+    EntrySink, Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, OrderPosition, Ranked,
+    SharedIndex, Truth,
 };
 use crate::pace::{Budget, Turn};
 use crate::set::{BlockSet, RowSet};
@@ -89,6 +89,13 @@ pub trait DynIndexMethod {
         turn: &Turn<'_>,
     ) -> Poll<Result<Truth>>;
     fn matches(&self, source: &Source, row: &RowView<'_>) -> Result<Option<bool>>;
+    fn covers(&self, op: &IndexOp, columns: &[usize]) -> bool;
+    fn read_entries(
+        &self,
+        source: &mut Source,
+        sink: &mut EntrySink,
+        budget: &Budget,
+    ) -> Step<bool>;
     fn ranking(&self, rank: &IndexRank) -> Result<Ranking>;
     fn confine(&self, ranking: &mut Ranking, score: f64);
     fn restrict(&self, ranking: &mut Ranking, source: &Source) -> bool;
@@ -214,6 +221,19 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
 
     fn matches(&self, source: &Source, row: &RowView<'_>) -> Result<Option<bool>> {
         self.0.matches(own(&*source.0), row)
+    }
+
+    fn covers(&self, op: &IndexOp, columns: &[usize]) -> bool {
+        self.0.covers(op, columns)
+    }
+
+    fn read_entries(
+        &self,
+        source: &mut Source,
+        sink: &mut EntrySink,
+        budget: &Budget,
+    ) -> Step<bool> {
+        self.0.read_entries(own_mut(&mut *source.0), sink, budget)
     }
 
     fn ranking(&self, rank: &IndexRank) -> Result<Ranking> {

@@ -19,6 +19,7 @@
 mod candidate;
 mod codec;
 mod directory;
+mod entries;
 pub(crate) mod erased;
 pub mod ordered;
 pub mod pages;
@@ -43,6 +44,7 @@ use nodedb_types::limits::CHUNK_IDS;
 use nodedb_types::row::RowView;
 use nodedb_types::{Collection, Failure, Index, Result, SqlState, Surrogate};
 
+pub use entries::EntrySink;
 pub use erased::{DynIndexMethod, HashScan, Ranking, Source};
 pub use snapshot::{IndexSnapshot, LoadedPart, SnapshotPart};
 
@@ -227,6 +229,24 @@ pub trait IndexMethod: 'static {
 
     /// The row-wise form: the same value from the row alone. `None` is unknown.
     fn matches(&self, source: &Self::Source, row: &RowView<'_>) -> Result<Option<bool>>;
+
+    /// Whether [`IndexMethod::read_entries`] gives these columns of the collection for a predicate.
+    fn covers(&self, op: &IndexOp, columns: &[usize]) -> bool {
+        let _ = (op, columns);
+        false
+    }
+
+    /// Appends the columns of the next rows for which the predicate is true, as the applied state has them. True at
+    /// the end, false when it is to be called again.
+    fn read_entries(
+        &self,
+        source: &mut Self::Source,
+        sink: &mut EntrySink,
+        budget: &Budget,
+    ) -> Step<bool> {
+        let _ = (source, sink, budget);
+        Err(Failure::internal("the index has no values of columns").into())
+    }
 
     /// Prepares a ranking; fails for a rank of another index method.
     fn ranking(&self, rank: &IndexRank) -> Result<Self::Ranking> {

@@ -1,18 +1,17 @@
 //! Conditions on the primary key as a source. The key index is walked along the ranges, in steps,
 //! into one set.
 //!
-//! A value of a list is a range of one key, or of one prefix if the key has more columns. A list
-//! may be long, so it is used without a copy.
+//! The values of a list are looked up one by one. If the key has more columns, each is the range of
+//! one prefix. A list may be long, so it is used without a copy.
 //!
 //! The set reflects the applied state at the time of each step. A row that was inserted or deleted
 //! meanwhile is in U and is tested by its own key.
 
 use std::ops::Bound;
-use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use nodedb_bridge::op::ordered::Op;
-use nodedb_bridge::plan::Direction;
+use nodedb_bridge::plan::{Direction, SortedCursor, SortedKeys};
 use nodedb_types::{Failure, Result, Value, key};
 
 use super::block::BlockSet;
@@ -23,6 +22,10 @@ use crate::pace::{BLOCK_OPERATION, INDEX_STEP, Turn};
 
 /// Entries asked for at a time, at the most.
 const PIECE: usize = 64;
+/// Entries asked for first where a prefix may have few.
+const PREFIX_PIECE: usize = 8;
+/// Finding one whole key.
+const LOOKUP: u32 = 3 * INDEX_STEP;
 /// Finding where a walk goes on: from the root down to a leaf.
 const DESCENT: u32 = 8 * INDEX_STEP;
 
@@ -39,7 +42,10 @@ struct Range {
 /// What is walked: ascending and apart.
 enum Ranges {
     One(Range),
-    Points(Arc<[Bytes]>),
+    /// Whole keys, and the one that is next.
+    Points(SortedKeys, SortedCursor),
+    /// The same of values of the key's first column.
+    Prefixes(SortedKeys, SortedCursor),
 }
 
 /// One of them.
@@ -54,8 +60,6 @@ pub(super) struct Keys {
     rows_max: u64,
     /// Entries asked for at a time: one more than a range can have, to meet what lies behind it.
     piece: usize,
-    /// The one that is walked.
-    at: usize,
     cursor: KeyCursor,
     builder: RowSetBuilder,
     met: u64,
@@ -164,43 +168,55 @@ impl Part<'_> {
 }
 
 impl Ranges {
-    fn len(&self) -> usize {
+    /// How many are not done, if the walk has not ended.
+    fn left(&self) -> usize {
         match self {
             Ranges::One(_) => 1,
-            Ranges::Points(points) => points.len(),
+            Ranges::Points(list, at) | Ranges::Prefixes(list, at) => list.len() - at.passed(),
         }
     }
 
-    fn get(&self, at: usize) -> Option<Part<'_>> {
+    fn current(&self) -> Option<Part<'_>> {
         match self {
-            Ranges::One(range) => (at == 0).then_some(Part::Range(range)),
-            Ranges::Points(points) => points.get(at).map(|point| Part::Point(point)),
+            Ranges::One(range) => Some(Part::Range(range)),
+            Ranges::Points(_, at) | Ranges::Prefixes(_, at) => at.key().map(Part::Point),
+        }
+    }
+
+    fn first(&self) -> Option<Part<'_>> {
+        match self {
+            Ranges::One(range) => Some(Part::Range(range)),
+            Ranges::Points(list, _) | Ranges::Prefixes(list, _) => list.first().map(Part::Point),
         }
     }
 
     fn last(&self) -> Option<Part<'_>> {
-        self.get(self.len().checked_sub(1)?)
+        match self {
+            Ranges::One(range) => Some(Part::Range(range)),
+            Ranges::Points(list, _) | Ranges::Prefixes(list, _) => list.last().map(Part::Point),
+        }
     }
 }
 
 impl Keys {
     /// `is_whole`: the condition is on the whole key, not on the first of its columns.
     pub(super) fn new(op: &Op, is_whole: bool) -> Result<Keys> {
-        let of_list = |points: Arc<[Bytes]>| match is_whole || points.is_empty() {
+        let of_list = |points: SortedKeys| match is_whole || points.is_empty() {
             true => Keys::of_list(points),
-            false => Keys::along(Ranges::Points(points), u64::MAX, PIECE),
+            false => {
+                let at = points.cursor();
+                Keys::along(Ranges::Prefixes(points, at), u64::MAX, PREFIX_PIECE)
+            }
         };
         let (low, high) = match op {
             Op::In(values) => {
                 let known = values.iter().filter(|value| !value.is_null());
-                let mut points = known.map(bytes).collect::<Result<Vec<_>>>()?;
-                points.sort_unstable();
-                points.dedup();
-                return Ok(of_list(points.into()));
+                let points = known.map(bytes).collect::<Result<_>>()?;
+                return Ok(of_list(SortedKeys::of_bytes(points)));
             }
             Op::Listed(list) => return Ok(of_list(list.bytes().clone())),
             // No key is NULL.
-            Op::IsNull => return Ok(Keys::of_list(Arc::default())),
+            Op::IsNull => return Ok(Keys::of_list(SortedKeys::default())),
             Op::Leading(_) => {
                 return Err(Failure::internal("the key was asked about several columns"));
             }
@@ -210,17 +226,15 @@ impl Keys {
         let rows_max = width.unwrap_or(u64::MAX);
         let piece = rows_max.saturating_add(1).min(PIECE as u64) as usize;
         let range = Range::of(low, high)?;
-        let ranges = match range.is_empty() {
-            true => Ranges::Points(Arc::default()),
-            false => Ranges::One(range),
-        };
-        Ok(Keys::along(ranges, rows_max, piece))
+        Ok(match range.is_empty() {
+            true => Keys::of_list(SortedKeys::default()),
+            false => Keys::along(Ranges::One(range), rows_max, piece),
+        })
     }
 
-    /// Ascending, no key twice.
-    pub(super) fn of_list(keys: Arc<[Bytes]>) -> Keys {
-        let rows_max = keys.len() as u64;
-        Keys::along(Ranges::Points(keys), rows_max, 2)
+    pub(super) fn of_list(keys: SortedKeys) -> Keys {
+        let (rows_max, at) = (keys.len() as u64, keys.cursor());
+        Keys::along(Ranges::Points(keys, at), rows_max, 1)
     }
 
     fn along(ranges: Ranges, rows_max: u64, piece: usize) -> Keys {
@@ -228,7 +242,6 @@ impl Keys {
             ranges,
             rows_max,
             piece,
-            at: 0,
             cursor: KeyCursor::new(Direction::Ascending),
             builder: RowSetBuilder::default(),
             met: 0,
@@ -241,23 +254,22 @@ impl Keys {
 
     /// Puts the cursor before the range that comes next.
     fn enter(&mut self) {
-        match self.ranges.get(self.at) {
+        match self.ranges.current() {
             Some(range) => self.cursor.after = range.start(Direction::Ascending),
-            None => {
-                self.rows = self.builder.finish();
-                self.done = true;
-            }
+            None => self.finish(),
         }
+    }
+
+    fn finish(&mut self) {
+        self.rows = self.builder.finish();
+        self.done = true;
     }
 
     /// Whether a row with this key meets the condition.
     pub(super) fn holds(&self, key: &[u8]) -> bool {
         match &self.ranges {
             Ranges::One(range) => !range.is_above(key) && !range.is_below(key),
-            Ranges::Points(points) => {
-                let behind = points.partition_point(|point| **point <= *key);
-                behind > 0 && key.starts_with(&points[behind - 1])
-            }
+            Ranges::Points(list, _) | Ranges::Prefixes(list, _) => list.begins(key),
         }
     }
 
@@ -269,12 +281,15 @@ impl Keys {
             (false, most) => most.min(all),
         };
         let left = rows.saturating_sub(self.met).max(1) * u64::from(INDEX_STEP);
-        let ranges = (self.ranges.len() - self.at) as u64;
+        let descent = match self.ranges {
+            Ranges::Points(..) => LOOKUP,
+            Ranges::One(_) | Ranges::Prefixes(..) => DESCENT,
+        };
         Estimate {
             rows,
             setup: match self.done {
                 true => 0,
-                false => left + ranges * u64::from(DESCENT),
+                false => left + self.ranges.left() as u64 * u64::from(descent),
             },
             whole: 0,
             row: 1,
@@ -307,9 +322,22 @@ impl Keys {
     }
 
     fn poll_gather(&mut self, rows: &dyn Rows, turn: &Turn<'_>) -> Poll<Result<()>> {
+        if let (Ranges::Points(_, at), false) = (&mut self.ranges, self.done) {
+            while let Some(key) = at.key() {
+                if let Some(row) = ready!(rows.poll_find(key, &mut self.cursor.reading, turn))? {
+                    self.builder.insert(row.get());
+                    self.met += 1;
+                }
+                at.advance();
+                if !turn.spend(LOOKUP) {
+                    return Poll::Pending;
+                }
+            }
+            self.finish();
+        }
         let mut entries = Vec::new();
         while !self.done {
-            let Some(range) = self.ranges.get(self.at) else {
+            let Some(range) = self.ranges.current() else {
                 return Poll::Ready(Err(Failure::internal("a walk beyond the last range")));
             };
             entries.clear();
@@ -326,9 +354,14 @@ impl Keys {
                     self.met += 1;
                 }
             }
-            if over {
-                self.at += 1;
-                self.enter();
+            match (over, &mut self.ranges) {
+                (false, _) => self.piece = PIECE.min(2 * self.piece),
+                (true, Ranges::One(_)) => self.finish(),
+                (true, Ranges::Points(_, at) | Ranges::Prefixes(_, at)) => {
+                    at.advance();
+                    self.piece = PREFIX_PIECE;
+                    self.enter();
+                }
             }
             if !turn.spend(DESCENT) && !self.done {
                 return Poll::Pending;
@@ -340,7 +373,7 @@ impl Keys {
     /// Where a walk along all keys may begin.
     pub(super) fn walk_from(&self, direction: Direction) -> Option<Bytes> {
         let range = match direction {
-            Direction::Ascending => self.ranges.get(0),
+            Direction::Ascending => self.ranges.first(),
             Direction::Descending => self.ranges.last(),
         };
         range.and_then(|range| range.start(direction))
@@ -350,7 +383,7 @@ impl Keys {
     pub(super) fn is_over(&self, key: &[u8], direction: Direction) -> bool {
         match direction {
             Direction::Ascending => self.ranges.last().is_none_or(|range| range.is_below(key)),
-            Direction::Descending => self.ranges.get(0).is_none_or(|range| range.is_above(key)),
+            Direction::Descending => self.ranges.first().is_none_or(|range| range.is_above(key)),
         }
     }
 }

@@ -13,6 +13,7 @@ mod context;
 mod count;
 mod evaluate;
 mod group;
+mod index_only;
 mod keys;
 mod ordered;
 mod output;

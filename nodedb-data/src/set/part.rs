@@ -167,7 +167,11 @@ impl Part {
                 "the predicate is nested too deeply",
             ));
         }
-        part.set = part.arrange(&query.set)?.0;
+        part.set = match query.set {
+            // One source has no order, and so needs no estimate.
+            SetExpr::Source(at) if at < part.leaves.len() => SetExpr::Source(at),
+            _ => part.arrange(&query.set)?.0,
+        };
         Ok(part)
     }
 

@@ -167,6 +167,14 @@ pub trait Rows {
         Poll::Ready(Ok(0))
     }
 
+    /// The row that has a key in the applied state. `reading` is as in [`Rows::poll_read`].
+    fn poll_find(
+        &self,
+        key: &[u8],
+        reading: &mut PendingRead,
+        turn: &Turn<'_>,
+    ) -> Poll<Result<Option<Surrogate>>>;
+
     /// Appends the next at most `max` entries of the applied key index in the cursor's direction
     /// to `entries`, and moves the cursor behind them; none at the end.
     fn poll_keys(

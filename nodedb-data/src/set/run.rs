@@ -11,16 +11,19 @@ use nodedb_bridge::plan::{
     SourceReport, TextStatistics,
 };
 use nodedb_bridge::reply::Frame;
+use nodedb_types::limits::EXPRESSION_ROWS_MAX;
 use nodedb_types::{Collection, Failure, IndexId, Result};
 
+use super::columns::ROWS_MAX;
 use super::context::Context;
-use super::group::Groups;
+use super::group::{Conditions, GroupInputs, Groups};
 use super::part::{Part, index_of};
 use super::row_set::RowSet;
 use super::rows::Rows;
 use super::scan::Scan;
 use super::send::Sender;
-use super::{ordered, rank, recall};
+use super::{index_only, ordered, rank, recall};
+use crate::pace::{EXPRESSION_CALL, ROWS_PER_UNIT};
 
 /// What is known at the end beside the rows.
 #[derive(Default)]
@@ -29,6 +32,7 @@ struct Totals {
     ranking: Option<String>,
     sample: Option<RecallSample>,
     fetched: u64,
+    from_index: u64,
 }
 
 /// Answers a set query over this core's shards of its collection; the caller has waited for what
@@ -71,7 +75,15 @@ async fn answer(
         Output::Count if query.limit.is_none() && !without_expressions(query).1.is_empty() => {
             return groups(query, &Grouping::default(), shards, cx).await;
         }
-        Output::Count | Output::Rows(_) => {}
+        Output::Count => {}
+        Output::Rows(columns) => {
+            if let Some(parts) = index_only::parts_of(query, &shards)? {
+                let totals = Box::pin(rows_of_entries(query, columns, &parts, cx)).await?;
+                return Ok(query
+                    .explain
+                    .then(|| Box::new(report(query, &parts, cx, totals))));
+            }
+        }
     }
     let parts = parts_of(query, shards, cx).await?;
     let totals = match &query.output {
@@ -173,16 +185,28 @@ async fn groups(
         set,
         ..query.clone()
     };
-    let parts = parts_of(&candidates, shards, cx).await?;
+    let (parts, is_index_only) = match index_only::parts_of(query, &shards)? {
+        Some(parts) => (parts, true),
+        None => (parts_of(&candidates, shards, cx).await?, false),
+    };
     let mut totals = Totals::default();
     let is_count = matches!(query.output, Output::Count);
     if let Some(first) = parts.first() {
         let mut groups = Groups::new(cx, grouping, &conditions, first)?;
-        for part in &parts {
-            let mut scan = Scan::new(part, cx, false);
-            while let Some(piece) = scan.next().await? {
-                let block = piece.block;
-                groups.add(part, block, &piece.into_rows()).await?;
+        if is_index_only {
+            let mut reader =
+                index_only::Reader::new(cx, &parts, &groups.inputs, groups.batch_rows)?;
+            while let Some(batch) = reader.next().await? {
+                groups.add_batch(first, batch).await?;
+            }
+            (groups.fetched, totals.from_index) = (reader.fetched, reader.from_index);
+        } else {
+            for part in &parts {
+                let mut scan = Scan::new(part, cx, false);
+                while let Some(piece) = scan.next().await? {
+                    let block = piece.block;
+                    groups.add(part, block, &piece.into_rows()).await?;
+                }
             }
         }
         match is_count {
@@ -197,6 +221,51 @@ async fn groups(
     Ok(query
         .explain
         .then(|| Box::new(report(query, &parts, cx, totals))))
+}
+
+/// Sends the rows of an index-only read.
+async fn rows_of_entries(
+    query: &SetQuery,
+    columns: &[OutputColumn],
+    parts: &[Part],
+    cx: &Context,
+) -> Result<Totals> {
+    let mut inputs = GroupInputs::default();
+    let shown = columns.iter().map(|column| match column {
+        OutputColumn::Column(at) => Ok(inputs.place(Input::column(*at))),
+        _ => Err(Failure::internal("an index entry has only columns")),
+    });
+    let shown = shown.collect::<Result<Vec<_>>>()?;
+    let sources = without_expressions(query).1;
+    let conditions = Conditions::new(&sources, &parts[0], &mut inputs)?;
+    let limit = query.limit.unwrap_or(u64::MAX);
+    let rows_max = match conditions.is_light() {
+        true if sources.is_empty() => limit.clamp(1, ROWS_MAX as u64) as usize,
+        true => ROWS_MAX,
+        false => EXPRESSION_ROWS_MAX,
+    };
+    let mut reader = index_only::Reader::new(cx, parts, &inputs.0, rows_max)?;
+    let mut sent = 0;
+    while sent < limit
+        && let Some(batch) = reader.next().await?
+    {
+        let tests = (batch.num_rows() * sources.len()) as u32;
+        let batch = conditions.test(cx, &parts[0], batch).await?;
+        cx.spend(EXPRESSION_CALL + tests / ROWS_PER_UNIT).await?;
+        let rows = (batch.num_rows() as u64).min(limit - sent);
+        if rows > 0 {
+            let batch = batch.slice(0, rows as usize).project(&shown);
+            let batch = batch.map_err(|error| Failure::internal(format!("entries: {error}")))?;
+            cx.send(Frame::Batch(batch)).await?;
+            sent += rows;
+        }
+    }
+    Ok(Totals {
+        set_rows: query.limit.is_none().then_some(sent),
+        fetched: reader.fetched,
+        from_index: reader.from_index,
+        ..Totals::default()
+    })
 }
 
 async fn rows(
@@ -298,6 +367,7 @@ fn report(query: &SetQuery, parts: &[Part], cx: &Context, totals: Totals) -> Sca
         ranking: totals.ranking,
         sample: totals.sample,
         rows_fetched: totals.fetched,
+        rows_from_index: totals.from_index,
         rows_examined: parts.iter().map(|part| part.examined.get()).sum(),
         cpu_ns: 0,
     }

@@ -451,6 +451,15 @@ impl Rows for View {
         Poll::Ready(Ok(()))
     }
 
+    fn poll_find(
+        &self,
+        key: &[u8],
+        reading: &mut PendingRead,
+        turn: &Turn<'_>,
+    ) -> Poll<Result<Option<Surrogate>>> {
+        self.table.poll_find(key, reading, turn)
+    }
+
     fn poll_keys(
         &self,
         cursor: &mut KeyCursor,

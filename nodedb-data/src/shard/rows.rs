@@ -184,6 +184,21 @@ impl Rows for Table {
         }
     }
 
+    fn poll_find(
+        &self,
+        key: &[u8],
+        reading: &mut PendingRead,
+        turn: &Turn<'_>,
+    ) -> Poll<Result<Option<Surrogate>>> {
+        ready!(reading.poll(turn.waker))?;
+        loop {
+            match self.surrogate_of(key) {
+                Ok(found) => return Poll::Ready(Ok(found)),
+                Err(miss) => ready!(reading.poll_fetch(miss, turn.waker))?,
+            }
+        }
+    }
+
     fn poll_keys(
         &self,
         cursor: &mut KeyCursor,

@@ -1,37 +1,32 @@
-//! Runtime filters: a join passes the keys of its right side to the scans of its left side, so that cores
-//! send only rows that may match.
+//! Runtime filters: a join passes the keys of the side that it reads first to the scans of its other side, so that
+//! cores send only rows that may match.
 //!
-//! 1. While operators are made, a [`KeyFilter`] for each integer key goes down the left side. It goes as far as
-//!    leaving out a row removes only rows with the same key above ([`below`]).
-//! 2. The join reads its right side first. [`KeyFilter::watch`] notes the keys and publishes them at the end.
-//! 3. A scan that begins later adds them to its set query ([`ScanFilters`]).
+//! 1. While operators are made, a [`KeyFilter`] for each key goes down the other side. It goes as far as leaving out a
+//!    row removes only rows with the same key above ([`below`]).
+//! 2. [`KeyFilter::watch`] notes the keys of the first side and publishes them at its end.
+//! 3. A scan that begins later adds them to its set query ([`ScanFilters`]). Keys of any type are looked up in the
+//!    primary key or an index where that is cheaper than a scan. Otherwise the cores test integers against a bitmap.
 //!
-//! A filter never changes an answer. There is none when the keys are too many, when memory is short, or when
-//! the join begins with its left side early because it uses temporary files.
+//! A filter never changes an answer. There is none when memory is short, or when the join begins with its other side
+//! early because it uses temporary files.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, ready};
 
-use arrow::array::types::Int64Type;
-use arrow::array::{ArrayRef, AsArray};
-use arrow::compute::cast;
-use arrow::datatypes::DataType as Arrow;
+use arrow::array::ArrayRef;
 use futures::{StreamExt, stream};
-use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::plan::{SetExpr, SetQuery, Source};
-use nodedb_types::{Result, Value};
+use nodedb_types::{DataType, Result, key};
 
-use super::key_set::{KEYS_MAX, KeySet, KeyTest};
+use super::key_set::{JoinKeys, KeyTest};
 use super::operator::{Input, operator};
-use crate::expr::list::ConstantSet;
 use crate::expr::types::is_integer;
 use crate::expr::{ColumnId, Expr};
-use crate::planner::visible;
-use crate::rel::{JoinKind, Rel, Scan};
-use crate::rules::Sources;
+use crate::planner::{Graph, visible};
+use crate::rel::{JoinKind, Rel, Scan, SetKind};
+use crate::rules::lookup::{FEW_KEYS, Lookup, covers};
 
-/// A filter notes one key for so many bytes that its statement may use.
-const LIMIT_BYTES_PER_KEY: usize = 512;
 /// Filters that go into one relation.
 const FILTERS_MAX: usize = 8;
 
@@ -39,31 +34,44 @@ const FILTERS_MAX: usize = 8;
 #[derive(Clone)]
 pub(super) struct KeyFilter {
     column: ColumnId,
+    /// Of the keys. The column may have a narrower or a wider type.
+    data_type: DataType,
     /// Whether the keys are of selected rows. Those of a whole table seldom repay a test of each row.
     pub is_selective: bool,
-    keys: Arc<Mutex<Option<Arc<KeySet>>>>,
+    /// A guess at the number of keys.
+    pub likely_keys: f64,
+    keys: Arc<Mutex<Option<Arc<JoinKeys>>>>,
 }
 
 impl KeyFilter {
-    /// The filters for the left side of a join, each with the right column that has its keys.
+    /// A filter that lets all rows pass until it has keys.
+    pub(super) fn new(column: ColumnId, data_type: DataType, likely_keys: f64) -> KeyFilter {
+        KeyFilter {
+            column,
+            data_type,
+            is_selective: true,
+            likely_keys,
+            keys: Arc::default(),
+        }
+    }
+
+    /// The filters for one side of a join, each with the column of the first side that has its keys.
     pub(super) fn of_join(
-        left: &Rel,
-        right: &Rel,
+        side: &Rel,
+        (first, rows): (&Rel, f64),
         on: &Expr,
         is_filtered: bool,
     ) -> Vec<(KeyFilter, ColumnId)> {
-        let is_selective = is_filtered || !is_whole(right);
+        let is_selective = is_filtered || !is_whole(first);
+        let columns = visible(first);
         let filter = |(column, key)| {
-            (
-                KeyFilter {
-                    column,
-                    is_selective,
-                    keys: Arc::default(),
-                },
-                key,
-            )
+            let (_, data_type) = columns.iter().find(|(id, _)| *id == key)?;
+            let mut filter = KeyFilter::new(column, *data_type, rows);
+            filter.is_selective = is_selective;
+            Some((filter, key))
         };
-        equated(left, right, on).into_iter().map(filter).collect()
+        let pairs = equated(side, first, on).into_iter();
+        pairs.filter_map(filter).collect()
     }
 
     /// Whether a scan has taken the filter.
@@ -71,7 +79,29 @@ impl KeyFilter {
         Arc::strong_count(&self.keys) > 1
     }
 
-    fn keys(&self) -> MutexGuard<'_, Option<Arc<KeySet>>> {
+    /// Whether it comes to a scan of the relation that can look its keys up.
+    pub(super) fn is_looked_up_in(&self, rel: &Rel) -> bool {
+        if let Rel::Scan(scan) = rel {
+            return self.lookup(scan).is_some();
+        }
+        rel.inputs().into_iter().any(|input| {
+            let moved = below(rel, input, std::slice::from_ref(self));
+            moved.iter().any(|filter| filter.is_looked_up_in(input))
+        })
+    }
+
+    fn lookup(&self, scan: &Scan) -> Option<Lookup> {
+        Lookup::of(scan, scan.position(self.column)?)
+    }
+
+    /// Whether the cores can test the rows of a scan against a bitmap of the keys.
+    fn is_testable(&self, scan: &Scan) -> bool {
+        let column = scan.position(self.column);
+        let column = column.map(|at| scan.collection.columns[at].data_type);
+        is_integer(self.data_type) && column.is_some_and(is_integer)
+    }
+
+    fn keys(&self) -> MutexGuard<'_, Option<Arc<JoinKeys>>> {
         self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -82,28 +112,28 @@ impl KeyFilter {
         }
     }
 
+    /// Replaces the keys for the scans that begin from now on. Without memory for them, all rows pass.
+    pub(super) fn set(&self, arrays: Vec<ArrayRef>, account: &Arc<MemoryAccount>) {
+        *self.keys() = None;
+        let none = JoinKeys::new(self.data_type, account.clone());
+        let all = arrays.into_iter().try_fold(none, JoinKeys::with);
+        *self.keys() = all.map(Arc::new);
+    }
+
     /// The same rows. When all are read, the values at position `at` are the filter's keys.
     pub(super) fn watch(self, input: Input, at: usize, account: Arc<MemoryAccount>) -> Input {
         let schema = input.schema();
-        let keys_max = KEYS_MAX.min(account.limit() / LIMIT_BYTES_PER_KEY);
         operator("Join Keys", vec![input], schema, move |inputs, context| {
             // A recursion runs the join again with other rows.
             *self.keys() = None;
             let (filter, account) = (self.clone(), account.clone());
             let mut rows = inputs[0].execute(0, context)?;
-            let mut noted = Some((Vec::new(), Charge::new(account.clone())));
+            let mut noted = Some(JoinKeys::new(self.data_type, account.clone()));
             let rows = stream::poll_fn(move |cx| {
                 let next = ready!(rows.poll_next_unpin(cx));
                 match (&next, noted.take()) {
-                    (Some(Ok(batch)), Some(known))
-                        if known.0.len() + batch.num_rows() <= keys_max =>
-                    {
-                        noted = note(known, batch.column(at));
-                    }
-                    (None, Some((keys, _charge))) => {
-                        *filter.keys() =
-                            KeySet::new(keys, Charge::new(account.clone())).map(Arc::new);
-                    }
+                    (Some(Ok(batch)), Some(known)) => noted = known.with(batch.column(at).clone()),
+                    (None, Some(known)) => filter.set(known.into_arrays(), &account),
                     _ => {}
                 }
                 Poll::Ready(next)
@@ -113,16 +143,8 @@ impl KeyFilter {
     }
 }
 
-/// Adds keys; `None` when there is no memory for them.
-fn note((mut keys, mut charge): (Vec<i64>, Charge), more: &ArrayRef) -> Option<(Vec<i64>, Charge)> {
-    charge.add(more.len() * size_of::<i64>()).ok()?;
-    let more = cast(more, &Arrow::Int64).ok()?;
-    keys.extend(more.as_primitive::<Int64Type>().iter().flatten());
-    Some((keys, charge))
-}
-
 /// Whether a relation has all rows of its collections.
-fn is_whole(rel: &Rel) -> bool {
+pub(super) fn is_whole(rel: &Rel) -> bool {
     match rel {
         Rel::Scan(_)
         | Rel::Project { .. }
@@ -135,13 +157,13 @@ fn is_whole(rel: &Rel) -> bool {
     }
 }
 
-/// The integer columns of two relations that a condition makes equal.
+/// The columns of two relations that a condition makes equal, if they can be keys.
 fn equated(left: &Rel, right: &Rel, on: &Expr) -> Vec<(ColumnId, ColumnId)> {
     let sides = [visible(left), visible(right)];
     let has = |side: usize, id| {
         sides[side]
             .iter()
-            .any(|(known, t)| *known == id && is_integer(*t))
+            .any(|(known, t)| *known == id && key::is_key_type(t))
     };
     let terms = on.clone().conjuncts();
     let pairs = terms
@@ -160,7 +182,25 @@ pub(super) fn below(rel: &Rel, input: &Rel, filters: &[KeyFilter]) -> Vec<KeyFil
     let own = || visible(input).into_iter().map(|(id, _)| (id, id));
     // Columns of the input, each with a column above that has its value.
     let same: Vec<(ColumnId, ColumnId)> = match rel {
-        Rel::Filter { .. } => own().collect(),
+        Rel::Filter { .. } | Rel::Sort { .. } | Rel::Distinct { on: None, .. } => own().collect(),
+        // A test of keys is leakproof.
+        Rel::Limit { .. } if rel.is_barrier() => own().collect(),
+        Rel::Window { calls, .. } => {
+            let is_partition = |(id, _): &(ColumnId, ColumnId)| {
+                let mut keys = calls.iter().map(|(_, call)| &call.partition);
+                keys.all(|keys| keys.iter().any(|key| key.as_column() == Some(*id)))
+            };
+            own().filter(is_partition).collect()
+        }
+        Rel::SetOperation {
+            kind: SetKind::Union,
+            all: true,
+            columns,
+            ..
+        } => {
+            let pairs = input.columns().into_iter().zip(columns);
+            pairs.map(|(own, above)| (own.0, above.0)).collect()
+        }
         Rel::Project {
             expressions: list, ..
         }
@@ -172,6 +212,7 @@ pub(super) fn below(rel: &Rel, input: &Rel, filters: &[KeyFilter]) -> Vec<KeyFil
             .iter()
             .filter_map(|(id, e)| Some((e.as_column()?, *id)))
             .collect(),
+        Rel::Mark { left, .. } if std::ptr::eq(input, &**left) => own().collect(),
         Rel::Join {
             kind,
             left,
@@ -181,7 +222,9 @@ pub(super) fn below(rel: &Rel, input: &Rel, filters: &[KeyFilter]) -> Vec<KeyFil
             (JoinKind::Inner, true) => own().chain(equated(left, right, on)).collect(),
             (JoinKind::Inner, false) => own().chain(equated(right, left, on)).collect(),
             (JoinKind::Semi, false) => equated(right, left, on),
-            (JoinKind::Left | JoinKind::Semi | JoinKind::Anti, true) => own().collect(),
+            (JoinKind::Left | JoinKind::Single | JoinKind::Semi | JoinKind::Anti, true) => {
+                own().collect()
+            }
             _ => Vec::new(),
         },
         _ => Vec::new(),
@@ -193,77 +236,104 @@ pub(super) fn below(rel: &Rel, input: &Rel, filters: &[KeyFilter]) -> Vec<KeyFil
     moved.take(FILTERS_MAX).collect()
 }
 
-/// The filters that have reached a scan.
+/// The filters that have reached a scan, and that it can use.
 #[derive(Clone, Default)]
-pub(super) struct ScanFilters(Option<Arc<(Scan, Vec<KeyFilter>)>>);
+pub(super) struct ScanFilters(Option<Arc<Reached>>);
+
+struct Reached {
+    scan: Scan,
+    /// Of the collection, if they were counted.
+    rows: Option<u64>,
+    filters: Vec<KeyFilter>,
+}
 
 impl ScanFilters {
     /// For the scan below a chain of filters and projections.
-    pub(super) fn new(rel: &Rel, filters: &[KeyFilter]) -> ScanFilters {
+    pub(super) fn new(graph: &Graph, rel: &Rel, filters: &[KeyFilter]) -> ScanFilters {
         match (rel, &rel.inputs()[..]) {
             _ if filters.is_empty() => ScanFilters::default(),
             (Rel::Scan(scan), _) => {
-                ScanFilters(Some(Arc::new((Scan::clone(scan), filters.to_vec()))))
+                let is_usable = |f: &&KeyFilter| f.is_testable(scan) || f.lookup(scan).is_some();
+                ScanFilters(Some(Arc::new(Reached {
+                    scan: Scan::clone(scan),
+                    rows: graph.counted_rows(scan),
+                    filters: filters.iter().filter(is_usable).cloned().collect(),
+                })))
             }
-            (_, [input]) => ScanFilters::new(input, &below(rel, input, filters)),
+            (_, [input]) => ScanFilters::new(graph, input, &below(rel, input, filters)),
             _ => ScanFilters::default(),
         }
     }
 
     /// Adds the keys that are known by now to the scan's query.
     pub(super) fn narrow(&self, query: &mut SetQuery) -> Result<()> {
-        let Some((scan, filters)) = self.0.as_deref() else {
+        let Some(reached) = self.0.as_deref() else {
             return Ok(());
         };
-        let known = filters
-            .iter()
-            .filter_map(|f| Some((f, scan.position(f.column)?, f.keys().clone()?)));
+        let scan = &reached.scan;
+        let known = reached.filters.iter();
+        let known = known.filter_map(|f| Some((f, scan.position(f.column)?, f.keys().clone()?)));
         let mut known: Vec<_> = known.collect();
-        // Cores test expressions in this order, each on the rows that are left.
-        known.sort_by(|a, b| a.2.density.total_cmp(&b.2.density));
-        let mut terms = Vec::new();
+        known.sort_by_key(|(_, _, keys)| keys.len());
+        let (mut tests, mut covering) = (Vec::new(), None);
         for (filter, at, keys) in known {
-            let name = scan.collection.columns[at].name.clone();
-            let source = match by_index(scan, at, &keys)? {
-                Some(source) => source,
-                None if filter.is_selective => {
-                    Source::Expression(Arc::new(KeyTest::new(keys, at, name)))
+            // Another lookup, or a test of another column, would make an index-only read fetch rows.
+            if covering.is_none()
+                && let Some((lookup, source)) = reached.look_up(filter, at, &keys, query)?
+            {
+                if let Lookup::Covering(index) = lookup {
+                    covering = Some(index);
                 }
-                None => continue,
-            };
-            terms.push(SetExpr::Source(query.sources.len()));
-            query.sources.push(source);
+                add_conjunct(query, source);
+            } else if filter.is_selective
+                && filter.is_testable(scan)
+                && covering.is_none_or(|index| covers(scan, index, &[at]))
+            {
+                tests.extend(keys.bitmap().map(|bitmap| (at, bitmap)));
+            }
         }
-        if !terms.is_empty() {
-            // It is no longer the set of the scan's other copies.
-            query.hints.shared = None;
+        // Cores test expressions in their order, each on the rows that are left. The last one added comes first.
+        tests.sort_by(|a, b| b.1.density.total_cmp(&a.1.density));
+        for (at, bitmap) in tests {
+            let test = KeyTest::new(bitmap, at, scan.collection.columns[at].name.clone());
+            add_conjunct(query, Source::Expression(Arc::new(test)));
         }
-        match query.set.clone() {
-            SetExpr::All => {}
-            SetExpr::And(own) => terms.extend(own),
-            own => terms.push(own),
-        }
-        query.set = match terms.len() {
-            0 | 1 => terms.pop().unwrap_or(SetExpr::All),
-            _ => SetExpr::And(terms),
-        };
         Ok(())
     }
 }
 
-/// The source that finds few keys by the collection's key or an index over the column at `at`.
-fn by_index(scan: &Scan, at: usize, keys: &KeySet) -> Result<Option<Source>> {
-    let data_type = scan.collection.columns[at].data_type;
-    // A key that does not fit the column's type matches no row.
-    let values = keys
-        .listed
-        .iter()
-        .flatten()
-        .filter_map(|key| Value::Int8(*key).coerce(&data_type).ok());
-    let set = ConstantSet::new(values.collect(), data_type)?;
-    if set.is_empty() {
-        return Ok(None);
+impl Reached {
+    /// The source that finds the keys of the column at `at` by the primary key or an index, if that is worth it.
+    fn look_up(
+        &self,
+        filter: &KeyFilter,
+        at: usize,
+        keys: &JoinKeys,
+        query: &SetQuery,
+    ) -> Result<Option<(Lookup, Source)>> {
+        let Some(lookup) = Lookup::in_query(&self.scan, at, query) else {
+            return Ok(None);
+        };
+        let most = lookup.keys_max(&self.scan, self.rows, filter.is_selective);
+        // Some of them may be repeated, but sorting many more in vain would cost as much as the scan.
+        if keys.len() > most.saturating_mul(2).max(8 * FEW_KEYS) {
+            return Ok(None);
+        }
+        let sorted = keys.sorted(self.scan.collection.columns[at].data_type)?;
+        let sorted = sorted.filter(|sorted| sorted.len() <= most);
+        Ok(sorted.map(|sorted| (lookup, lookup.source(&self.scan, sorted))))
     }
-    let column = Box::new(Expr::column(scan.columns[at], data_type));
-    Sources::new(scan).index_source(&Expr::InSet(column, Arc::new(set)))
+}
+
+/// Adds a condition before the query's own.
+fn add_conjunct(query: &mut SetQuery, source: Source) {
+    let added = SetExpr::Source(query.sources.len());
+    query.sources.push(source);
+    // It is no longer the set of the scan's other copies.
+    query.hints.shared = None;
+    query.set = match std::mem::replace(&mut query.set, SetExpr::All) {
+        SetExpr::All => added,
+        SetExpr::And(own) => SetExpr::And([added].into_iter().chain(own).collect()),
+        own => SetExpr::And(vec![added, own]),
+    };
 }

@@ -28,6 +28,7 @@ mod join;
 mod key;
 mod key_filter;
 mod key_set;
+mod key_subquery;
 mod memory;
 mod operator;
 pub(crate) mod outline;

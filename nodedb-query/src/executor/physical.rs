@@ -4,6 +4,8 @@
 //! above needs are computed. A subtree that is one set query, such as a ranking with its limit or a
 //! count, is sent to the cores as a whole. Other scans take the conditions that the cores can test.
 
+mod sides;
+
 use std::sync::Arc;
 
 use datafusion_common::Result;
@@ -34,9 +36,7 @@ use crate::expr::compiled::positioned;
 use crate::expr::{ColumnId, CompareOp, Expr};
 use crate::plan::Environment;
 use crate::planner::{Columns, Graph, Wanted, of_inputs, of_parts, visible, with_effects};
-use crate::rel::{
-    AggregateCall, JoinKind, Rel, Scan, SetCall, SetCallKind, SetKind, SortKey, WindowCall,
-};
+use crate::rel::{AggregateCall, Rel, Scan, SetCall, SetCallKind, SetKind, SortKey, WindowCall};
 use crate::rules::{self, grouped::grouped};
 
 /// An operator and its columns, one per position.
@@ -187,7 +187,7 @@ impl Physical {
             return Ok(built);
         }
         match rel {
-            Rel::Scan(scan) => self.scan(scan, Vec::new(), wanted, ScanFilters::new(rel, filters)),
+            Rel::Scan(scan) => self.scan(scan, Vec::new(), wanted, self.reached(rel, filters)),
             Rel::Filter { input, predicate } => {
                 let inner = &of_inputs(rel, wanted)[0];
                 if let Rel::Scan(scan) = &**input {
@@ -195,7 +195,7 @@ impl Physical {
                         scan,
                         predicate.clone().conjuncts(),
                         wanted,
-                        ScanFilters::new(rel, filters),
+                        self.reached(rel, filters),
                     );
                 }
                 let input = self.narrowed(input, inner, &below(rel, input, filters))?;
@@ -219,14 +219,15 @@ impl Physical {
                 on,
             } => self.join(rel, *kind, [left, right], on, wanted, filters),
             Rel::Mark {
-                left,
                 right,
                 column,
                 on,
                 compare,
+                ..
             } => {
                 let inner = of_inputs(rel, wanted);
-                let (left, right) = (self.rel(left, &inner[0])?, self.rel(right, &inner[1])?);
+                let left = self.input(rel, wanted, filters)?;
+                let right = self.rel(right, &inner[1])?;
                 marked(left, right, *column, on.clone(), compare)
             }
             Rel::Aggregate {
@@ -244,18 +245,12 @@ impl Physical {
                 let input = self.narrowed(input, &of_inputs(rel, wanted)[0], filters)?;
                 aggregate(input, keys, sets.as_deref(), aggregates, wanted)
             }
-            Rel::Window { input, calls } => {
-                let input = self.rel(input, &of_inputs(rel, wanted)[0])?;
-                window(input, calls, wanted)
-            }
+            Rel::Window { calls, .. } => window(self.input(rel, wanted, filters)?, calls, wanted),
             Rel::Expand { input, calls } => {
                 let input = self.rel(input, &of_inputs(rel, wanted)[0])?;
                 expanded(input, calls)
             }
-            Rel::Sort { input, keys } => {
-                let input = self.rel(input, &of_inputs(rel, wanted)[0])?;
-                ordered(input, keys, None)
-            }
+            Rel::Sort { keys, .. } => ordered(self.input(rel, wanted, filters)?, keys, None),
             Rel::Limit {
                 input,
                 limit,
@@ -279,7 +274,7 @@ impl Physical {
                         let below = self.rel(below, &of_inputs(input, inner)[0])?;
                         ordered(below, keys, limit.map(|n| n.saturating_add(offset)))?
                     }
-                    other => self.rel(other, inner)?,
+                    _ => self.input(rel, wanted, filters)?,
                 };
                 Ok(Built {
                     rows: Arc::new(GlobalLimitExec::new(input.rows, offset, limit)),
@@ -289,12 +284,13 @@ impl Physical {
             Rel::Distinct { input, .. } => {
                 let own = input.columns().into_iter();
                 let keys: Vec<_> = own.map(|(id, t)| (id, Expr::column(id, t))).collect();
+                let moved = &below(rel, input, filters);
                 if !keys.is_empty()
-                    && let Some(built) = self.in_cores(input, (&keys, None), &[], wanted, &[])?
+                    && let Some(built) = self.in_cores(input, (&keys, None), &[], wanted, moved)?
                 {
                     return Ok(built);
                 }
-                let input = self.exact(input)?;
+                let input = self.exact_narrowed(input, moved)?;
                 let keys: Vec<_> = input
                     .columns
                     .iter()
@@ -316,7 +312,8 @@ impl Physical {
                 right,
                 columns,
             } => {
-                let (left, right) = (self.exact(left)?, self.exact(right)?);
+                let left = self.exact_narrowed(left, &below(rel, left, filters))?;
+                let right = self.exact_narrowed(right, &below(rel, right, filters))?;
                 Ok(Built {
                     rows: one_after_another(vec![left.rows, right.rows], columns),
                     columns: columns.clone(),
@@ -395,50 +392,16 @@ impl Physical {
         }
     }
 
-    fn join(
-        &mut self,
-        rel: &Rel,
-        kind: JoinKind,
-        sides: [&Rel; 2],
-        on: &Expr,
-        wanted: &Wanted,
-        filters: &[KeyFilter],
-    ) -> Result<Built> {
-        // The right side of an operator is kept in memory.
-        let swapped =
-            kind != JoinKind::Single && self.graph.size(sides[0]) * 2.0 < self.graph.size(sides[1]);
-        let mode = match (kind, swapped) {
-            (JoinKind::Inner, _) => JoinMode::Inner,
-            (JoinKind::Full, _) => JoinMode::Full,
-            (JoinKind::Single, _) => JoinMode::Single,
-            (JoinKind::Left, false) | (JoinKind::Right, true) => JoinMode::Left,
-            (JoinKind::Right, false) | (JoinKind::Left, true) => JoinMode::Right,
-            (JoinKind::Semi, false) => JoinMode::LeftSemi,
-            (JoinKind::Semi, true) => JoinMode::RightSemi,
-            (JoinKind::Anti, false) => JoinMode::LeftAnti,
-            (JoinKind::Anti, true) => JoinMode::RightAnti,
-        };
-        let (l, r) = if swapped { (1, 0) } else { (0, 1) };
-        let inner = of_inputs(rel, wanted);
-        let of_right = below(rel, sides[r], filters);
-        let mut right = self.narrowed(sides[r], &inner[r], &of_right)?;
-        let is_filtered = of_right.iter().any(|filter| filter.is_selective);
-        let mut own = match mode.needs_right_rows() {
-            true => KeyFilter::of_join(sides[l], sides[r], on, is_filtered),
-            false => Vec::new(),
-        };
-        let mut of_left = below(rel, sides[l], filters);
-        of_left.extend(own.iter().map(|(filter, _)| filter.clone()));
-        let left = self.narrowed(sides[l], &inner[l], &of_left)?;
-        drop(of_left);
-        own.retain(|(filter, _)| filter.is_used());
-        let is_right_first = !own.is_empty();
-        for (filter, key) in own {
-            if let Some(at) = right.columns.iter().position(|(id, _)| *id == key) {
-                right.rows = filter.watch(right.rows, at, self.context.account.clone());
-            }
-        }
-        joined(mode, left, right, on.clone(), wanted, is_right_first)
+    /// The first input of a relation, under the filters that hold for it.
+    fn input(&mut self, rel: &Rel, wanted: &Wanted, filters: &[KeyFilter]) -> Result<Built> {
+        let input = rel.inputs()[0];
+        let filters = below(rel, input, filters);
+        self.narrowed(input, &of_inputs(rel, wanted)[0], &filters)
+    }
+
+    /// The filters that come to the scan below a chain of operators.
+    fn reached(&self, rel: &Rel, filters: &[KeyFilter]) -> ScanFilters {
+        ScanFilters::new(&self.graph, rel, filters)
     }
 
     fn algorithm(&mut self, rel: &Rel) -> Result<Built> {
@@ -453,9 +416,13 @@ impl Physical {
 
     /// Exactly the relation's own columns, in their order.
     fn exact(&mut self, rel: &Rel) -> Result<Built> {
+        self.exact_narrowed(rel, &[])
+    }
+
+    fn exact_narrowed(&mut self, rel: &Rel, filters: &[KeyFilter]) -> Result<Built> {
         let own = rel.columns();
         let wanted = own.iter().map(|(id, _)| *id).collect();
-        let built = self.rel(rel, &wanted)?;
+        let built = self.narrowed(rel, &wanted, filters)?;
         if built.columns == own {
             return Ok(built);
         }
@@ -499,7 +466,7 @@ impl Physical {
                 &by,
                 sets,
                 &asked,
-                ScanFilters::new(input, filters),
+                self.reached(input, filters),
                 &self.context,
             )?,
             columns,

@@ -4,7 +4,8 @@
 //! LIMIT 5` or `WHERE id = (SELECT max(id) …)`. So it is evaluated once at the statement's snapshot and
 //! replaced by its value. If it fails because of its data, it is replaced by an expression that raises
 //! the same error for the first row that needs it, as in PostgreSQL. Correlated subqueries and `IN
-//! (SELECT …)` are joined, and fail the statement whether or not a row needs them.
+//! (SELECT …)` are joined, and fail the statement whether or not a row needs them. The exception is `IN` below a
+//! ranking ([`super::key_subquery`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,10 +14,10 @@ use futures::StreamExt;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::geo::{Geometry, SRID_WGS84};
 use nodedb_types::vector::Metric;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, key};
 
 use super::temporary::TemporaryFiles;
-use super::{RelationalPlan, RunContext, constants, session};
+use super::{RelationalPlan, RunContext, constants, key_subquery, session};
 use crate::bind::Query;
 use crate::catalog::ResultColumn;
 use crate::expr::builder::{rows_only, single};
@@ -69,7 +70,7 @@ fn fail(arguments: &[Value]) -> Result<Value> {
 }
 
 /// What stands for a subquery whose outcome is known.
-fn known(outcome: Outcome, returns: DataType) -> Expr {
+pub(super) fn known(outcome: Outcome, returns: DataType) -> Expr {
     let failure = match outcome {
         Ok(value) => return Expr::Constant(value, returns),
         Err(failure) => failure,
@@ -233,21 +234,33 @@ fn arguments_of<'e>(e: &'e Expr, called: &Function) -> Option<&'e [Expr]> {
 }
 
 /// What the binder's own functions become once their subqueries are known. The best keys of a fusion become a set that
-/// the cores can look up. If they cannot be computed, the first row that is tested reports why.
+/// the cores can look up. If they cannot be computed, the first row that is tested reports why. The elements
+/// of `= ANY (ARRAY(SELECT …))` become a set, too.
 fn settled(e: &Expr) -> Option<Expr> {
     if let Some([subquery]) = arguments_of(e, &ERROR_OF) {
         return arguments_of(subquery, &FAILED)?.get(1).cloned();
     }
-    let Expr::InArray(key, best) = e else {
+    let Expr::InArray(operand, array) = e else {
         return None;
     };
-    arguments_of(best, &FUSED_KEYS).filter(|_| best.is_constant())?;
-    let best = eval::evaluate(best, &rows_only(1).ok()?).ok()?;
-    let Ok(Value::Array(keys)) = single(&best, &KEYS) else {
+    let data_type = operand.data_type();
+    if !array.is_constant() || !key::is_key_type(&data_type) {
+        return None;
+    }
+    let elements = eval::evaluate(array, &rows_only(1).ok()?).ok()?;
+    let is_fused = arguments_of(array, &FUSED_KEYS).is_some();
+    let of = if is_fused { KEYS } else { array.data_type() };
+    let Ok(Value::Array(elements)) = single(&elements, &of) else {
         return None;
     };
-    let keys = ConstantSet::new(keys.items().ok()?, DataType::Bytea).ok()?;
-    Some(Expr::InSet(key.clone(), Arc::new(keys)))
+    let elements = elements.items().ok()?;
+    let set = match is_fused {
+        true => ConstantSet::new(elements, DataType::Bytea),
+        // Also NULL is in no empty array.
+        false if elements.is_empty() => return Some(Expr::bool(false)),
+        false => ConstantSet::computed(elements, data_type),
+    };
+    Some(Expr::InSet(operand.clone(), Arc::new(set.ok()?)))
 }
 
 /// Evaluates these subqueries of a query and puts their values into it: first those that have none
@@ -350,21 +363,43 @@ async fn evaluate(
 pub(super) fn set_apart(rel: &mut Rel) -> Result<Vec<Apart>> {
     let mut found: Vec<(String, Apart)> = Vec::new();
     replace(rel, &mut |subquery, dimensions| {
-        let shown = format!("{subquery:?}");
-        let at = found.iter().position(|(known, _)| *known == shown);
-        let at = at.unwrap_or_else(|| {
-            let subquery = subquery.clone();
-            let like = like(subquery.data_type(), dimensions);
-            found.push((shown, Apart { subquery, like }));
-            found.len() - 1
-        });
-        Some(Expr::Call {
-            function: &AHEAD,
-            arguments: vec![Expr::Constant(Value::Int4(at as i32 + 1), DataType::Int4)],
-            returns: subquery.data_type(),
-        })
+        let like = like(subquery.data_type(), dimensions);
+        Some(stand_in(&mut found, subquery, like, subquery.data_type()))
     })?;
+    let keys_apart = |rel: &mut Rel, found: &mut Vec<(String, Apart)>| {
+        key_subquery::replace(rel, &mut |operand, keys| {
+            let keys = stand_in(found, keys, None, operand.data_type());
+            Some(Expr::InList(Box::new(operand.clone()), vec![keys]))
+        });
+    };
+    for at in 0..found.len() {
+        let mut inner = found[at].1.subquery.rel.clone();
+        keys_apart(&mut inner, &mut found);
+        found[at].1.subquery.rel = inner;
+    }
+    keys_apart(rel, &mut found);
     Ok(found.into_iter().map(|(_, apart)| apart).collect())
+}
+
+/// The call of [`AHEAD`] for a subquery, which is added to `found` if it is not there.
+fn stand_in(
+    found: &mut Vec<(String, Apart)>,
+    subquery: &Subquery,
+    like: Option<Value>,
+    returns: DataType,
+) -> Expr {
+    let shown = format!("{subquery:?}");
+    let at = found.iter().position(|(known, _)| *known == shown);
+    let at = at.unwrap_or_else(|| {
+        let subquery = subquery.clone();
+        found.push((shown, Apart { subquery, like }));
+        found.len() - 1
+    });
+    Expr::Call {
+        function: &AHEAD,
+        arguments: vec![Expr::Constant(Value::Int4(at as i32 + 1), DataType::Int4)],
+        returns,
+    }
 }
 
 /// A subquery that is evaluated before the query around it.

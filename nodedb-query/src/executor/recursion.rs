@@ -83,22 +83,21 @@ impl Seen {
     fn unseen(&mut self, batch: &RecordBatch) -> Result<(RecordBatch, usize)> {
         let arrays = batch.columns().iter().zip(&self.types);
         let arrays: Vec<_> = arrays.map(|(array, t)| key::of(array, t)).collect();
-        let rows = match arrays.is_empty() {
-            // Rows without columns are all equal.
-            true => vec![Box::default(); batch.num_rows()],
-            false => {
-                let rows = self.converter.convert_columns(&arrays)?;
-                rows.iter().map(|row| Box::from(row.as_ref())).collect()
-            }
-        };
         let mut bytes = 0;
-        let mut fresh = |row: Box<[u8]>| {
-            let size = row.len() + size_of::<Box<[u8]>>();
-            let is_new = self.keys.insert(row);
-            bytes += if is_new { size } else { 0 };
+        let mut fresh = |row: &[u8]| {
+            let is_new = !self.keys.contains(row) && self.keys.insert(row.into());
+            bytes += usize::from(is_new) * (row.len() + size_of::<Box<[u8]>>());
             is_new
         };
-        let mask: BooleanArray = rows.into_iter().map(|row| Some(fresh(row))).collect();
+        let mask: Vec<bool> = match arrays.is_empty() {
+            // Rows without columns are all equal.
+            true => (0..batch.num_rows()).map(|_| fresh(&[])).collect(),
+            false => {
+                let rows = self.converter.convert_columns(&arrays)?;
+                rows.iter().map(|row| fresh(row.as_ref())).collect()
+            }
+        };
+        let mask = BooleanArray::from(mask);
         Ok((filter_record_batch(batch, &mask)?, bytes))
     }
 }

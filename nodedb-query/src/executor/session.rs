@@ -20,10 +20,8 @@ use super::call::Port;
 use super::error::unwrap;
 use super::memory::AccountPool;
 use super::physical::Physical;
-use super::probe;
-use super::scan;
 use super::temporary::TemporaryFiles;
-use super::{Outline, RelationalPlan, Reports, RunContext};
+use super::{Outline, RelationalPlan, Reports, RunContext, key_subquery, probe, scan};
 use crate::expr::builder::{batch_of, result_schema, rows_only};
 use crate::expr::{ColumnId, Expr, call, eval};
 use crate::plan::Cost;
@@ -69,6 +67,8 @@ async fn start(
     let columns = plan.columns();
     let (query, environment) = (&mut plan.query, &plan.environment);
     probe::evaluate_subqueries(query, environment, &context, files.as_ref()).await?;
+    let keys = key_subquery::evaluate_all(&mut query.rel, environment, &context, files.as_ref());
+    let held = keys.await?;
     let mut task = task(&context.account, files.as_ref()).map_err(unwrap)?;
     if let Some(routines) = context.routines.clone() {
         let config = task
@@ -88,6 +88,7 @@ async fn start(
     })?;
     let schema = result_schema(&columns);
     let rows = rows.map(move |batch| {
+        let _keys_are_charged = &held;
         let batch = batch.map_err(unwrap)?;
         let rows = batch.num_rows();
         batch_of(schema.clone(), batch.columns().to_vec(), rows)
@@ -102,13 +103,15 @@ async fn start(
     Ok(rows.boxed())
 }
 
-/// How many rows the collections of a query have, if it reads several.
+/// How many rows the collections of a query have, if it reads several or joins one in a recursion.
 pub(super) async fn sizes(rel: &mut Rel, context: &RunContext) -> Result<Sizes> {
     let mut collections = BTreeSet::new();
     let mut scans = 0;
-    rel.scans_mut(&mut |scan| {
-        collections.insert(scan.collection.id);
-        scans += 1;
+    rel.leaves_mut(&mut |leaf| {
+        if let Rel::Scan(scan) = leaf {
+            collections.insert(scan.collection.id);
+        }
+        scans += usize::from(matches!(leaf, Rel::Scan(_) | Rel::Working { .. }));
     });
     let mut sizes = Sizes::default();
     if scans < 2 {

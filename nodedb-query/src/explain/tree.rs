@@ -265,7 +265,7 @@ impl Lines<'_> {
                     let shown = tree.names.show(&Expr::all(conditions.to_vec()));
                     self.detail(depth, format!("Set: {shown}"));
                 }
-                runs.iter().for_each(|run| self.core(&run.report, depth));
+                self.cores(&runs, depth);
             }
         }
     }

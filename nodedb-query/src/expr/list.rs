@@ -30,6 +30,8 @@ pub(crate) struct ConstantSet {
     values: Vec<Value>,
     data_type: DataType,
     has_null: bool,
+    /// They are the result of a subquery.
+    is_computed: bool,
     lookup: Lookup,
     /// Of all constants, so that two sets with the same debug text are equal.
     digest: u128,
@@ -113,10 +115,23 @@ impl ConstantSet {
         Ok(ConstantSet {
             lookup: Lookup::new(&values)?,
             has_null: values.len() < all,
+            is_computed: false,
             values,
             data_type,
             digest: digest.digest128(),
         })
+    }
+
+    /// The same of the result of a subquery. An index looks such a set up as a whole, and `EXPLAIN` does not show it.
+    pub(crate) fn computed(values: Vec<Value>, data_type: DataType) -> Result<ConstantSet> {
+        Ok(ConstantSet {
+            is_computed: true,
+            ..ConstantSet::new(values, data_type)?
+        })
+    }
+
+    pub(crate) fn is_computed(&self) -> bool {
+        self.is_computed
     }
 
     /// The set of a list, if it is one of constants only and worth it.
@@ -227,14 +242,15 @@ fn contains(sorted: &[Value], value: &Value) -> Result<bool> {
 /// The first constants, and what tells the others apart.
 impl fmt::Debug for ConstantSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for value in self.values.iter().take(SHOWN_MAX) {
+        let shown = if self.is_computed { 0 } else { SHOWN_MAX };
+        for value in self.values.iter().take(shown) {
             super::show_constant(f, value, &self.data_type)?;
             f.write_str(", ")?;
         }
         if self.has_null {
             f.write_str("NULL, ")?;
         }
-        let more = self.values.len().saturating_sub(SHOWN_MAX);
+        let more = self.values.len().saturating_sub(shown);
         write!(f, "… {more} more #{:032x}", self.digest)
     }
 }

@@ -1,7 +1,8 @@
 //! The relational planner: passes over the bound tree ([`crate::rel::Rel`]) up to what the executor
 //! makes physical operators of.
 //!
-//! 1. [`flatten`]: subqueries inside expressions become joins.
+//! 1. [`limits`]: a limit moves below the subqueries of its select list; [`flatten`]: subqueries inside
+//!    expressions become joins.
 //! 2. [`unnest`]: joins whose right side refers to their left become ordinary ones, so that no query
 //!    is refused for its shape.
 //! 3. [`set_operations`]: set operations and `DISTINCT ON` in terms of other operators; [`operands`]: what
@@ -20,6 +21,7 @@ mod demand;
 mod domain;
 mod flatten;
 mod graph;
+mod limits;
 mod operands;
 mod order;
 mod pull;
@@ -53,6 +55,7 @@ pub(crate) fn plan(mut rel: Rel, sizes: Sizes) -> Result<Graph> {
         })
     });
     let mut graph = Graph::new(rel, sizes);
+    limits::lower(&mut graph);
     flatten::flatten(&mut graph)?;
     unnest::unnest(&mut graph)?;
     check_size(&graph)?;

@@ -31,6 +31,11 @@ impl Sizes {
 }
 
 impl Graph {
+    /// The rows of a scan's collection, if they were counted.
+    pub(crate) fn counted_rows(&self, scan: &Scan) -> Option<u64> {
+        self.sizes.0.get(&scan.collection.id).copied()
+    }
+
     /// Rows that a relation gives, about; at least one.
     pub(crate) fn size(&self, rel: &Rel) -> f64 {
         let rows = match rel {

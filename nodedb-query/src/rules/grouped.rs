@@ -13,6 +13,7 @@ use nodedb_types::{DataType, Result};
 
 use super::expression_index::IndexedExpressions;
 use super::hints::hints_of;
+use super::lookup::prefer_covering;
 use super::{Chain, Sources, chain_of, get_of, is_outside};
 use crate::expr::Expr;
 use crate::expr::compiled::Compiled;
@@ -94,13 +95,15 @@ pub(crate) fn grouped(
     let mut sources = Sources::new(&chain.scan);
     let conjuncts = chain.conjuncts.iter().cloned();
     let set = sources.set_of_all(conjuncts.map(|e| indexed.term(e)).collect())?;
+    let mut query = SetQuery {
+        output,
+        hints: hints_of(&chain.scan, &chain.conjuncts),
+        ..SetQuery::count(chain.scan.collection.id, sources.list, set)
+    };
+    prefer_covering(&chain.scan, &mut query);
     Ok(Some(Grouped {
         scan_id: chain.scan.id,
-        query: SetQuery {
-            output,
-            hints: hints_of(&chain.scan, &chain.conjuncts),
-            ..SetQuery::count(chain.scan.collection.id, sources.list, set)
-        },
+        query,
         states,
     }))
 }

@@ -6,6 +6,7 @@ use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::expression_index::IndexedExpressions;
 use super::hints::hints_of;
+use super::lookup::prefer_covering;
 use super::{Chain, Sources, bare_column, composite, extra_rank, merge_keys, rank_of};
 use crate::expr::compiled::positioned;
 use crate::expr::{ColumnId, Expr};
@@ -149,18 +150,20 @@ impl ScanRequest<'_> {
         if set == SetExpr::Nothing && !output.contains(&OutputColumn::Score) {
             self.order = Order::Any;
         }
+        let mut query = SetQuery {
+            collection: self.scan.collection.id,
+            shard: None,
+            sources: sources.list,
+            set,
+            order: self.order,
+            limit: self.limit,
+            output: Output::Rows(output),
+            explain: false,
+            hints,
+        };
+        prefer_covering(self.scan, &mut query);
         Ok(ScanPlan {
-            query: SetQuery {
-                collection: self.scan.collection.id,
-                shard: None,
-                sources: sources.list,
-                set,
-                order: self.order,
-                limit: self.limit,
-                output: Output::Rows(output),
-                explain: false,
-                hints,
-            },
+            query,
             merge,
             expressions,
         })

@@ -6,10 +6,12 @@ use nodedb_bridge::op::{contract, ordered, spatial};
 use nodedb_bridge::plan::{KeyList, SetExpr, Source};
 use nodedb_types::{DataType, Failure, Index, Result, Value};
 
-use super::{call_of, composite, extra_call, keys_of, slice};
+use super::lookup::{Lookup, keys_of_values};
+use super::{bare_column, call_of, composite, extra_call, keys_of, slice};
 use crate::array::is_array;
 use crate::expr::Expr;
 use crate::expr::compiled::Compiled;
+use crate::expr::list::ConstantSet;
 use crate::rel::{ColumnId, Extra, Scan};
 
 /// The sources of a set query under construction.
@@ -55,7 +57,7 @@ impl<'a> Sources<'a> {
     /// The set of rows for which every condition is true.
     pub(crate) fn set_of_all(&mut self, conjuncts: Vec<Expr>) -> Result<SetExpr> {
         let known = conjuncts.into_iter().map(|e| self.without_null_queries(e));
-        let known: Vec<Expr> = known.collect();
+        let known: Vec<Expr> = known.map(without_null_keys).collect::<Result<_>>()?;
         let scan = self.scan;
         // Conditions on all columns of a key are one on the key. That on a single one is found below.
         if scan.collection.key.len() > 1
@@ -348,6 +350,15 @@ impl<'a> Sources<'a> {
         if let Some(keys) = self.scan.key_set(e) {
             return self.key_list(keys).map(Some);
         }
+        if let Expr::InSet(operand, set) = e
+            && set.is_computed()
+            && !set.has_null()
+            && let Some(at) = bare_column(operand).and_then(|id| self.scan.position(id))
+            && let Some(lookup) = Lookup::of(self.scan, at)
+        {
+            let keys = keys_of_values(set.values(), &self.scan.collection.columns[at].data_type)?;
+            return Ok(keys.map(|keys| lookup.source(self.scan, keys)));
+        }
         let Some(call) = call_of(self.scan, e) else {
             return Ok(None);
         };
@@ -416,6 +427,17 @@ impl<'a> Sources<'a> {
         let source = self.extra_source(extra)?;
         Ok(source.map(|source| self.add(source, vec![asked])))
     }
+}
+
+/// A condition for which unknown counts as false, without the NULLs of a computed set. An index cannot answer for them.
+fn without_null_keys(e: Expr) -> Result<Expr> {
+    Ok(match e {
+        Expr::InSet(operand, set) if set.is_computed() && set.has_null() => {
+            let known = ConstantSet::computed(set.values().to_vec(), operand.data_type())?;
+            Expr::InSet(operand, Arc::new(known))
+        }
+        other => other,
+    })
 }
 
 /// A condition of a statement that is not computed for rows which row policies hide, as its failures would tell of

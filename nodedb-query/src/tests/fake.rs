@@ -778,7 +778,7 @@ fn test(op: &IndexOp, value: &Value) -> Option<bool> {
         IndexOp::Ordered(ordered::Op::In(values)) => Some(values.iter().any(|v| order(v).is_eq())),
         IndexOp::Ordered(ordered::Op::Listed(list)) => {
             let bytes = nodedb_types::key::of(value).unwrap();
-            Some(list.bytes().iter().any(|listed| **listed == *bytes))
+            Some(list.bytes().iter().any(|listed| *listed == *bytes))
         }
         IndexOp::Ordered(ordered::Op::Range { low, high }) => {
             let above = match low {

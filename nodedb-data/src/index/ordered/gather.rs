@@ -1,9 +1,11 @@
 //! Collects the rows of key ranges into one set, in steps.
 
+use nodedb_bridge::plan::SortedKeys;
+
 use super::node::Key;
 use super::postings::Postings;
-use super::values::Values;
-use crate::index::step::{Step, pay};
+use super::values::{ListWalk, Values, Visit};
+use crate::index::step::{Step, Stop, pay};
 use crate::pace::{BLOCK_OPERATION, Budget, INDEX_STEP};
 use crate::set::{RowSet, RowSetBuilder};
 
@@ -19,6 +21,7 @@ pub(super) struct Gathered {
     pub(super) ranges: usize,
     /// Where the next one goes on. A key stays a good position whatever is inserted or removed.
     from: Option<(Vec<u8>, u32)>,
+    listed: Option<ListWalk>,
     rows: Option<RowSet>,
 }
 
@@ -41,13 +44,7 @@ impl Gathered {
             let mut units = INDEX_STEP;
             if is_wanted(value) {
                 self.met += rows.len() as u64;
-                match rows {
-                    Postings::One(only) => self.builder.block(block as u16).insert(*only),
-                    Postings::Many(rows) => {
-                        self.builder.block(block as u16).union(rows);
-                        units += BLOCK_OPERATION;
-                    }
-                }
+                units += add(&mut self.builder, block, rows);
             }
             let next = self.from.get_or_insert_default();
             value.clone_into(&mut next.0);
@@ -59,8 +56,45 @@ impl Gathered {
         pay(budget, LOOKUP)
     }
 
+    /// Adds the rows of all entries that begin with a key of the list. Each key counts as a range.
+    pub(super) fn add_listed(
+        &mut self,
+        values: &Values,
+        keys: &SortedKeys,
+        budget: &Budget,
+    ) -> Step<()> {
+        if self.is_done() {
+            return Ok(());
+        }
+        let walk = self.listed.get_or_insert_with(|| ListWalk::new(keys));
+        let scanned = values.scan_listed(walk, budget, |(_, block), rows, _| {
+            self.met += rows.len() as u64;
+            let units = INDEX_STEP + add(&mut self.builder, block, rows);
+            Ok(match budget.spend(units) {
+                true => Visit::Next,
+                false => Visit::STOP,
+            })
+        });
+        self.ranges = walk.passed();
+        scanned?.then_some(()).ok_or(Stop::Spent)
+    }
+
     /// The set, once all ranges are added.
     pub(super) fn finish(&mut self) -> &RowSet {
         self.rows.get_or_insert_with(|| self.builder.finish())
+    }
+}
+
+/// Adds the rows of an entry, and returns the units that this takes beyond finding it.
+fn add(builder: &mut RowSetBuilder, block: u32, rows: &Postings) -> u32 {
+    match rows {
+        Postings::One(only) => {
+            builder.block(block as u16).insert(*only);
+            0
+        }
+        Postings::Many(rows) => {
+            builder.block(block as u16).union(rows);
+            BLOCK_OPERATION
+        }
     }
 }

@@ -4,9 +4,9 @@
 //! steps. If the list is longer than the index, the index's values are looked up in the list.
 
 use std::ops::Bound;
-use std::sync::Arc;
 
 use nodedb_bridge::op::{IndexOp, ordered::Op};
+use nodedb_bridge::plan::SortedKeys;
 use nodedb_types::{Failure, Result, Value, key};
 
 use super::gather::{Gathered, LOOKUP};
@@ -38,8 +38,7 @@ pub struct OrderedSource {
 }
 
 enum Predicate {
-    /// Ascending, no value twice.
-    In(Arc<[Bytes]>),
+    In(SortedKeys),
     /// Not empty: the lower bound lies below the upper one.
     Range(Bound<Bytes>, Bound<Bytes>),
     IsNull,
@@ -73,14 +72,13 @@ impl Predicate {
         Ok(match op {
             Op::In(values) => {
                 let values = values.iter().filter(|value| !value.is_null());
-                let mut list = values.map(bytes).collect::<Result<Vec<_>>>()?;
-                list.sort_unstable();
-                list.dedup();
-                Predicate::In(list.into())
+                Predicate::In(SortedKeys::of_bytes(
+                    values.map(bytes).collect::<Result<_>>()?,
+                ))
             }
             Op::Listed(list) => Predicate::In(list.bytes().clone()),
             Op::Range { low, high } => match (bound(low)?, bound(high)?) {
-                (low, high) if is_empty(&low, &high) => Predicate::In(Arc::default()),
+                (low, high) if is_empty(&low, &high) => Predicate::In(SortedKeys::default()),
                 (low, high) => Predicate::Range(low, high),
             },
             Op::IsNull => Predicate::IsNull,
@@ -105,7 +103,7 @@ impl OrderedSource {
             Predicate::In(list) => {
                 let sample = list.iter().take(SAMPLE);
                 let found: u64 = sample
-                    .map(|value| index.content.values.estimate((value, 0), (value, BEHIND)))
+                    .map(|value| index.content.values.estimate((&value, 0), (&value, BEHIND)))
                     .sum();
                 found * list.len().max(1) as u64 / list.len().clamp(1, SAMPLE) as u64
             }
@@ -131,11 +129,11 @@ impl OrderedSource {
     /// Rows of the index for which it is true; `None` for a list that is long or whose leaves are not in memory.
     pub(super) fn count(&self, index: &Ordered) -> Step<Option<u64>> {
         let values = &index.content.values;
-        let of_value = |value: &Bytes| values.count((value, 0), (value, BEHIND));
+        let of_value = |value: &[u8]| values.count((value, 0), (value, BEHIND));
         Ok(match &self.predicate {
             Predicate::In(list) if list.len() > LOOKUPS_MAX => None,
-            Predicate::In(list) if list.len() == 1 => Some(of_value(&list[0])?),
-            Predicate::In(list) => list.iter().map(|value| of_value(value).ok()).sum(),
+            Predicate::In(list) if list.len() == 1 => list.first().map(of_value).transpose()?,
+            Predicate::In(list) => list.iter().map(|value| of_value(&value).ok()).sum(),
             Predicate::Range(low, high) => {
                 let (low, high) = keys(low, high);
                 Some(values.count(low, high)?)
@@ -173,9 +171,11 @@ impl OrderedSource {
                 Ok(false)
             };
             let values = &index.content.values;
-            self.is_direct = list
-                .iter()
-                .all(|value| values.scan((value, from), (value, to), &mut first).is_ok());
+            self.is_direct = list.iter().all(|value| {
+                values
+                    .scan((&value, from), (&value, to), &mut first)
+                    .is_ok()
+            });
         }
         self.is_direct
     }
@@ -215,17 +215,11 @@ impl OrderedSource {
         match &self.predicate {
             Predicate::IsNull => return Ok(&index.content.nulls),
             Predicate::In(list) if list.len() as u64 == self.lookups => {
-                while let Some(value) = list.get(gathered.ranges) {
-                    gathered.add(values, ((value, 0), (value, BEHIND)), |_| true, budget)?;
-                }
+                gathered.add_listed(values, list, budget)?;
             }
             _ if gathered.ranges > 0 => {}
             Predicate::In(list) => {
-                let is_listed = |value: &[u8]| {
-                    list.binary_search_by(|listed| (**listed).cmp(value))
-                        .is_ok()
-                };
-                gathered.add(values, (FIRST, LAST), is_listed, budget)?;
+                gathered.add(values, (FIRST, LAST), |value| list.begins(value), budget)?;
             }
             Predicate::Range(low, high) => {
                 gathered.add(values, keys(low, high), |_| true, budget)?
@@ -239,9 +233,7 @@ impl OrderedSource {
         match (&self.predicate, order) {
             (Predicate::IsNull, order) => Some(matches!(order, Order::Null)),
             (_, Order::Null) => None,
-            (Predicate::In(list), Order::Value(bytes)) => {
-                Some(list.binary_search_by(|value| (**value).cmp(bytes)).is_ok())
-            }
+            (Predicate::In(list), Order::Value(bytes)) => Some(list.begins(bytes)),
             (Predicate::Range(low, high), Order::Value(bytes)) => {
                 let above = match low {
                     Bound::Included(low) => **bytes >= **low,

@@ -177,7 +177,7 @@ fn expected(op: &Op, value: Option<i32>) -> Option<bool> {
         Op::In(list) => value.map(|v| list.iter().any(|item| number(item) == v)),
         Op::Listed(list) => value.map(|v| {
             let bytes = key::of(&Value::Int4(v)).unwrap();
-            list.bytes().iter().any(|item| **item == *bytes)
+            list.bytes().iter().any(|item| *item == *bytes)
         }),
         Op::Range { low, high } => value.map(|v| {
             let above = match low {

@@ -8,12 +8,15 @@
 //! Each branch is a part of the snapshot. For each leaf it has the length of the key's value (2
 //! bytes), the value, the block (2), the page (4) and the rows (4).
 
+mod listed;
+
 use std::cell::OnceCell;
 use std::rc::Rc;
 
 use nodedb_bridge::plan::Direction;
 use nodedb_types::Result;
 
+pub(super) use self::listed::{ListWalk, Visit};
 use super::node::{BEHIND, FIRST, Key, LAST, Leaf, Node, key_of, read_value, write_value};
 use super::postings::Postings;
 use crate::index::pages::{PageId, Pages};

@@ -53,10 +53,10 @@ enum Value {
 
 /// What is read of each row, each once.
 #[derive(Default)]
-struct GroupInputs(Vec<Input>);
+pub(super) struct GroupInputs(pub(super) Vec<Input>);
 
 impl GroupInputs {
-    fn place(&mut self, input: Input) -> usize {
+    pub(super) fn place(&mut self, input: Input) -> usize {
         let known = self.0.iter().position(|known| *known == input);
         known.unwrap_or_else(|| {
             self.0.push(input);
@@ -74,6 +74,10 @@ impl GroupInputs {
 }
 
 impl Computed {
+    fn is_light(&self) -> bool {
+        self.expression.is_light()
+    }
+
     async fn evaluate(&self, cx: &Context, batch: &RecordBatch) -> Result<ArrayRef> {
         let own = batch.project(&self.columns).map_err(arrow_failure)?;
         let values = cx.evaluate(&self.expression, &own).await?;
@@ -96,17 +100,64 @@ fn truth(values: &ArrayRef) -> Result<BooleanBuffer> {
     })
 }
 
+/// Conditions that are tested on batches, with their sources.
+pub(super) struct Conditions(Vec<(usize, Computed)>);
+
+impl Conditions {
+    /// `sources` are expressions. Their columns are added to `inputs`. `part`: any one.
+    pub(super) fn new(
+        sources: &[usize],
+        part: &Part,
+        inputs: &mut GroupInputs,
+    ) -> Result<Conditions> {
+        let mut conditions = Vec::new();
+        for at in sources {
+            let expression = part.leaf(*at)?.expression();
+            let expression = expression.ok_or_else(|| Failure::internal("no expression"))?;
+            conditions.push((*at, inputs.computed(expression)));
+        }
+        Ok(Conditions(conditions))
+    }
+
+    pub(super) fn is_light(&self) -> bool {
+        self.0.iter().all(|(_, condition)| condition.is_light())
+    }
+
+    /// The rows that meet all of them.
+    pub(super) async fn test(
+        &self,
+        cx: &Context,
+        part: &Part,
+        mut batch: RecordBatch,
+    ) -> Result<RecordBatch> {
+        for (at, condition) in &self.0 {
+            if batch.num_rows() == 0 {
+                break;
+            }
+            let met = condition.evaluate(cx, &batch).await?;
+            let met = BooleanArray::new(truth(&met)?, None);
+            let count = met.true_count();
+            part.leaf(*at)?.add_to_tally(count, 0);
+            if count < batch.num_rows() {
+                batch = filter_record_batch(&batch, &met).map_err(arrow_failure)?;
+            }
+        }
+        Ok(batch)
+    }
+}
+
 /// Groups of one statement on this core.
 pub(super) struct Groups<'a> {
     cx: &'a Context,
+    /// What is read of each row.
+    pub(super) inputs: Vec<Input>,
     columns: Columns,
-    /// Conditions on the rows, with their sources.
-    conditions: Vec<(usize, Computed)>,
+    conditions: Conditions,
     /// What they say of columns.
     bounds: Vec<Bounds>,
     values: Vec<Value>,
     sets: Vec<GroupingSet>,
-    batch_rows: usize,
+    pub(super) batch_rows: usize,
     held: MemoryCharge<'a>,
     /// Rows that were added to groups.
     pub(super) rows: u64,
@@ -124,12 +175,7 @@ impl<'a> Groups<'a> {
     ) -> Result<Groups<'a>> {
         let collection = &part.collection;
         let mut wanted = GroupInputs::default();
-        let mut conditions = Vec::new();
-        for at in tested {
-            let expression = part.leaf(*at)?.expression();
-            let expression = expression.ok_or_else(|| Failure::internal("no expression"))?;
-            conditions.push((*at, wanted.computed(expression)));
-        }
+        let conditions = Conditions::new(tested, part, &mut wanted)?;
         let type_of = |column: &usize| collection.columns.get(*column).map(|c| c.data_type);
         let (mut values, mut types) = (Vec::new(), Vec::new());
         for operand in &grouping.values {
@@ -161,8 +207,7 @@ impl<'a> Groups<'a> {
             Value::Computed(computed) => Some(computed),
             Value::Column(_) => None,
         });
-        let mut computed = computed.chain(conditions.iter().map(|(_, condition)| condition));
-        let is_light = computed.all(|computed| computed.expression.is_light());
+        let is_light = conditions.is_light() && computed.into_iter().all(Computed::is_light);
         let mut columns = Columns::new(collection, &wanted.0)?;
         let read = |at: &usize| match &values[*at] {
             Value::Column(at) => std::slice::from_ref(at),
@@ -176,6 +221,7 @@ impl<'a> Groups<'a> {
         let by_value: Vec<usize> = summed.chain(computed).collect();
         let by_value = by_value.iter().flat_map(read).copied();
         let tested = conditions
+            .0
             .iter()
             .flat_map(|(_, c)| c.columns.iter().copied());
         let by_value: Vec<usize> = by_value.chain(tested).collect();
@@ -186,6 +232,7 @@ impl<'a> Groups<'a> {
         }
         Ok(Groups {
             cx,
+            inputs: wanted.0,
             columns,
             batch_rows: if is_light {
                 ROWS_MAX
@@ -193,6 +240,7 @@ impl<'a> Groups<'a> {
                 EXPRESSION_ROWS_MAX
             },
             bounds: conditions
+                .0
                 .iter()
                 .flat_map(|(_, condition)| condition.expression.bounds().iter().copied())
                 .collect(),
@@ -219,34 +267,22 @@ impl<'a> Groups<'a> {
             let batch = part.columns(self.cx, piece, &mut self.columns).await?;
             left = &left[batch.num_rows()..];
             self.fetched += batch.num_rows() as u64;
-            let batch = self.tested(part, batch).await?;
-            self.rows += batch.num_rows() as u64;
-            if batch.num_rows() > 0 {
-                self.group(&batch).await?;
-            }
-            let calls = self.conditions.len() + self.values.len();
-            let units = batch.num_rows() * calls / (ROWS_PER_UNIT as usize * 4);
-            self.cx.spend(EXPRESSION_CALL + units as u32).await?;
-            self.charge().await?;
+            self.add_batch(part, batch).await?;
         }
         Ok(())
     }
 
-    /// The rows that meet the conditions.
-    async fn tested(&self, part: &Part, mut batch: RecordBatch) -> Result<RecordBatch> {
-        for (at, condition) in &self.conditions {
-            if batch.num_rows() == 0 {
-                break;
-            }
-            let met = condition.evaluate(self.cx, &batch).await?;
-            let met = BooleanArray::new(truth(&met)?, None);
-            let count = met.true_count();
-            part.leaf(*at)?.add_to_tally(count, 0);
-            if count < batch.num_rows() {
-                batch = filter_record_batch(&batch, &met).map_err(arrow_failure)?;
-            }
+    /// Adds rows by the columns of [`Groups::inputs`].
+    pub(super) async fn add_batch(&mut self, part: &Part, batch: RecordBatch) -> Result<()> {
+        let batch = self.conditions.test(self.cx, part, batch).await?;
+        self.rows += batch.num_rows() as u64;
+        if batch.num_rows() > 0 {
+            self.group(&batch).await?;
         }
-        Ok(batch)
+        let calls = self.conditions.0.len() + self.values.len();
+        let units = batch.num_rows() * calls / (ROWS_PER_UNIT as usize * 4);
+        self.cx.spend(EXPRESSION_CALL + units as u32).await?;
+        self.charge().await
     }
 
     async fn group(&mut self, batch: &RecordBatch) -> Result<()> {

@@ -338,7 +338,7 @@ fn holds(op: &ordered::Op, value: Value) -> Option<bool> {
         ordered::Op::In(list) => list.contains(&value),
         ordered::Op::Listed(list) => {
             let bytes = key::of(&value).unwrap();
-            list.bytes().iter().any(|item| **item == *bytes)
+            list.bytes().iter().any(|item| *item == *bytes)
         }
         ordered::Op::Range { low, high } => {
             let above = match low {

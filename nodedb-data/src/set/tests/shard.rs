@@ -304,6 +304,16 @@ impl Rows for Shard {
         Poll::Ready(shown.map(|()| true))
     }
 
+    fn poll_find(
+        &self,
+        key: &[u8],
+        _: &mut PendingRead,
+        _: &Turn<'_>,
+    ) -> Poll<Result<Option<Surrogate>>> {
+        let found = self.state.borrow().keys.get(key).copied();
+        Poll::Ready(Ok(found.and_then(Surrogate::new)))
+    }
+
     fn poll_keys(
         &self,
         cursor: &mut KeyCursor,

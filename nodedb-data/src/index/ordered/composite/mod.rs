@@ -13,6 +13,7 @@
 //! Rows with NULL in the first column are kept as a set, too: conditions on that column are unknown
 //! for them.
 
+mod entries;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ mod tests;
 use std::task::{Poll, ready};
 
 use nodedb_bridge::op::IndexOp;
+use nodedb_bridge::op::ordered::{Op, readable_columns};
 use nodedb_bridge::plan::Direction;
 use nodedb_types::row::RowView;
 use nodedb_types::schema::ColumnOrder;
@@ -32,7 +34,7 @@ use crate::index::pages::Pages;
 use crate::index::snapshot::read_header;
 use crate::index::step::{self, Step};
 use crate::index::{
-    Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, OrderPosition, Truth, mix,
+    EntrySink, Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, OrderPosition, Truth, mix,
 };
 use crate::pace::{Budget, INDEX_STEP, Turn};
 use crate::set::BlockSet;
@@ -47,6 +49,8 @@ const ABOVE: u8 = u8::MAX;
 /// Columns of one collection on one shard.
 pub struct Composite {
     columns: Vec<Column>,
+    /// So many of them, from the first on, can be decoded from the entries.
+    readable: usize,
     content: Content,
 }
 
@@ -105,6 +109,7 @@ impl Composite {
         };
         Composite {
             columns: index.columns.iter().enumerate().map(column).collect(),
+            readable: readable_columns(collection, index),
             content: Content::new(leaf_bytes, pages),
         }
     }
@@ -186,7 +191,7 @@ impl IndexMethod for Composite {
     }
 
     fn estimate(&self, source: &CompositeSource) -> Estimate {
-        source.estimate()
+        source.estimate(self)
     }
 
     fn count(&self, source: &CompositeSource) -> Step<Option<u64>> {
@@ -216,6 +221,25 @@ impl IndexMethod for Composite {
 
     fn matches(&self, source: &CompositeSource, row: &RowView<'_>) -> Result<Option<bool>> {
         Ok(source.matches(&self.entry(row)?))
+    }
+
+    fn covers(&self, op: &IndexOp, columns: &[usize]) -> bool {
+        let is_list = |op: &Op| matches!(op, Op::In(_) | Op::Listed(_));
+        let is_list = match op {
+            IndexOp::Ordered(Op::Leading(ops)) => ops.last().is_some_and(is_list),
+            IndexOp::Ordered(op) => is_list(op),
+            _ => false,
+        };
+        is_list && self.has_values_of(columns)
+    }
+
+    fn read_entries(
+        &self,
+        source: &mut CompositeSource,
+        sink: &mut EntrySink,
+        budget: &Budget,
+    ) -> Step<bool> {
+        self.decode_entries(source.walk()?, sink, budget)
     }
 
     fn poll_walk(

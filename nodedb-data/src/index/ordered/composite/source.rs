@@ -1,16 +1,18 @@
 //! Predicates of the composite index. Conditions on the leading columns are ranges of entries with
 //! one prefix. They are collected into one set, in steps.
 
+use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::ops::Bound;
-use std::sync::Arc;
 
 use nodedb_bridge::op::{IndexOp, ordered::Op};
-use nodedb_bridge::plan::Direction;
+use nodedb_bridge::plan::{Direction, SortedKeys};
 use nodedb_types::{Failure, Result, Value};
 
 use super::{ABOVE, Column, Composite, NULL_BEHIND, VALUE, begins_with_null};
 use crate::index::ordered::gather::{Gathered, LOOKUP};
 use crate::index::ordered::source::SAMPLE;
+use crate::index::ordered::values::ListWalk;
 use crate::index::step::Step;
 use crate::index::{Estimate, OrderPosition, Truth};
 use crate::pace::{BLOCK_OPERATION, Budget, INDEX_STEP};
@@ -24,8 +26,10 @@ pub struct CompositeSource {
     /// Whether it is unknown for rows with NULL in the first column.
     has_unknown: bool,
     /// Rows for which it is true, as of when the estimate was made.
-    rows: u64,
+    rows: OnceCell<u64>,
     gathered: Gathered,
+    /// Where an index-only read stands.
+    walk: Option<ListWalk>,
 }
 
 enum Predicate {
@@ -39,9 +43,8 @@ enum Predicate {
 enum Ranges {
     /// From the first, which is included, to the second, which is not.
     One(Bytes, Bytes),
-    /// What begins with one of these; ascending, none twice. A list may be long, so it is taken as it
-    /// was sent where it can be.
-    Beginnings(Arc<[Bytes]>),
+    /// What begins with one of these.
+    Beginnings(SortedKeys),
 }
 
 impl Ranges {
@@ -52,30 +55,39 @@ impl Ranges {
         }
     }
 
-    /// Where one of them begins.
-    fn low(&self, at: usize) -> Option<&[u8]> {
+    /// Where each of them begins, and the place behind it.
+    fn places(&self) -> impl Iterator<Item = (Cow<'_, [u8]>, Bytes)> {
+        let (one, list) = match self {
+            Ranges::One(low, high) => (Some((Cow::Borrowed(&**low), high.clone())), None),
+            Ranges::Beginnings(list) => (None, Some(list)),
+        };
+        let listed = list.into_iter().flat_map(SortedKeys::iter).map(|low| {
+            let high = above(&low);
+            (low, high)
+        });
+        one.into_iter().chain(listed)
+    }
+
+    /// Where the first one begins.
+    fn low(&self) -> Option<&[u8]> {
         match self {
-            Ranges::One(low, _) => (at == 0).then_some(low),
-            Ranges::Beginnings(list) => list.get(at).map(|beginning| &**beginning),
+            Ranges::One(low, _) => Some(low),
+            Ranges::Beginnings(list) => list.first(),
         }
     }
 
-    /// The place behind one of them.
-    fn high(&self, at: usize) -> Option<Bytes> {
+    /// The place behind the last one.
+    fn high(&self) -> Option<Bytes> {
         match self {
-            Ranges::One(_, high) => (at == 0).then(|| high.clone()),
-            Ranges::Beginnings(list) => list.get(at).map(|beginning| above(beginning)),
+            Ranges::One(_, high) => Some(high.clone()),
+            Ranges::Beginnings(list) => list.last().map(above),
         }
     }
 
     fn holds(&self, entry: &[u8]) -> bool {
         match self {
             Ranges::One(low, high) => *entry >= **low && *entry < **high,
-            Ranges::Beginnings(list) => {
-                let behind = list.partition_point(|beginning| **beginning <= *entry);
-                let last = behind.checked_sub(1).map(|at| &list[at]);
-                last.is_some_and(|beginning| entry.starts_with(beginning))
-            }
+            Ranges::Beginnings(list) => list.begins(entry),
         }
     }
 }
@@ -92,7 +104,7 @@ fn ranges_of(column: &Column, op: &Op, pieces: &[u8]) -> Result<Ranges> {
         column.encode(value, &mut bytes)?;
         Ok::<_, Failure>(bytes)
     };
-    let mut beginnings = match op {
+    let beginnings: Vec<Vec<u8>> = match op {
         Op::IsNull => vec![with(&Value::Null)?],
         Op::In(values) => {
             let known = values.iter().filter(|value| !value.is_null());
@@ -103,8 +115,8 @@ fn ranges_of(column: &Column, op: &Op, pieces: &[u8]) -> Result<Ranges> {
             return Ok(Ranges::Beginnings(list.bytes().clone()));
         }
         Op::Listed(list) => {
-            let piece = |key: &Bytes| {
-                let mut bytes = [pieces, key].concat();
+            let piece = |key: Cow<'_, [u8]>| {
+                let mut bytes = [pieces, &key].concat();
                 column.arrange(&mut bytes[pieces.len()..]);
                 bytes
             };
@@ -128,7 +140,7 @@ fn ranges_of(column: &Column, op: &Op, pieces: &[u8]) -> Result<Ranges> {
             };
             return Ok(match low < high {
                 true => Ranges::One(low, high),
-                false => Ranges::Beginnings(Arc::default()),
+                false => Ranges::Beginnings(SortedKeys::default()),
             });
         }
         Op::Leading(_) => {
@@ -137,10 +149,10 @@ fn ranges_of(column: &Column, op: &Op, pieces: &[u8]) -> Result<Ranges> {
             ));
         }
     };
-    beginnings.sort_unstable();
-    beginnings.dedup();
     let beginnings = beginnings.into_iter().map(Vec::into_boxed_slice);
-    Ok(Ranges::Beginnings(beginnings.collect()))
+    Ok(Ranges::Beginnings(SortedKeys::of_bytes(
+        beginnings.collect(),
+    )))
 }
 
 /// Where the entries are whose first columns meet conditions.
@@ -178,22 +190,31 @@ impl CompositeSource {
             Op::Leading(ops) => Predicate::TransactionRef(leading(&index.columns, ops)?),
             op => Predicate::TransactionRef(ranges_of(&index.columns[0], op, &[])?),
         };
-        let rows = match &predicate {
-            Predicate::IsNull => index.content.nulls.len(),
-            Predicate::TransactionRef(ranges) => {
-                let values = &index.content.values;
-                let sample = (0..SAMPLE).map_while(|at| ranges.low(at).zip(ranges.high(at)));
-                let found = sample.map(|(low, high)| values.estimate((low, 0), (&high, 0)));
-                let found: u64 = found.sum();
-                found * ranges.len().max(1) as u64 / ranges.len().clamp(1, SAMPLE) as u64
-            }
-        };
         Ok(CompositeSource {
             predicate,
             has_unknown: !matches!(op, Op::IsNull | Op::Leading(_)),
-            rows,
+            rows: OnceCell::new(),
             gathered: Gathered::default(),
+            walk: None,
         })
+    }
+
+    /// The position of the index-only read of a list.
+    pub(super) fn walk(&mut self) -> Result<&mut ListWalk> {
+        let Predicate::TransactionRef(Ranges::Beginnings(list)) = &self.predicate else {
+            return Err(Failure::internal("entries are read for lists only"));
+        };
+        Ok(self.walk.get_or_insert_with(|| ListWalk::new(list)))
+    }
+
+    fn likely_rows(&self, index: &Composite) -> u64 {
+        let Predicate::TransactionRef(ranges) = &self.predicate else {
+            return index.content.nulls.len();
+        };
+        let values = &index.content.values;
+        let sample = ranges.places().take(SAMPLE);
+        let found = sample.map(|(low, high)| values.estimate((&low, 0), (&high, 0)));
+        found.sum::<u64>() * ranges.len().max(1) as u64 / ranges.len().clamp(1, SAMPLE) as u64
     }
 
     /// Rows of the index for which it is true; `None` for a list that is long or whose leaves are not in memory.
@@ -204,25 +225,26 @@ impl CompositeSource {
         if ranges.len() > SAMPLE {
             return Ok(None);
         }
-        let places = (0..ranges.len()).map_while(|at| ranges.low(at).zip(ranges.high(at)));
-        let counts = places.map(|(low, high)| index.content.values.count((low, 0), (&high, 0)));
+        let places = ranges.places();
+        let counts = places.map(|(low, high)| index.content.values.count((&low, 0), (&high, 0)));
         match counts.sum::<Step<u64>>() {
             Err(_) if ranges.len() > 1 => Ok(None),
             count => count.map(Some),
         }
     }
 
-    pub(super) fn estimate(&self) -> Estimate {
+    pub(super) fn estimate(&self, index: &Composite) -> Estimate {
+        let rows = *self.rows.get_or_init(|| self.likely_rows(index));
         let setup = match &self.predicate {
             Predicate::TransactionRef(ranges) if !self.gathered.is_done() => {
-                let left = self.rows.saturating_sub(self.gathered.met).max(1);
+                let left = rows.saturating_sub(self.gathered.met).max(1);
                 let lookups = (ranges.len() - self.gathered.ranges) as u64;
                 left * u64::from(INDEX_STEP) + lookups * u64::from(LOOKUP)
             }
             Predicate::TransactionRef(_) | Predicate::IsNull => 0,
         };
         Estimate {
-            rows: self.rows,
+            rows,
             setup,
             whole: 0,
             row: 1,
@@ -253,16 +275,13 @@ impl CompositeSource {
         let Predicate::TransactionRef(ranges) = &self.predicate else {
             return Ok(&index.content.nulls);
         };
-        while let Some((low, high)) = ranges
-            .low(gathered.ranges)
-            .zip(ranges.high(gathered.ranges))
-        {
-            gathered.add(
-                &index.content.values,
-                ((low, 0), (&high, 0)),
-                |_| true,
-                budget,
-            )?;
+        let values = &index.content.values;
+        match ranges {
+            Ranges::Beginnings(list) => gathered.add_listed(values, list, budget)?,
+            Ranges::One(..) if gathered.ranges > 0 => {}
+            Ranges::One(low, high) => {
+                gathered.add(values, ((low, 0), (high, 0)), |_| true, budget)?;
+            }
         }
         Ok(gathered.finish())
     }
@@ -283,8 +302,8 @@ impl CompositeSource {
         };
         // A walk goes on behind the place that it is given.
         match direction {
-            Direction::Ascending => ranges.low(0).map(|low| (low.into(), 0)),
-            Direction::Descending => Some((ranges.high(ranges.len().checked_sub(1)?)?, u32::MAX)),
+            Direction::Ascending => ranges.low().map(|low| (low.into(), 0)),
+            Direction::Descending => Some((ranges.high()?, u32::MAX)),
         }
     }
 
@@ -293,12 +312,8 @@ impl CompositeSource {
             return false;
         };
         match direction {
-            Direction::Ascending => {
-                let last = ranges.len().checked_sub(1);
-                let high = last.and_then(|last| ranges.high(last));
-                high.is_none_or(|high| *entry >= *high)
-            }
-            Direction::Descending => ranges.low(0).is_none_or(|low| *entry < *low),
+            Direction::Ascending => ranges.high().is_none_or(|high| *entry >= *high),
+            Direction::Descending => ranges.low().is_none_or(|low| *entry < *low),
         }
     }
 }

@@ -183,7 +183,7 @@ fn holds(op: &Op, value: &Value) -> Option<bool> {
     let own = bytes(value);
     Some(match op {
         Op::In(list) => list.iter().any(|item| bytes(item) == own),
-        Op::Listed(list) => list.bytes().iter().any(|item| **item == *own),
+        Op::Listed(list) => list.bytes().iter().any(|item| *item == *own),
         Op::Range { low, high } => {
             let (low, high) = (low.as_ref().map(bytes), high.as_ref().map(bytes));
             std::ops::RangeBounds::contains(&(low, high), &own)

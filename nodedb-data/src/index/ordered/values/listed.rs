@@ -1,0 +1,132 @@
+//! One pass over the entries that begin with the keys of a sorted list.
+//!
+//! The list and the tree have the same order. So a key that lies in the current leaf needs no descent, and each leaf is
+//! fetched once. Between steps the position is a key, which stays valid while entries come and go.
+
+use nodedb_bridge::plan::{SortedCursor, SortedKeys};
+use nodedb_types::Result;
+
+use super::Values;
+use crate::index::ordered::gather::LOOKUP;
+use crate::index::ordered::node::{Key, Node};
+use crate::index::ordered::postings::Postings;
+use crate::index::step::{Step, pay};
+use crate::pace::{Budget, INDEX_STEP};
+
+pub(in crate::index::ordered) struct ListWalk {
+    keys: SortedCursor,
+    /// Where the entries of the current key go on: the value, the block, and the first row in that block.
+    from: Option<(Vec<u8>, u32, u16)>,
+}
+
+/// What a visitor wants after an entry.
+pub(in crate::index::ordered) enum Visit {
+    Next,
+    /// It has seen the entry's rows below this one. [`Visit::STOP`] if that is all of them.
+    StopAt(u32),
+}
+
+impl Visit {
+    pub(in crate::index::ordered) const STOP: Visit = Visit::StopAt(1 << 16);
+}
+
+/// Why the pass has left a leaf.
+enum LeafEnd {
+    Stopped,
+    /// The next key, if there is one, lies behind the leaf's entries.
+    BeforeKey,
+    /// The current key may have more entries in the next leaf.
+    InKey,
+}
+
+impl ListWalk {
+    pub(in crate::index::ordered) fn new(keys: &SortedKeys) -> ListWalk {
+        ListWalk {
+            keys: keys.cursor(),
+            from: None,
+        }
+    }
+
+    /// Keys whose entries have all been shown.
+    pub(in crate::index::ordered) fn passed(&self) -> usize {
+        self.keys.passed()
+    }
+
+    fn next_key(&mut self) {
+        self.keys.advance();
+        self.from = None;
+    }
+
+    /// The least entry that has not been shown.
+    fn low(&self) -> Option<Key<'_>> {
+        match &self.from {
+            Some((value, block, _)) => Some((value, *block)),
+            None => Some((self.keys.key()?, 0)),
+        }
+    }
+
+    fn scan_leaf(
+        &mut self,
+        node: &Node<Postings>,
+        budget: &Budget,
+        see: &mut impl FnMut(Key<'_>, &Postings, u16) -> Result<Visit>,
+    ) -> Step<LeafEnd> {
+        let Some(low) = self.low() else {
+            return Ok(LeafEnd::BeforeKey);
+        };
+        let (mut at, mut first_row) = match (node.search(low), &self.from) {
+            (Ok(at), Some((_, _, row))) => (at, *row),
+            (Ok(at) | Err(at), _) => (at, 0),
+        };
+        while at < node.len() {
+            let (value, block) = node.key(at);
+            if self.keys.key().is_some_and(|key| value.starts_with(key)) {
+                let from = std::mem::take(&mut first_row);
+                if let Visit::StopAt(row) = see((value, block), node.item(at), from)? {
+                    self.from = Some((value.to_vec(), block + (row >> 16), row as u16));
+                    return Ok(LeafEnd::Stopped);
+                }
+                at += 1;
+                continue;
+            }
+            self.next_key();
+            pay(budget, INDEX_STEP)?;
+            match self.keys.key() {
+                Some(key) if key <= value => {}
+                Some(key) if !node.is_before((key, 0)) => at = node.rank((key, 0)),
+                _ => return Ok(LeafEnd::BeforeKey),
+            }
+        }
+        Ok(LeafEnd::InKey)
+    }
+}
+
+impl Values {
+    /// Shows each entry with the first of its rows that is to be looked at. True at the end, false if `see` has stopped.
+    /// The units of the entries are for `see` to spend.
+    pub(in crate::index::ordered) fn scan_listed(
+        &self,
+        walk: &mut ListWalk,
+        budget: &Budget,
+        mut see: impl FnMut(Key<'_>, &Postings, u16) -> Result<Visit>,
+    ) -> Step<bool> {
+        while let Some(at) = walk.low().and_then(|low| self.locate(low)) {
+            match walk.scan_leaf(&self.leaf(at)?.node, budget, &mut see)? {
+                LeafEnd::Stopped => return Ok(false),
+                LeafEnd::BeforeKey => {}
+                LeafEnd::InKey => {
+                    let Some((value, block)) = self.after(at).map(|next| self.lower_bound(next))
+                    else {
+                        break;
+                    };
+                    match walk.keys.key().is_some_and(|key| value.starts_with(key)) {
+                        true => walk.from = Some((value.to_vec(), block, 0)),
+                        false => walk.next_key(),
+                    }
+                }
+            }
+            pay(budget, LOOKUP)?;
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,205 @@
+//! Index-only reads: a query that looks up keys in an ordered index, and needs only columns of that index, takes their
+//! values from the entries.
+//!
+//! An entry is that of the applied version of its row. So it is taken only if the row is not in U at that moment. U is
+//! brought up to date in each step, before the index is read. At the end, the rows of U that were not taken before they
+//! changed are tested and read in their visible versions. Each row of the set thus comes exactly once.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use arrow::array::RecordBatch;
+use nodedb_bridge::expression::Input;
+use nodedb_bridge::op::IndexOp;
+use nodedb_bridge::plan::{SetExpr, SetQuery, Source};
+use nodedb_types::arrow_map::BatchBuilder;
+use nodedb_types::{Failure, Result};
+
+use super::changes::Mark;
+use super::columns::{Columns, named};
+use super::context::Context;
+use super::part::{Form, Leaf, Part};
+use super::row_set::{RowSet, RowSetBuilder};
+use super::rows::Rows;
+use crate::index::{self, EntrySink, SharedIndex, step};
+use crate::pace::{BLOCK_OPERATION, INDEX_STEP};
+
+/// The query on each shard, with its index source alone as the set, if that index has all that the query reads. The
+/// other sources are expressions, which the caller tests.
+pub(super) fn parts_of(query: &SetQuery, shards: &[Rc<dyn Rows>]) -> Result<Option<Vec<Part>>> {
+    let Some(at) = query.sole_lookup() else {
+        return Ok(None);
+    };
+    let Source::Index {
+        index,
+        op: op @ IndexOp::Ordered(_),
+    } = &query.sources[at]
+    else {
+        return Ok(None);
+    };
+    let Some(method) = shards.first().and_then(|rows| rows.index(*index)) else {
+        return Ok(None);
+    };
+    // Most indexes cover nothing, and this first test allocates nothing.
+    let covers = |columns: &[usize]| method.borrow().covers(op, columns);
+    if !covers(&[]) || !query.columns_read().is_some_and(|read| covers(&read)) {
+        return Ok(None);
+    }
+    let listed = SetQuery {
+        set: SetExpr::Source(at),
+        ..query.clone()
+    };
+    let wanted = shards.iter();
+    let wanted = wanted.filter(|rows| query.shard.is_none_or(|shard| rows.shard() == shard));
+    let parts = wanted.map(|rows| Part::new(&listed, rows.clone()));
+    let parts = parts.collect::<Result<Vec<_>>>()?;
+    Ok((!parts.is_empty()).then_some(parts))
+}
+
+/// Reads some columns of the rows of [`parts_of`]. A batch may have rows of several shards.
+pub(super) struct Reader<'a> {
+    cx: &'a Context,
+    /// The shards that are not done.
+    parts: &'a [Part],
+    sink: EntrySink,
+    phase: Phase,
+    /// For the rows of U.
+    columns: Columns,
+    /// Rows that were taken from entries.
+    pub(super) from_index: u64,
+    /// Rows that were read.
+    pub(super) fetched: u64,
+}
+
+/// How far the first shard is.
+enum Phase {
+    Start,
+    /// The sink skips U as of this mark.
+    Entries(Mark),
+    /// The blocks of U from this one on, and the rows of the block before that are still to be read.
+    Changed(Option<u16>, Vec<u32>),
+}
+
+impl<'a> Reader<'a> {
+    /// `parts` is not empty. `inputs` are whole columns, none twice.
+    pub(super) fn new(
+        cx: &'a Context,
+        parts: &'a [Part],
+        inputs: &[Input],
+        rows_max: usize,
+    ) -> Result<Reader<'a>> {
+        let collection = &parts[0].collection;
+        Ok(Reader {
+            cx,
+            parts,
+            sink: EntrySink {
+                columns: inputs.iter().map(|input| input.column).collect(),
+                batch: BatchBuilder::new(&named(collection, inputs)?),
+                rows_max,
+                skipped: RowSet::new(),
+                taken: RowSetBuilder::default(),
+            },
+            phase: Phase::Start,
+            columns: Columns::new(collection, inputs)?,
+            from_index: 0,
+            fetched: 0,
+        })
+    }
+
+    /// The next batch, which is not empty.
+    pub(super) async fn next(&mut self) -> Result<Option<RecordBatch>> {
+        while let Some(part) = self.parts.first().filter(|_| !self.sink.is_full()) {
+            self.cx.spend(INDEX_STEP).await?;
+            match std::mem::replace(&mut self.phase, Phase::Start) {
+                Phase::Start => self.start(part).await?,
+                Phase::Entries(mark) => self.read_entries(part, mark).await?,
+                Phase::Changed(from, mut rows) if !rows.is_empty() => {
+                    let piece = &rows[..rows.len().min(self.sink.rows_max)];
+                    let batch = part.columns(self.cx, piece, &mut self.columns).await?;
+                    rows.drain(..batch.num_rows());
+                    self.phase = Phase::Changed(from, rows);
+                    self.fetched += batch.num_rows() as u64;
+                    return Ok(Some(batch));
+                }
+                Phase::Changed(from, _) => self.test_changed(part, from).await?,
+            }
+        }
+        self.from_index += self.sink.batch.rows() as u64;
+        match self.sink.batch.rows() {
+            0 => Ok(None),
+            _ => self.sink.batch.finish().map(Some),
+        }
+    }
+
+    /// Finds U. What changes meanwhile comes after the mark.
+    async fn start(&mut self, part: &Part) -> Result<()> {
+        let (snapshot, mark) = (self.cx.snapshot(), part.rows.mark());
+        self.sink.skipped = RowSet::new();
+        self.sink.taken = RowSetBuilder::default();
+        let mut from = Some(0);
+        while let Some(first) = from
+            && let Some(block) = part.rows.next_changed_block(snapshot, first)?
+        {
+            let changed = part.rows.changed_since(snapshot, block)?;
+            self.sink.skipped.add_block(block, changed);
+            from = block.checked_add(1);
+            self.cx.spend(BLOCK_OPERATION).await?;
+        }
+        self.phase = Phase::Entries(mark);
+        Ok(())
+    }
+
+    async fn read_entries(&mut self, part: &Part, mut mark: Mark) -> Result<()> {
+        let (leaf, method, source) = part.index_source()?;
+        let (cx, sink) = (self.cx, &mut self.sink);
+        let before = sink.batch.rows();
+        let is_over = cx.drive(|turn| {
+            step::poll(turn, || {
+                if part.rows.mark() != mark {
+                    sink.skipped
+                        .union(&part.rows.changed_after(mark, cx.snapshot())?);
+                    mark = part.rows.mark();
+                }
+                let source = &mut source.borrow_mut();
+                method.borrow().read_entries(source, sink, turn.budget)
+            })
+        });
+        let is_over = is_over.await?;
+        leaf.add_to_tally(sink.batch.rows() - before, 0);
+        if is_over && !sink.skipped.is_empty() {
+            sink.skipped.subtract(&sink.taken.finish());
+        }
+        self.phase = match is_over {
+            true => Phase::Changed(Some(0), Vec::new()),
+            false => Phase::Entries(mark),
+        };
+        Ok(())
+    }
+
+    /// Tests the next block of U, or goes on to the next shard.
+    async fn test_changed(&mut self, part: &Part, from: Option<u16>) -> Result<()> {
+        let changed = &self.sink.skipped;
+        let block = from.and_then(|from| changed.next_block(from));
+        let Some((block, rows)) = block.and_then(|block| Some((block, changed.block(block)?)))
+        else {
+            self.parts = &self.parts[1..];
+            return Ok(());
+        };
+        let found = part.visible(self.cx, block, rows).await?;
+        self.phase = Phase::Changed(block.checked_add(1), found.to_surrogates(block));
+        Ok(())
+    }
+}
+
+impl Part {
+    /// The source that is the whole set.
+    fn index_source(&self) -> Result<(&Leaf, &SharedIndex, &RefCell<index::Source>)> {
+        if let SetExpr::Source(at) = self.set
+            && let leaf = self.leaf(at)?
+            && let Form::Index { method, source } = leaf.form()
+        {
+            return Ok((leaf, method, source));
+        }
+        Err(Failure::internal("an index-only read without an index"))
+    }
+}
