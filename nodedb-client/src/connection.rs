@@ -181,9 +181,12 @@ impl Connection {
 
     pub(crate) async fn send(&self, request: &Request) -> Result<Rows> {
         // An older server would end the connection.
-        if self.version < wire::SEARCH_VERSION
-            && matches!(request, Request::Query(query) if query.is_search())
-        {
+        let needed = match request {
+            Request::Query(query) if query.is_search() => wire::SEARCH_VERSION,
+            Request::Fetch(_) => wire::FETCH_VERSION,
+            _ => 0,
+        };
+        if self.version < needed {
             let version = self.version;
             let what = format!("this query in version {version} of the native protocol");
             return Err(Failure::unsupported(what).with_hint("Upgrade the server."));

@@ -54,6 +54,7 @@ mod address;
 mod cell;
 mod channel;
 mod connection;
+mod fetch;
 mod live;
 mod query;
 mod rows;
@@ -67,6 +68,7 @@ use std::sync::Arc;
 
 pub use cell::Cell;
 pub use channel::Channel;
+pub use fetch::{Fetch, FromTree, FromValue, Tree};
 pub use live::{Change, Live};
 pub use nodedb_types::notice::{Level, Notice};
 pub use nodedb_types::wire::Argument;

@@ -44,7 +44,7 @@ use crate::numeric::{DIGITS_MAX, NUMERIC_BYTES, Numeric, OPEN_SCALE};
 use crate::value::DataType;
 
 pub use builder::BatchBuilder;
-pub use portable::{portable, portable_type};
+pub use portable::{portable, portable_type, portable_value};
 pub use read::{bytes, text, value_at};
 
 /// Key of the field metadata that carries a type's spelling.

@@ -198,6 +198,13 @@ pub const IDS_PER_RANGE: u32 = BLOCK_IDS;
 /// Ids whose locations, and whose values in an index, are kept in one array.
 pub const CHUNK_IDS: u32 = 1_024;
 
+/// Levels below the root of a fetch. Each is two levels of subqueries.
+pub const FETCH_DEPTH_MAX: u32 = 8;
+/// Relations of one fetch. Each is a scan and a join of its plan.
+pub const FETCH_RELATIONS_MAX: usize = 64;
+/// Rows that the limits of a fetch may allow, whatever its budget: the related rows are held in memory.
+pub const FETCH_ROWS_MAX: u64 = 1_000_000;
+
 /// Rows that a core evaluates an expression over in one piece.
 pub const EXPRESSION_ROWS_MAX: usize = 256;
 /// Tries of a statement over several shards that met a locked key, before 40001.

@@ -4,8 +4,8 @@ use std::io::{Read, Write};
 use std::time::Duration;
 
 use nodedb_client::{
-    Argument, Change, Client, FacetValue, Query, Ranking, Row, SqlState, Value, eq, text_match,
-    text_match_in,
+    Argument, Change, Client, FacetValue, Fetch, Query, Ranking, Row, SqlState, Tree, Value, eq,
+    text_match, text_match_in,
 };
 use nodedb_types::wire::{self, Done, HEADER_BYTES, Header, Hello, Kind, Writer};
 
@@ -37,6 +37,66 @@ const DOCS: &[&str] = &[
 
 async fn rows(client: &Client, query: Query) -> nodedb_client::Result<Vec<Row>> {
     client.query(query).await?.collect().await
+}
+
+#[tokio::test]
+async fn a_fetch_has_the_rights_and_policies_of_its_caller() {
+    let folder = Folder::new("sdk-fetch");
+    let statements = [
+        "CREATE TYPE mood AS ENUM ('calm', 'glad')",
+        "CREATE TABLE staff (team TEXT, id INT, boss INT, pay NUMERIC, mood mood, v VECTOR(1),
+           PRIMARY KEY (team, id), FOREIGN KEY (team, boss) REFERENCES staff)",
+        "INSERT INTO staff SELECT team, n, nullif(n / 3, 0), n + 0.50, 'glad', ('[' || n || ']')::vector
+           FROM generate_series(1, 40) n, unnest(ARRAY['a', 'b']) team",
+        "CREATE ROLE reader",
+        "GRANT SELECT (team, id, boss) ON staff TO reader",
+        "ALTER TABLE staff ENABLE ROW LEVEL SECURITY",
+        "CREATE POLICY not_five ON staff USING (id <> 5)",
+    ];
+    let (_server, client) = start(&folder, &statements).await;
+    let staff = || Query::over("staff").columns(["id"]);
+    let one = |id: i32| staff().filter(eq("team", "a").and(eq("id", id))).limit(1);
+    let last = || Fetch::from(staff().by_column("id", true).limit(2));
+    let tree = || Fetch::from(one(1)).many("below", last().many("below", last()));
+    fn shown(mut tree: Tree) -> String {
+        let below = tree.many("below").unwrap_or_default();
+        let below: Vec<String> = below.into_iter().map(shown).collect();
+        format!("{}({})", tree.take::<i64>("id").unwrap(), below.join(" "))
+    }
+    let fetched = async |fetch: Fetch| {
+        let trees = client.fetch::<Tree>(fetch).await;
+        trees.map(|mut all| all.remove(0)).map_err(|e| e.code())
+    };
+    let all = fetched(tree()).await.map(shown);
+    assert_eq!(all.as_deref(), Ok("1(5(17() 16()) 4(14() 13()))"));
+
+    let with_boss = |id, boss: Query| Fetch::from(one(id)).one("boss", boss);
+    let mut nine = fetched(with_boss(9, Query::over("staff"))).await.unwrap();
+    let mut boss: Tree = nine.one("boss").unwrap().unwrap();
+    let pay = nodedb_types::text::parse("3.50", &nodedb_types::DataType::Numeric(None));
+    assert_eq!(boss.take::<Value>("pay").unwrap(), pay.unwrap());
+    assert_eq!(boss.take::<String>("mood").unwrap(), "glad");
+    assert_eq!(boss.take::<Vec<f32>>("v").unwrap(), [3.0]);
+    let mismatch = boss.take::<bool>("id").unwrap_err();
+    assert_eq!(mismatch.code(), SqlState::DatatypeMismatch);
+    let nearest = staff().nearest("v", "<->", vec![4.2], "d").limit(2);
+    let ranked = fetched(Fetch::from(one(1)).many("below", nearest)).await;
+    assert_eq!(ranked.map(shown).as_deref(), Ok("1(4() 5())"));
+
+    let over = Err(SqlState::ProgramLimitExceeded);
+    assert_eq!(fetched(tree().budget(1, 100)).await, over);
+    assert_eq!(fetched(tree().budget(2, 6)).await, over);
+    assert_eq!(fetched(tree().many("all", staff())).await, over);
+    let unknown = fetched(tree().many("other", last().via("pay"))).await;
+    assert_eq!(unknown, Err(SqlState::UndefinedObject));
+
+    client.execute("SET ROLE reader", &[]).await.unwrap();
+    let visible = fetched(tree().budget(2, 7)).await.map(shown);
+    assert_eq!(visible.as_deref(), Ok("1(4(14() 13()) 3(11() 10()))"));
+    let mut fifteen = fetched(with_boss(15, staff())).await.unwrap();
+    assert_eq!(fifteen.one::<Tree>("boss").unwrap(), None);
+    let denied = fetched(with_boss(9, Query::over("staff"))).await;
+    assert_eq!(denied, Err(SqlState::InsufficientPrivilege));
 }
 
 #[tokio::test]

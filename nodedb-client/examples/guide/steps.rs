@@ -1,6 +1,6 @@
 //! What the SDK's guide shows; a test of the server runs it and compares it with the guide.
 
-use nodedb_client::{Change, Client, Result, SqlState, Value};
+use nodedb_client::{Change, Client, Fetch, FromTree, Result, SqlState, Tree, Value};
 use nodedb_client::{Query, Ranking, eq, is_null, not, st_dwithin, text_match};
 
 /// Everything, in the order of the guide, over a server without a collection `notes`.
@@ -9,6 +9,7 @@ pub async fn run(client: &Client) -> Result<()> {
     keys(client).await?;
     sets(client).await?;
     search(client).await?;
+    related_rows(client).await?;
     streams_of_rows(client).await?;
     change_streams(client).await?;
     topics(client).await?;
@@ -115,6 +116,61 @@ async fn search(client: &Client) -> Result<()> {
 
     let steps = client.explain_why(vec![2i64.into()], search).await?;
     assert_eq!(steps.last().and_then(|result| result.rank), Some(3));
+    Ok(())
+}
+
+struct Author {
+    name: String,
+    books: Vec<Book>,
+}
+
+struct Book {
+    title: String,
+    translator: Option<String>,
+}
+
+impl FromTree for Author {
+    fn from_tree(mut row: Tree) -> Result<Author> {
+        let (name, books) = (row.take("name")?, row.many("books")?);
+        Ok(Author { name, books })
+    }
+}
+
+impl FromTree for Book {
+    fn from_tree(mut row: Tree) -> Result<Book> {
+        let translator: Option<Tree> = row.one("translator")?;
+        Ok(Book {
+            title: row.take("title")?,
+            translator: translator.map(|mut row| row.take("name")).transpose()?,
+        })
+    }
+}
+
+async fn related_rows(client: &Client) -> Result<()> {
+    for sql in [
+        "CREATE TABLE authors (id INT PRIMARY KEY, name TEXT)",
+        "CREATE TABLE books (id INT PRIMARY KEY, title TEXT, year INT,
+           author INT REFERENCES authors, translator INT REFERENCES authors)",
+        "INSERT INTO authors VALUES (1, 'Ada'), (2, 'Mary')",
+        "INSERT INTO books VALUES (1, 'Flight', 1828, 1, NULL), (2, 'Engines', 1843, 1, 2)",
+    ] {
+        client.execute(sql, &[]).await?;
+    }
+
+    let newest = Query::over("books").by_column("year", true).limit(2);
+    let translator = Fetch::from(Query::over("authors").columns(["name"]));
+    let books = Fetch::from(newest)
+        .via("author")
+        .one("translator", translator.via("translator"));
+    let first = Query::over("authors").by_key(false).limit(10);
+
+    let authors: Vec<Author> = client
+        .fetch(Fetch::from(first).many("books", books))
+        .await?;
+    assert_eq!(authors[0].name, "Ada");
+    assert_eq!(authors[0].books[0].title, "Engines");
+    assert_eq!(authors[0].books[0].translator.as_deref(), Some("Mary"));
+    assert!(authors[1].books.is_empty());
     Ok(())
 }
 

@@ -474,9 +474,16 @@ async fn prepare(
                 params,
             )
         }
-        (request, Some(collection)) => {
-            let native = statement::native(request, &collection)?
-                .ok_or_else(|| Failure::internal("a native request without a statement"))?;
+        (request, collection) => {
+            let native = match (request, collection) {
+                (Request::Fetch(fetch), _) => {
+                    Some(statement::fetch(*fetch, &|name| lookup(session, name))?)
+                }
+                (request, Some(collection)) => statement::native(request, &collection)?,
+                (_, None) => None,
+            };
+            let native =
+                native.ok_or_else(|| Failure::internal("a native request without a statement"))?;
             let hints = native.hints();
             (
                 session
@@ -485,7 +492,6 @@ async fn prepare(
                 native.values,
             )
         }
-        (_, None) => return Err(Failure::internal("a native request without a collection")),
     };
     if values.len() != prepared.parameters.len() {
         return Err(Failure::new(

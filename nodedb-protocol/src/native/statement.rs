@@ -4,6 +4,7 @@
 //! request: the parts are put into a copy of a fixed tree. From there on all protocols share one binder, one plan
 //! cache and one executor (P3).
 
+mod fetch;
 mod search;
 
 use std::sync::{Arc, LazyLock};
@@ -22,6 +23,7 @@ use sqlparser::ast::{
     Value as Literal,
 };
 
+pub(super) use fetch::fetch;
 use nodedb_sql::name::written;
 use nodedb_sql::{print, sql};
 pub(super) use search::accuracy;
@@ -85,11 +87,12 @@ fn fit_one(value: Value, data_type: &DataType) -> Result<Value> {
     }
 }
 
-/// The statement of a request that names a collection. `None` for the others.
+/// The statement of a request that names one collection. `None` for the others.
 pub(super) fn native(request: Request, collection: &Collection) -> Result<Option<Native>> {
-    let mut build = Builder { values: Vec::new() };
+    let mut build = Builder::default();
     let statement = match request {
         Request::Sql { .. }
+        | Request::Fetch(_)
         | Request::Ping
         | Request::Begin
         | Request::Commit
@@ -106,17 +109,14 @@ pub(super) fn native(request: Request, collection: &Collection) -> Result<Option
             }
         }
     };
-    // This text is never parsed. The NUL keeps it apart from the texts of clients.
-    let shape = format!("\0{}", print::text(&statement));
-    Ok(Some(Native {
-        shape,
-        statement,
-        values: build.values,
-    }))
+    Ok(Some(build.finish(statement)))
 }
 
+#[derive(Default)]
 struct Builder {
     values: Vec<Value>,
+    /// What the table is called in a statement that has several. Its columns are then qualified.
+    alias: Option<String>,
 }
 
 fn name(text: &str) -> Ident {
@@ -160,6 +160,31 @@ fn check_key(collection: &Collection) -> Result<()> {
 }
 
 impl Builder {
+    fn finish(self, statement: Statement) -> Native {
+        // This text is never parsed. The NUL keeps it apart from the texts of clients.
+        let shape = format!("\0{}", print::text(&statement));
+        Native {
+            shape,
+            statement,
+            values: self.values,
+        }
+    }
+
+    fn column(&self, text: &str) -> Expr {
+        match &self.alias {
+            Some(alias) => Expr::CompoundIdentifier(vec![name(alias), name(text)]),
+            None => column(text),
+        }
+    }
+
+    fn projection(&self, columns: &[String]) -> Vec<SelectItem> {
+        if columns.is_empty() {
+            return vec![SelectItem::Wildcard(Default::default())];
+        }
+        let item = |text: &String| SelectItem::UnnamedExpr(self.column(text));
+        columns.iter().map(item).collect()
+    }
+
     fn parameter(&mut self, value: Value) -> Expr {
         self.values.push(value);
         Expr::Value(Literal::Placeholder(format!("${}", self.values.len())).with_empty_span())
@@ -188,7 +213,7 @@ impl Builder {
         let filter = self.keys(collection, keys)?;
         select(
             &collection.name,
-            projection(columns),
+            self.projection(columns),
             Some(filter),
             None,
             None,
@@ -296,7 +321,7 @@ impl Builder {
             .filter
             .map(|term| self.term(collection, term))
             .transpose()?;
-        let mut items = projection(&query.columns);
+        let mut items = self.projection(&query.columns);
         // A count has no other columns, so their values must not become parameters.
         for (alias, computed) in query.options.computed.into_iter().filter(|_| !query.count) {
             items.push(SelectItem::ExprWithAlias {
@@ -314,8 +339,8 @@ impl Builder {
         let order = match query.order {
             Order::Any => None,
             _ if query.count => None,
-            Order::Key { descending } => Some(order_by(column(key_of(table)?), descending)),
-            Order::Column { name, descending } => Some(order_by(column(&name), descending)),
+            Order::Key { descending } => Some(order_by(self.column(key_of(table)?), descending)),
+            Order::Column { name, descending } => Some(order_by(self.column(&name), descending)),
             Order::Rank {
                 name: rank,
                 arguments,
@@ -383,9 +408,9 @@ impl Builder {
         let mut arguments: Vec<Expr> = arguments
             .into_iter()
             .map(|argument| match argument {
-                Argument::Column(text) => column(&text),
+                Argument::Column(text) => self.column(&text),
                 Argument::Value(value) => self.parameter(value),
-                Argument::Collection => column(collection),
+                Argument::Collection => column(self.alias.as_deref().unwrap_or(collection)),
             })
             .collect();
         let operator = match called {
@@ -469,16 +494,6 @@ fn order_by(expr: Expr, descending: bool) -> OrderBy {
         kind: OrderByKind::Expressions(vec![term]),
         interpolate: None,
     }
-}
-
-fn projection(columns: &[String]) -> Vec<SelectItem> {
-    if columns.is_empty() {
-        return vec![SelectItem::Wildcard(Default::default())];
-    }
-    columns
-        .iter()
-        .map(|c| SelectItem::UnnamedExpr(column(c)))
-        .collect()
 }
 
 fn function(called: &str, args: Vec<FunctionArg>) -> Expr {

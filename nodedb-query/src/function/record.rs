@@ -2,13 +2,14 @@
 
 use std::cmp::Ordering;
 
+use nodedb_types::arrow_map::portable_value;
 use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::json::JSON;
 use nodedb_types::datatype::table::pseudo::RECORD;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::json::{moment_in, write_fields};
 use nodedb_types::value::{Array, Element, Record};
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, text, wire};
 
 use super::compare::{order, require_comparison};
 use super::zone::session;
@@ -112,7 +113,23 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Record(row), Value::Bool(pretty) => to_json(row, *pretty)),
         "the same, with a line for each member if true",
     ),
+    row(
+        "ndb_native_row",
+        &[ANY_ROW],
+        DataType::Bytea,
+        |v| arguments!(v, Value::Record(row) => to_native(row)),
+        "the names and values of the fields in the native protocol's form, for the SDK's `fetch`",
+    ),
 ];
+
+fn to_native(row: &Record) -> Result<Value> {
+    let fields = row.fields();
+    let values = row.values()?.into_iter().zip(fields.iter());
+    let values = values.map(|(value, field)| portable_value(value, field.data_type));
+    let values = values.collect::<Result<Vec<_>>>()?;
+    let names = fields.iter().map(|field| field.name.as_str());
+    Ok(Value::Bytea(wire::encode_row(names.zip(&values))))
+}
 
 fn with_part(whole: Value, of: DataType, path: &[Value], part: &Value) -> Result<Value> {
     let (at, rest) = match path {

@@ -28,13 +28,18 @@ pub fn portable(array: &dyn ArrowArray, data_type: DataType) -> Result<ArrayRef>
     let mut builder = BatchBuilder::new(&[(String::new(), to)]);
     for row in 0..array.len() {
         let value = value_at(array, row, &data_type)?;
-        match data_type.needs_definition() {
-            true => builder.push_value(0, &converted(value, to)?)?,
-            false => builder.push_value(0, &value)?,
-        }
+        builder.push_value(0, &portable_value(value, data_type)?)?;
         builder.end_row();
     }
     Ok(builder.finish()?.column(0).clone())
+}
+
+/// A value of a type as one of its [`portable_type`].
+pub fn portable_value(value: Value, data_type: DataType) -> Result<Value> {
+    match data_type.needs_definition() {
+        true => converted(value, portable_type(data_type)),
+        false => Ok(value),
+    }
 }
 
 fn converted(value: Value, to: DataType) -> Result<Value> {

@@ -1,6 +1,7 @@
 //! The requests and replies of the native protocol.
 
 use super::codec::{Reader, Writer};
+use super::fetch::Fetch;
 use super::search::{Fusion, SearchOptions};
 use super::{MAGIC, violation};
 use crate::{Failure, Result, SqlState, Value};
@@ -127,6 +128,8 @@ pub enum Request {
         keys: Vec<Value>,
     },
     Query(SetQuery),
+    /// Rows with their related rows.
+    Fetch(Box<Fetch>),
     Ping,
     /// Begins a transaction: the requests that follow on the connection are part of it.
     Begin,
@@ -270,7 +273,7 @@ impl SetQuery {
         matches!(self.order, Order::Fusion(_)) || self.options != SearchOptions::default()
     }
 
-    fn write(&self, w: &mut Writer) {
+    pub(super) fn write(&self, w: &mut Writer) {
         w.text(&self.collection);
         w.option(self.filter.as_ref(), write_term);
         match &self.order {
@@ -301,7 +304,7 @@ impl SetQuery {
         w.bool(self.count);
     }
 
-    fn read(r: &mut Reader<'_>) -> Result<SetQuery> {
+    pub(super) fn read(r: &mut Reader<'_>) -> Result<SetQuery> {
         Ok(SetQuery {
             collection: r.text()?,
             filter: r.option(|r| read_term(r, 0))?,
@@ -382,6 +385,10 @@ impl Request {
                 w.u8(4);
                 query.write(w);
             }
+            Request::Fetch(fetch) => {
+                w.u8(10);
+                fetch.write(w);
+            }
             Request::Ping => w.u8(5),
             Request::Begin => w.u8(6),
             Request::Commit => w.u8(7),
@@ -420,6 +427,7 @@ impl Request {
                 query.options = SearchOptions::read(&mut r)?;
                 Request::Query(query)
             }
+            10 => Request::Fetch(Box::new(Fetch::read(&mut r)?)),
             _ => return Err(violation("a request of unknown kind")),
         };
         r.finish()?;

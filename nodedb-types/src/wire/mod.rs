@@ -19,10 +19,12 @@
 //! with bytes that have arrived.
 
 mod codec;
+mod fetch;
 mod message;
 mod search;
 
 pub use codec::{Reader, Writer};
+pub use fetch::{Budget, Fetch, Level, Relation, decode_row, encode_row};
 pub use message::{Argument, Challenge, Done, Hello, Login, Order, Request, Row, SetQuery, Term};
 pub use search::{Accuracy, Computed, Fusion, Ranking, SearchOptions};
 
@@ -33,7 +35,9 @@ pub const MAGIC: u32 = u32::from_le_bytes(*b"NDB1");
 /// The protocol's name in a TLS handshake (ALPN).
 pub const ALPN: &[u8] = b"ndb";
 /// The version spoken by this build.
-pub const VERSION: u16 = 4;
+pub const VERSION: u16 = 5;
+/// From this version on there is the request [`Fetch`].
+pub const FETCH_VERSION: u16 = 5;
 /// From this version on a set query can have a [`Fusion`] and [`SearchOptions`].
 pub const SEARCH_VERSION: u16 = 4;
 /// From this version on clients get notices.

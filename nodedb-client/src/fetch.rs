@@ -1,0 +1,212 @@
+//! A tree of related rows in one round trip: the request that follows foreign keys, and its typed answer.
+
+use nodedb_types::wire::{self, Budget, Level, Relation, Request};
+use nodedb_types::{Failure, Result, SqlState, Value};
+
+use crate::{Channel, Query};
+
+/// The budget of a fetch that names none.
+const BUDGET: Budget = Budget {
+    depth: 4,
+    rows: 10_000,
+};
+
+/// The rows of a query, and the related rows that are fetched for each of them.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Fetch {
+    level: Level,
+    via: Option<String>,
+    budget: Budget,
+}
+
+impl From<Query> for Fetch {
+    fn from(query: Query) -> Fetch {
+        Fetch {
+            level: Level {
+                query: query.into_wire(),
+                relations: Vec::new(),
+            },
+            via: None,
+            budget: BUDGET,
+        }
+    }
+}
+
+impl Fetch {
+    /// Adds the rows that refer to each row by a foreign key. Their filter, order and limit apply to each row apart.
+    pub fn many(self, name: &str, rows: impl Into<Fetch>) -> Fetch {
+        self.with(name, true, rows.into())
+    }
+
+    /// Adds the row to which each row refers by a foreign key, if that row meets the filter.
+    pub fn one(self, name: &str, row: impl Into<Fetch>) -> Fetch {
+        self.with(name, false, row.into())
+    }
+
+    /// Says which foreign key leads to these rows, if there are several: by its name, or by a referring column.
+    pub fn via(mut self, foreign_key: &str) -> Fetch {
+        self.via = Some(foreign_key.to_owned());
+        self
+    }
+
+    /// The most levels below the root, and the most rows that the limits of all levels may allow together. The default
+    /// is 4 levels and 10,000 rows. Only the root's budget counts.
+    pub fn budget(mut self, depth: u32, rows: u64) -> Fetch {
+        self.budget = Budget { depth, rows };
+        self
+    }
+
+    fn with(mut self, name: &str, is_many: bool, related: Fetch) -> Fetch {
+        self.level.relations.push(Relation {
+            name: name.to_owned(),
+            is_many,
+            via: related.via,
+            level: related.level,
+        });
+        self
+    }
+}
+
+/// A row with its related rows.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Tree {
+    cells: Vec<(String, Value)>,
+    relations: Vec<(String, Vec<Tree>)>,
+}
+
+fn malformed() -> Failure {
+    let message = "a fetch came back with other columns";
+    Failure::new(SqlState::ProtocolViolation, message)
+}
+
+/// Takes the first item with a name out of a list.
+fn take_named<T>(list: &mut Vec<(String, T)>, name: &str, what: &str) -> Result<T> {
+    let at = list.iter().position(|(known, _)| known == name);
+    let missing = || format!("the row has no {what} \"{name}\"");
+    let at = at.ok_or_else(|| Failure::new(SqlState::UndefinedColumn, missing()))?;
+    Ok(list.remove(at).1)
+}
+
+impl Tree {
+    fn new(mut cells: wire::Row, level: &Level) -> Result<Tree> {
+        let own = cells.len().checked_sub(level.relations.len());
+        let arrays = cells.split_off(own.ok_or_else(malformed)?);
+        let mut relations = Vec::with_capacity(arrays.len());
+        for ((_, array), relation) in arrays.into_iter().zip(&level.relations) {
+            let Value::Array(array) = array else {
+                return Err(malformed());
+            };
+            let rows = array.items()?.into_iter().map(|item| match item {
+                Value::Bytea(bytes) => Tree::new(wire::decode_row(&bytes)?, &relation.level),
+                _ => Err(malformed()),
+            });
+            relations.push((relation.name.clone(), rows.collect::<Result<_>>()?));
+        }
+        Ok(Tree { cells, relations })
+    }
+
+    /// The names and values of its columns.
+    pub fn cells(&self) -> &[(String, Value)] {
+        &self.cells
+    }
+
+    /// Takes the value of a column out. Fails with 42703 if there is none, and with 42804 if it is of another type.
+    pub fn take<T: FromValue>(&mut self, column: &str) -> Result<T> {
+        let value = take_named(&mut self.cells, column, "column")?;
+        T::from_value(value).ok_or_else(|| {
+            let wanted = std::any::type_name::<T>();
+            let message = format!("the value of \"{column}\" is no {wanted}");
+            Failure::new(SqlState::DatatypeMismatch, message)
+        })
+    }
+
+    /// Takes the rows of a relation out, in their order.
+    pub fn many<T: FromTree>(&mut self, relation: &str) -> Result<Vec<T>> {
+        let rows = take_named(&mut self.relations, relation, "relation")?;
+        rows.into_iter().map(T::from_tree).collect()
+    }
+
+    /// The same for a relation with one row. `None` if the key is NULL, or a filter or a policy leaves the row out.
+    pub fn one<T: FromTree>(&mut self, relation: &str) -> Result<Option<T>> {
+        Ok(self.many(relation)?.into_iter().next())
+    }
+}
+
+/// A type that is made of a fetched row.
+pub trait FromTree: Sized {
+    fn from_tree(tree: Tree) -> Result<Self>;
+}
+
+impl FromTree for Tree {
+    fn from_tree(tree: Tree) -> Result<Tree> {
+        Ok(tree)
+    }
+}
+
+/// A Rust type that holds the values of SQL types without loss. Only `Option` and [`Value`] take NULL.
+pub trait FromValue: Sized {
+    fn from_value(value: Value) -> Option<Self>;
+}
+
+impl FromValue for Value {
+    fn from_value(value: Value) -> Option<Value> {
+        Some(value)
+    }
+}
+
+impl<T: FromValue> FromValue for Option<T> {
+    fn from_value(value: Value) -> Option<Option<T>> {
+        match value {
+            Value::Null => Some(None),
+            value => T::from_value(value).map(Some),
+        }
+    }
+}
+
+macro_rules! from_value {
+    ($($to:ty: $($variant:ident)|+),+ $(,)?) => {$(
+        impl FromValue for $to {
+            fn from_value(value: Value) -> Option<$to> {
+                match value {
+                    $(Value::$variant(inner) => Some(inner.into()),)+
+                    _ => None,
+                }
+            }
+        }
+    )+};
+}
+
+from_value! {
+    bool: Bool,
+    i16: Int2,
+    i32: Int2 | Int4,
+    i64: Int2 | Int4 | Int8,
+    f32: Float4,
+    f64: Float4 | Float8,
+    String: Text | Jsonb,
+    Vec<u8>: Bytea,
+    Vec<f32>: Vector,
+}
+
+impl Channel {
+    /// Runs a fetch as one statement. Fails with 54000 if it could exceed its budget: the root and each relation with
+    /// many rows need a limit.
+    pub async fn fetch<T: FromTree>(&self, fetch: impl Into<Fetch>) -> Result<Vec<T>> {
+        let Fetch { level, budget, .. } = fetch.into();
+        let request = wire::Fetch {
+            root: level.clone(),
+            budget,
+        };
+        // The server ends a connection whose request is too deep to be decoded.
+        request.check_budget()?;
+        let request = Request::Fetch(Box::new(request));
+        let mut rows = self.connection.send(&request).await?;
+        let mut trees = Vec::new();
+        while let Some(row) = rows.next().await? {
+            let names = row.columns().iter().map(|(name, _)| name.clone());
+            let cells = names.zip(row.values().iter().cloned()).collect();
+            trees.push(T::from_tree(Tree::new(cells, &level)?)?);
+        }
+        Ok(trees)
+    }
+}
