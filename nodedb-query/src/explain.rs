@@ -2,6 +2,7 @@
 
 mod names;
 mod tree;
+mod walk;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

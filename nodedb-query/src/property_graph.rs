@@ -79,6 +79,16 @@ impl PropertyGraph {
         element.ends.map_or([0, 0], widths)
     }
 
+    /// The types of the columns of an element's key.
+    pub(crate) fn key_types(&self, element: usize) -> Vec<DataType> {
+        let width = |e: &Element| {
+            e.key_width + self.end_widths(e).iter().sum::<usize>() + e.properties.len()
+        };
+        let start: usize = self.elements[..element].iter().map(width).sum();
+        let columns = &self.view.columns[start..start + self.elements[element].key_width];
+        columns.iter().map(|(_, data_type)| *data_type).collect()
+    }
+
     /// The type of a property. It is the same in all element tables, but for lengths and digits.
     pub fn property_type(&self, name: &str) -> Option<DataType> {
         let mut start = 0;

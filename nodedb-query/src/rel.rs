@@ -9,6 +9,8 @@
 //! planner only. With `Shared` the tree is a graph: the parts that several operators read lie beside
 //! it ([`crate::planner::Graph`]).
 
+pub(crate) mod walk;
+
 use std::fmt;
 use std::sync::Arc;
 
@@ -116,6 +118,8 @@ pub(crate) enum Rel {
         name: String,
         columns: Vec<(ColumnId, DataType)>,
     },
+    /// The paths of a quantified edge pattern.
+    Walk(Box<walk::Walk>),
     /// Every row of the input once for each value of its functions that give rows; where one gives
     /// fewer values than another it is NULL.
     Expand {
@@ -501,6 +505,7 @@ impl Rel {
             }
             Rel::Recursive { start, step, .. } => vec![start, step],
             Rel::Algorithm { inputs, .. } => inputs.iter().collect(),
+            Rel::Walk(walk) => walk.inputs(),
         }
     }
 
@@ -528,6 +533,7 @@ impl Rel {
             }
             Rel::Recursive { start, step, .. } => vec![start, step],
             Rel::Algorithm { inputs, .. } => inputs.iter_mut().collect(),
+            Rel::Walk(walk) => walk.inputs_mut(),
         }
     }
 
@@ -545,6 +551,7 @@ impl Rel {
             | Rel::SetOperation { .. }
             | Rel::Recursive { .. } => Vec::new(),
             Rel::Values { rows, .. } => rows.iter().flatten().collect(),
+            Rel::Walk(walk) => std::iter::once(&walk.min).chain(&walk.max).collect(),
             Rel::Filter { predicate, .. } => vec![predicate],
             Rel::Project { expressions, .. } => expressions.iter().map(|(_, e)| e).collect(),
             Rel::Join { on, .. } => vec![on],
@@ -579,6 +586,7 @@ impl Rel {
             Rel::Virtual { .. } | Rel::Working { .. } | Rel::Shared { .. } => Vec::new(),
             Rel::SetOperation { .. } | Rel::Recursive { .. } => Vec::new(),
             Rel::Values { rows, .. } => rows.iter_mut().flatten().collect(),
+            Rel::Walk(walk) => [&mut walk.min].into_iter().chain(&mut walk.max).collect(),
             Rel::Filter { predicate, .. } => vec![predicate],
             Rel::Project { expressions, .. } => expressions.iter_mut().map(|(_, e)| e).collect(),
             Rel::Join { on, .. } => vec![on],
@@ -654,6 +662,7 @@ impl Rel {
             | Rel::Recursive { columns, .. }
             | Rel::Shared { columns, .. }
             | Rel::Working { columns, .. } => columns.clone(),
+            Rel::Walk(walk) => walk.columns(),
             Rel::Filter { input, .. }
             | Rel::Sort { input, .. }
             | Rel::Limit { input, .. }

@@ -198,6 +198,9 @@ impl Dialect for NodeDialect {
             parser.advance_token();
             return Some(Ok(self.trees[at].clone()));
         }
+        if let Some(argument) = crate::graph_table::argument(parser) {
+            return Some(argument);
+        }
         let other = self.prec_value(Precedence::PgOther);
         let (op, precedence) = match &parser.peek_token_ref().token {
             Token::Plus => (UnaryOperator::Plus, SIGN_PRECEDENCE),

@@ -17,6 +17,9 @@
 //! | `UNSET field` | the assigned value | [`is_unset`] |
 //! | `VARIADIC` before an argument | the argument | [`variadic`] |
 //! | `EXPLAIN WHY key` | an option of sqlparser's `EXPLAIN` | [`explained_row`] |
+//! | `GRAPH_TABLE (… MATCH …)` | the argument of a function in `FROM` | [`graph_table`] |
+
+mod pattern;
 
 use sqlparser::ast::{
     self, ConflictTarget, Expr, FunctionArg, FunctionArgExpr, FunctionArgOperator, Ident,
@@ -25,6 +28,9 @@ use sqlparser::ast::{
 use sqlparser::tokenizer::Token;
 
 use crate::name::{ident, lowered};
+
+pub use pattern::graph_table;
+pub(crate) use pattern::graph_table_argument;
 
 const TAG_QUOTE: char = '`';
 
@@ -41,6 +47,7 @@ pub(crate) enum Tag {
     Arbiter,
     Unset,
     Variadic,
+    GraphTable,
     Subscript,
     Why,
 }
@@ -59,6 +66,7 @@ impl Tag {
             Tag::Arbiter => "ON CONFLICT",
             Tag::Unset => "UNSET",
             Tag::Variadic => "VARIADIC",
+            Tag::GraphTable => "MATCH",
             Tag::Subscript => "[]",
             Tag::Why => "WHY",
         }

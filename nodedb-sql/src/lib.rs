@@ -15,6 +15,7 @@ mod data_type;
 mod dialect;
 pub mod extension;
 mod grammar;
+pub mod graph_table;
 pub mod limits;
 pub mod name;
 mod object;

@@ -5,7 +5,7 @@ import shutil
 from dataclasses import dataclass
 from typing import Callable
 
-from . import attacks, consumers, escalations, firings, queries, topics, writes
+from . import attacks, consumers, escalations, firings, graphs, queries, topics, writes
 from .connection import GUEST, OWNER, SUPERUSER, Difference
 from .draw import Statement
 from .live import Subscriber
@@ -39,6 +39,7 @@ CATALOG = [
     "SELECT extname FROM pg_extension",
     "SELECT name, collection, retention_bytes FROM ndb_streams",
     *topics.CATALOG,
+    *graphs.CATALOG,
 ]
 
 
@@ -198,6 +199,7 @@ CHECKS = [
     Check(consumers.check),
     Check(topics.same_from_topic),
     Check(topics.same_from_snapshot),
+    Check(graphs.same_from_graph),
     Check(attacks.attack),
     Check(escalations.escalate),
     Check(same_after_dump, is_slow=True),

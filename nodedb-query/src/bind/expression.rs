@@ -241,6 +241,7 @@ impl Binder<'_> {
             E::Function(function) if let Some(call) = self.with_whole_rows(function) => {
                 self.expr(&call)
             }
+            E::Function(function) if let Some(value) = self.path_call(function)? => Ok(value),
             E::Function(function) if is_row_call(function) => self.row_constructor(e),
             E::Function(function) => self.function(function),
             E::Case {

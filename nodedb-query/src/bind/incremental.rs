@@ -241,6 +241,7 @@ fn check<'r>(rel: &'r Rel, scans: &mut Vec<&'r Scan>, digest: &mut DefaultHasher
         Rel::Expand { .. } | Rel::Series { .. } => return Err(refused("a set-returning function")),
         Rel::Algorithm { .. } => return Err(refused("a graph algorithm")),
         Rel::Virtual { .. } => return Err(refused("a system table or a file")),
+        Rel::Walk(_) => return Err(refused("a quantified graph pattern")),
         _ => return Err(refused("a recursive query")),
     }
     let mut inputs = rel.inputs().into_iter();

@@ -24,6 +24,7 @@ mod extension;
 mod frame;
 mod from;
 mod gaps;
+mod graph_table;
 mod highlight;
 mod incremental;
 mod lock;

@@ -203,7 +203,7 @@ impl Binder<'_> {
         Ok(call(&ROW, arguments, returns))
     }
 
-    fn anonymous_row(&mut self, fields: Vec<(String, Expr)>) -> Result<Expr> {
+    pub(super) fn anonymous_row(&mut self, fields: Vec<(String, Expr)>) -> Result<Expr> {
         let types = fields.iter();
         let of =
             RowType::anonymous(types.map(|(name, e)| (name.clone(), field_type(e.data_type()))))?;

@@ -191,6 +191,9 @@ impl Binder<'_> {
         with_ordinality: bool,
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
+        if let Some(pattern) = super::graph_table::written_in(arguments) {
+            return self.graph_table(&pattern, with_ordinality, alias);
+        }
         if let Some(bound) = self.routine_relation(name, arguments, with_ordinality, alias)? {
             return Ok(bound);
         }

@@ -30,7 +30,7 @@ pub(super) fn type_of_key(data_type: &DataType) -> Arrow {
 }
 
 /// Whether [`of`] changes nothing.
-pub(super) fn is_its_key(data_type: DataType) -> bool {
+pub(crate) fn is_its_key(data_type: DataType) -> bool {
     let has_form = matches!(
         data_type,
         DataType::Interval

@@ -49,6 +49,7 @@ mod stream;
 mod temporary;
 mod threads;
 mod variance;
+mod walk;
 mod window;
 
 use std::sync::{Arc, Mutex, OnceLock};
@@ -66,6 +67,7 @@ use crate::plan::Environment;
 use crate::routine::Routines;
 
 pub(crate) use join::uses_tree;
+pub(crate) use key::is_its_key;
 pub use outline::Outline;
 pub use temporary::{TemporaryFiles, TemporaryFilesConfig};
 pub use threads::{Executor, ExecutorConfig, RowStream};

@@ -5,6 +5,7 @@
 //! count, is sent to the cores as a whole. Other scans take the conditions that the cores can test.
 
 mod sides;
+mod walk;
 
 use std::sync::Arc;
 
@@ -225,9 +226,8 @@ impl Physical {
                 compare,
                 ..
             } => {
-                let inner = of_inputs(rel, wanted);
                 let left = self.input(rel, wanted, filters)?;
-                let right = self.rel(right, &inner[1])?;
+                let right = self.rel(right, &of_inputs(rel, wanted)[1])?;
                 marked(left, right, *column, on.clone(), compare)
             }
             Rel::Aggregate {
@@ -352,6 +352,7 @@ impl Physical {
                     columns: columns.clone(),
                 })
             }
+            Rel::Walk(walk) => self.walk(walk, wanted),
             Rel::Shared { part, columns } => self.shared(*part, columns),
             Rel::Virtual { table, columns } => {
                 let types = table.table.columns();

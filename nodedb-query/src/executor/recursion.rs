@@ -50,7 +50,7 @@ impl Working {
         dependents.push(Arc::downgrade(part));
     }
 
-    fn set(&self, rows: Vec<RecordBatch>) {
+    pub(super) fn set(&self, rows: Vec<RecordBatch>) {
         *self.rows.lock().unwrap_or_else(PoisonError::into_inner) = rows;
         let dependents = self
             .dependents

@@ -126,6 +126,16 @@ impl Names {
                     self.set(*id, self.get(*own));
                 }
             }
+            Rel::Walk(walk) => {
+                for end in &walk.ends {
+                    for (id, _) in &end.columns {
+                        self.set(*id, format!("the walk's key of ({})", end.name));
+                    }
+                }
+                self.number("walk.", &walk.arrays);
+                self.set(walk.length, "walk.length".to_owned());
+                self.set(walk.cost, "walk.cost".to_owned());
+            }
             Rel::Values { columns, .. } => self.number("", columns),
             Rel::Recursive { name, columns, .. } | Rel::Working { name, columns } => {
                 self.number(&format!("{name}."), columns);

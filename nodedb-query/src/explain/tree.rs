@@ -164,6 +164,7 @@ impl Lines<'_> {
             }
             Rel::Recursive { name, .. } => self.node(depth, format!("Recursive {name}")),
             Rel::Working { name, .. } => self.node(depth, format!("Working Table {name}")),
+            Rel::Walk(walk) => self.walk(walk, &tree.names, wanted, depth),
             Rel::Expand { .. } => self.node(depth, "ProjectSet".to_owned()),
             Rel::Algorithm { call, .. } => {
                 let (name, graph) = (call.algorithm.name, &call.graph);

@@ -29,6 +29,7 @@ pub(crate) mod notification;
 mod null;
 mod number_template;
 mod patch;
+pub(crate) mod path;
 mod pattern;
 pub(crate) mod populate;
 mod posix;

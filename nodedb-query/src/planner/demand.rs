@@ -63,6 +63,7 @@ pub(crate) fn of_inputs(rel: &Rel, wanted: &Wanted) -> Vec<Wanted> {
         } => [left, right]
             .map(|side| side.columns().into_iter().map(|c| c.0).collect())
             .into(),
+        Rel::Walk(walk) => walk.wanted_of_inputs(wanted),
         Rel::Window { calls, .. } => {
             let mut inner = wanted.clone();
             for (id, call) in calls {

@@ -82,6 +82,21 @@ impl Domains {
                     }
                 }
             }
+            // Its ends get their number of values from the keys that they are equated with.
+            Rel::Walk(walk) => {
+                for (id, _) in walk.ends.iter().flat_map(|end| &end.columns) {
+                    let (scan, rows) = (u32::MAX, f64::MAX);
+                    self.columns.insert(
+                        *id,
+                        Domain {
+                            scan,
+                            rows,
+                            values: rows,
+                            is_key: false,
+                        },
+                    );
+                }
+            }
             Rel::Filter { predicate: on, .. } | Rel::Join { on, .. } => on.visit(&mut |e| {
                 if let Some((l, r)) = e.equated() {
                     self.equate(l, r);

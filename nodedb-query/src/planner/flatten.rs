@@ -97,6 +97,7 @@ impl Flattener<'_> {
             Rel::Limit { .. } => Err(Failure::unsupported(
                 "a correlated subquery in LIMIT or OFFSET",
             )),
+            Rel::Walk(_) => Err(Failure::unsupported("a subquery in a quantifier")),
             Rel::Scan(_) => Err(Failure::unsupported(
                 "a text search for the result of a subquery",
             )),

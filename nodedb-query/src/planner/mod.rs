@@ -7,7 +7,8 @@
 //!    is refused for its shape.
 //! 3. [`set_operations`]: set operations and `DISTINCT ON` in terms of other operators; [`operands`]: what
 //!    groupings and windows evaluate for which rows.
-//! 4. [`pushdown`]: conditions move down, inner joins get their [`order`] by [`size`].
+//! 4. [`pushdown`]: conditions move down, inner joins get their [`order`] by [`size`]. A graph pattern's
+//!    [`walk`] gets the vertices to start from.
 //! 5. [`calls`]: calls of routines move into projections and filters.
 //!
 //! The result is a [`Graph`]: a tree beside which lie the parts that several operators read.
@@ -29,6 +30,7 @@ pub mod pushdown;
 pub mod set_operations;
 mod size;
 mod unnest;
+mod walk;
 
 use std::convert::Infallible;
 
@@ -54,6 +56,7 @@ pub(crate) fn plan(mut rel: Rel, sizes: Sizes) -> Result<Graph> {
             other => other,
         })
     });
+    rel.mark_walks(false);
     let mut graph = Graph::new(rel, sizes);
     limits::lower(&mut graph);
     flatten::flatten(&mut graph)?;
@@ -62,6 +65,7 @@ pub(crate) fn plan(mut rel: Rel, sizes: Sizes) -> Result<Graph> {
     set_operations::lower(&mut graph);
     graph.domains = domain::Domains::new(&graph);
     pushdown::conditions(&mut graph);
+    walk::drop_end_joins(&mut graph);
     calls::lift(&mut graph)?;
     check_size(&graph)?;
     Ok(graph)

@@ -9,7 +9,7 @@
 //! Neighbouring inner joins are taken apart and put together by [`super::order`].
 
 use super::graph::{Columns, Graph, Named, column, filter, join, one_row, visible};
-use super::{buckets, order};
+use super::{buckets, order, walk};
 use crate::expr::Expr;
 use crate::rel::{JoinKind, Rel};
 
@@ -372,6 +372,9 @@ fn inner(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
     // Those from below come first: among them are row policies.
     gather(rel, &mut relations, &mut terms);
     terms.extend(conditions);
+    if let Some(lifted) = walk::lift_projection(&mut relations) {
+        return push_down(graph, filter(lifted, terms), Vec::new());
+    }
     let terms: Vec<Expr> = terms.into_iter().flat_map(factored).collect();
     let (volatile, mut terms): (Vec<Expr>, Vec<Expr>) =
         terms.into_iter().partition(Expr::is_volatile);
@@ -383,6 +386,7 @@ fn inner(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
         terms = rest;
         placed.push(push_down(graph, relation, own));
     }
+    let placed = walk::seed(graph, placed, &mut terms);
     filter(order::joins(graph, placed, terms), volatile)
 }
 

@@ -99,6 +99,10 @@ impl Graph {
             Rel::Mark { left, .. } => self.size(left),
             Rel::SetOperation { left, right, .. } => self.size(left) + self.size(right),
             Rel::Recursive { start, .. } => self.size(start) * 10.0,
+            Rel::Walk(walk) => {
+                let seeds = walk.seeds.iter().map(|seed| self.size(&seed.rel));
+                seeds.reduce(f64::min).unwrap_or(1.0) * 10.0
+            }
             Rel::Shared { part, .. } => self.size(&self.parts[*part].rel),
             Rel::Algorithm { call, inputs, .. } => {
                 let vertices = &inputs[Call::FIRST_TABLE..][..call.tables.len()];

@@ -65,7 +65,12 @@ fn rewrite(graph: &mut Graph, mut rel: Rel) -> Result<Rel> {
     {
         return by_row(graph, rel, outer);
     }
-    match pull::simple(graph, rel, &outer) {
+    // A condition that is pulled up could no longer choose the start of a walk.
+    let pulled = match rel.inputs().last().is_some_and(|right| right.has_walk()) {
+        true => Pulled::Not(rel),
+        false => pull::simple(graph, rel, &outer),
+    };
+    match pulled {
         Pulled::Done(rel) => Ok(rel),
         Pulled::Not(rel) if outer.iter().any(|(_, t)| has_equal_forms(*t)) => {
             by_row(graph, rel, outer)
@@ -433,6 +438,9 @@ impl Push<'_> {
             }
             Rel::Algorithm { .. } => Err(Failure::unsupported(
                 "a column of an outer query as an argument of a graph algorithm",
+            )),
+            Rel::Walk(_) => Err(Failure::unsupported(
+                "a column of an outer query in a quantified edge pattern",
             )),
             Rel::Scan(_) | Rel::Virtual { .. } => Err(Failure::unsupported(
                 "a text search for a column of an outer query",

@@ -37,6 +37,7 @@ fn node(e: &Expr, out: &mut Printer<'_>) {
         Expr::TypedString(typed) => out.put((&typed.data_type, " ", &typed.value)),
         Expr::Interval(interval) => out.put(interval),
         Expr::Nested(inner) => out.put(("(", inner, ")")),
+        Expr::Tuple(_) if let Some(table) = extension::graph_table(e) => out.put(table),
         Expr::Tuple(values) => match extension::variadic(e) {
             Some(operand) => out.put(("VARIADIC ", operand)),
             None => out.put(("(", values, ")")),

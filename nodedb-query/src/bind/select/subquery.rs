@@ -64,8 +64,10 @@ impl Binder<'_> {
     pub(in crate::bind) fn exists(&mut self, query: &ast::Query) -> Result<Expr> {
         let mut query = self.inner(query)?;
         drop_effects(&mut query.rel);
-        // Routines with effects are not called after the first row.
-        if query.rel.calls_routine() && query.rel.is_volatile() {
+        // Routines with effects are not called after the first row, and a walk stops there.
+        let has_effects = query.rel.calls_routine() && query.rel.is_volatile();
+        if has_effects || query.rel.has_walk() && query.rel.outer_columns().is_empty() {
+            query.rel.mark_walks(true);
             query.rel = Rel::Limit {
                 input: Box::new(query.rel),
                 limit: Some(Expr::Constant(Value::Int8(1), DataType::Int8)),
@@ -150,7 +152,8 @@ fn drop_effects(rel: &mut Rel) {
 }
 
 fn subquery(kind: SubqueryKind, query: Query, operand: Option<Expr>) -> Expr {
-    let query = exact(query);
+    let mut query = exact(query);
+    query.rel.mark_walks(kind != SubqueryKind::Scalar);
     Expr::Subquery(Box::new(Subquery {
         kind,
         columns: query

@@ -61,6 +61,9 @@ impl Physical {
         wanted: &Wanted,
         filters: &[KeyFilter],
     ) -> Result<Built> {
+        if let Some(built) = self.after_walk(rel, wanted, filters)? {
+            return Ok(built);
+        }
         let inner = of_inputs(rel, wanted);
         let [mut left, mut right] = [0, 1].map(|at| {
             let filters = below(rel, sides[at], filters);

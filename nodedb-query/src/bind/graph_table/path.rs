@@ -1,0 +1,248 @@
+//! Paths as values, and the path mode across several edge patterns.
+//!
+//! A path variable is a relation with the columns of [`PATH_FUNCTIONS`], and `path_length(p)` means `p.path_length`. An
+//! array over a path is the concatenation of its single elements and of the arrays that its walks give.
+
+use nodedb_sql::graph_table::{PathMode, Selector};
+use nodedb_types::value::{Array, Element};
+use nodedb_types::{DataType, Result, Value};
+use sqlparser::ast::{self, Spanned};
+use sqlparser::tokenizer::Span;
+
+use super::pattern::{Branch, Path};
+use super::{Match, Parts};
+use crate::bind::name::fold_case;
+use crate::bind::property_graph::ElementRows;
+use crate::bind::record::call;
+use crate::bind::{Binder, array};
+use crate::expr::Expr;
+use crate::expr::types::{is_integer, plain};
+use crate::function::array::{MADE, TEXTS};
+use crate::function::path::{ALL_DIFFERENT, ELEMENT_ID};
+use crate::property_graph::PropertyGraph;
+
+const PATH_FUNCTIONS: [&str; 4] = ["path_length", "vertices", "edges", "path_cost"];
+
+const TEXT: DataType = DataType::Text(None);
+
+/// What an array has for each element of a path.
+#[derive(Clone, Copy)]
+enum Item {
+    /// Bytes that are unique in the graph.
+    Id,
+    /// Its key, in this type.
+    Key(DataType),
+}
+
+impl Item {
+    fn data_type(self) -> DataType {
+        match self {
+            Item::Id => DataType::Bytea,
+            Item::Key(data_type) => data_type,
+        }
+    }
+}
+
+impl Binder<'_> {
+    /// A function of a path, if the call is one.
+    pub(in crate::bind) fn path_call(&mut self, call: &ast::Function) -> Result<Option<Expr>> {
+        let is_called = |name: &&str| matches!(&call.name.0[..], [part] if part.as_ident().is_some_and(|own| own.value.eq_ignore_ascii_case(name)));
+        let is_plain = call.over.is_none() && call.filter.is_none() && call.within_group.is_empty();
+        let Some(name) = PATH_FUNCTIONS
+            .into_iter()
+            .find(is_called)
+            .filter(|_| is_plain)
+        else {
+            return Ok(None);
+        };
+        let arguments = self.plain_arguments(call).unwrap_or_default();
+        let [ast::Expr::Identifier(path)] = arguments[..] else {
+            return Ok(None);
+        };
+        let relation = self.relation_in_scope(None, &fold_case(path));
+        // The columns of a pattern's variables are all hidden from names without a relation.
+        let is_path = relation.is_some_and(|r| {
+            r.columns
+                .iter()
+                .any(|c| c.name == name && r.merged.contains(&c.id))
+        });
+        let parts = [path.clone(), ast::Ident::with_span(call.name.span(), name)];
+        is_path.then(|| self.column(&parts)).transpose()
+    }
+
+    pub(super) fn declare_path(
+        &mut self,
+        all: &Match<'_>,
+        branch: &Branch,
+        path: &Path<'_>,
+        parts: &mut Parts,
+    ) -> Result<()> {
+        let Some(name) = path.written.variable.as_ref().map(fold_case) else {
+            return Ok(());
+        };
+        let walks = parts.walks[path.hops.clone()].iter().flatten();
+        let walks: Vec<_> = walks
+            .map(|open| (open.walk.length, open.walk.cost))
+            .collect();
+        let single = (path.hops.len() - walks.len()) as i32;
+        let mut length = Expr::Constant(Value::Int4(single), DataType::Int4);
+        for (id, _) in &walks {
+            let more = Expr::column(*id, DataType::Int4);
+            length = match length.constant() {
+                Some(Value::Int4(0)) => more,
+                _ => self.call("+", vec![length, more], Span::empty())?,
+            };
+        }
+        let [vertices, edges] = all.key_types(path).map(Item::Key);
+        let mut values = vec![
+            length,
+            self.vertex_array(all, branch, path, parts, vertices)?,
+            self.edge_array(all, branch, path, parts, edges)?,
+        ];
+        let is_cheapest = path.written.selector == Some(Selector::AnyCheapest);
+        let costs = walks.iter().filter(|_| is_cheapest);
+        values.extend(costs.map(|(_, cost)| Expr::column(*cost, DataType::Float8)));
+        let columns = PATH_FUNCTIONS.into_iter().zip(values);
+        let columns = columns
+            .map(|(name, value)| self.column_of_value(name, value))
+            .collect();
+        self.declare(&name, columns, None)
+    }
+
+    /// The condition of `TRAIL` or `ACYCLIC`, unless one edge pattern keeps it by itself.
+    pub(super) fn mode_condition(
+        &mut self,
+        all: &Match<'_>,
+        branch: &Branch,
+        path: &Path<'_>,
+        parts: &mut Parts,
+    ) -> Result<Option<Expr>> {
+        let ids = match (path.written.mode, &parts.walks[path.hops.clone()]) {
+            (PathMode::Walk, _) | (_, [] | [Some(_)]) | (PathMode::Trail, [None]) => {
+                return Ok(None);
+            }
+            (PathMode::Trail, _) => self.edge_array(all, branch, path, parts, Item::Id)?,
+            (PathMode::Acyclic, _) => self.vertex_array(all, branch, path, parts, Item::Id)?,
+        };
+        Ok(Some(call(&ALL_DIFFERENT, vec![ids], DataType::Bool)))
+    }
+
+    fn vertex_array(
+        &mut self,
+        all: &Match<'_>,
+        branch: &Branch,
+        path: &Path<'_>,
+        parts: &mut Parts,
+        item: Item,
+    ) -> Result<Expr> {
+        let single = |binder: &mut Self, parts: &Parts, variable: usize| {
+            let value = binder.item(item, branch.table(variable), &parts.element(variable)?.key)?;
+            binder.call(MADE, vec![value], Span::empty())
+        };
+        let mut array = single(self, parts, path.first)?;
+        for at in path.hops.clone() {
+            let more = match &mut parts.walks[at] {
+                Some(open) => {
+                    self.walk_array(open, item.data_type(), &|binder, table, rows, exit| {
+                        let vertices = all.graph.definition.elements[table]
+                            .ends
+                            .unwrap_or_default();
+                        binder.item(item, vertices[exit], &rows.ends[exit])
+                    })?
+                }
+                None => single(self, parts, all.pattern.hops[at].ends[1])?,
+            };
+            array = self.call("array_cat", vec![array, more], Span::empty())?;
+        }
+        Ok(array)
+    }
+
+    fn edge_array(
+        &mut self,
+        all: &Match<'_>,
+        branch: &Branch,
+        path: &Path<'_>,
+        parts: &mut Parts,
+        item: Item,
+    ) -> Result<Expr> {
+        // An edge without a key is shown by its source and its destination.
+        let value = |binder: &mut Self, table: usize, rows: &ElementRows, _: usize| match (
+            item,
+            all.graph.definition.elements[table].key_width,
+        ) {
+            (Item::Key(_), 0) => binder.item(item, table, &rows.ends.concat()),
+            _ => binder.item(item, table, &rows.key),
+        };
+        let mut array = None;
+        for at in path.hops.clone() {
+            let (edge, table) = (all.pattern.hops[at].edge, branch.hops[at].edges[0]);
+            let more = match &mut parts.walks[at] {
+                Some(open) => self.walk_array(open, item.data_type(), &value)?,
+                None => {
+                    let value = value(self, table, parts.element(edge)?, 0)?;
+                    self.call(MADE, vec![value], Span::empty())?
+                }
+            };
+            array = Some(match array {
+                Some(array) => self.call("array_cat", vec![array, more], Span::empty())?,
+                None => more,
+            });
+        }
+        let none = Value::Array(Array::new(Element::Text(None), &[])?);
+        Ok(array.unwrap_or(Expr::Constant(none, TEXTS)))
+    }
+
+    /// The item of an element with this key.
+    fn item(&mut self, item: Item, table: usize, key: &[Expr]) -> Result<Expr> {
+        match (item, key) {
+            (Item::Id, _) => {
+                let mut arguments = vec![Expr::Constant(Value::Int4(table as i32), DataType::Int4)];
+                arguments.extend(self.walk_key(key)?);
+                Ok(call(&ELEMENT_ID, arguments, DataType::Bytea))
+            }
+            (Item::Key(data_type), [column]) => self.convert(column.clone(), data_type, true),
+            (Item::Key(_), _) => {
+                let fields = (1..)
+                    .zip(key)
+                    .map(|(number, e)| (format!("f{number}"), e.clone()));
+                let row = self.anonymous_row(fields.collect())?;
+                self.convert(row, TEXT, true)
+            }
+        }
+    }
+}
+
+impl Match<'_> {
+    /// The types in which the keys of a path's vertices and edges are shown. They are the same in all branches.
+    fn key_types(&self, path: &Path<'_>) -> [DataType; 2] {
+        let graph = &*self.graph.definition;
+        let hops = self
+            .branches
+            .iter()
+            .flat_map(|branch| &branch.hops[path.hops.clone()]);
+        let edges = hops.flat_map(|hop| hop.edges.iter().copied());
+        let ends = edges
+            .clone()
+            .flat_map(|table| graph.elements[table].ends)
+            .flatten();
+        let first = self.branches.iter().map(|branch| branch.table(path.first));
+        [
+            common_key_type(graph, first.chain(ends)),
+            common_key_type(graph, edges),
+        ]
+    }
+}
+
+/// The type of the keys of these tables if each is one column of that type, and otherwise text.
+fn common_key_type(graph: &PropertyGraph, tables: impl Iterator<Item = usize>) -> DataType {
+    let types = tables.map(|table| match graph.key_types(table)[..] {
+        [one] if array::of(plain(one)).is_ok() => plain(one),
+        _ => TEXT,
+    });
+    let common = types.reduce(|a, b| match a == b {
+        true => a,
+        false if is_integer(a) && is_integer(b) => DataType::Int8,
+        false => TEXT,
+    });
+    common.unwrap_or(TEXT)
+}

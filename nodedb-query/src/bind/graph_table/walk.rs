@@ -1,0 +1,265 @@
+//! Binds a quantified edge pattern to a [`Walk`].
+
+use nodedb_types::schema::ReferenceTiming;
+use nodedb_types::{DataType, Failure, Result, SqlState};
+use sqlparser::ast;
+
+use super::pattern::{Branch, Hop};
+use super::{Match, Parts, columns_in, filtered, scan_of};
+use crate::bind::name::NamedColumn;
+use crate::bind::property_graph::ElementRows;
+use crate::bind::{Binder, Clause, array};
+use crate::expr::Expr;
+use crate::expr::types::{is_integer, is_number};
+use crate::rel::walk::{EdgeTable, VertexTable, Walk, WalkEnd};
+use crate::rel::{ColumnId, Rel, Scan};
+
+/// A walk that can still get more arrays.
+pub(super) struct OpenWalk {
+    pub walk: Walk,
+    /// For each of its edge tables, its position in the graph and its expressions.
+    pub edges: Vec<(usize, ElementRows)>,
+    /// The properties of the group variable. No operator gives these columns.
+    pub group: Vec<NamedColumn>,
+}
+
+/// The type in which a walk compares keys. An edge's key may be of another width than its vertex's.
+fn key_type(data_type: DataType) -> DataType {
+    match data_type {
+        DataType::Text(_) => DataType::Text(None),
+        integer if is_integer(integer) => DataType::Int8,
+        other => other,
+    }
+}
+
+impl Binder<'_> {
+    /// A key in the types of [`key_type`].
+    pub(super) fn walk_key(&mut self, key: &[Expr]) -> Result<Vec<Expr>> {
+        let cast = |e: &Expr| self.coerce(e.clone(), key_type(e.data_type()));
+        key.iter().map(cast).collect()
+    }
+
+    /// The walk of the hop at a position.
+    pub(super) fn walk(
+        &mut self,
+        all: &Match<'_>,
+        branch: &Branch,
+        at: usize,
+        parts: &Parts,
+        group: Vec<NamedColumn>,
+    ) -> Result<OpenWalk> {
+        let (hop, elements) = (&all.pattern.hops[at], &all.graph.definition.elements);
+        let ends_of = |table: usize| elements[table].ends.unwrap_or_default();
+        let mut tables = hop.ends.map(|end| branch.table(end)).to_vec();
+        tables.extend(
+            branch.hops[at]
+                .edges
+                .iter()
+                .flat_map(|table| ends_of(*table)),
+        );
+        tables.sort_unstable();
+        tables.dedup();
+        let place = |table: usize| tables.partition_point(|other| *other < table);
+        let (mut edges, mut edge_tables) = (Vec::new(), Vec::new());
+        for table in &branch.hops[at].edges {
+            let rows = self.rows_for(all, &all.pattern.variables[hop.edge], *table)?;
+            let ends = ends_of(*table).map(place);
+            edge_tables.push(self.in_pattern(|binder| binder.edge_table(all, hop, &rows, ends))?);
+            edges.push((*table, rows));
+        }
+        let mut vertices = Vec::new();
+        for table in &tables {
+            let references = edges.iter().flat_map(|(edge, rows)| {
+                let sides = (0..2).filter(|side| ends_of(*edge)[*side] == *table);
+                sides.map(|side| (scan_of(&rows.rel), &rows.ends[side][..]))
+            });
+            vertices.push(self.vertex_table(all, *table, references.collect())?);
+        }
+        let mut end = |variable: usize| -> Result<WalkEnd> {
+            let key = self.walk_key(&parts.element(variable)?.key)?;
+            let name = all.pattern.variables[variable].name.clone();
+            Ok(WalkEnd {
+                name: name.unwrap_or_default(),
+                table: place(branch.table(variable)),
+                columns: key
+                    .iter()
+                    .map(|e| (self.column_id(), e.data_type()))
+                    .collect(),
+                key,
+            })
+        };
+        let ends = [end(hop.ends[0])?, end(hop.ends[1])?];
+        let path = all
+            .pattern
+            .paths
+            .iter()
+            .find(|path| path.hops.contains(&at));
+        let (Some(path), Some(bounds)) = (path, &hop.written.quantifier) else {
+            return Err(Failure::internal("a walk without a quantifier"));
+        };
+        let walk = Walk {
+            direction: hop.written.direction,
+            mode: path.written.mode,
+            selector: path.written.selector,
+            min: self.bound_of(&bounds.min)?,
+            max: bounds
+                .max
+                .as_ref()
+                .map(|max| self.bound_of(max))
+                .transpose()?,
+            ends,
+            vertices,
+            edges: edge_tables,
+            seeds: Vec::new(),
+            length: self.column_id(),
+            cost: self.column_id(),
+            arrays: Vec::new(),
+            is_set: false,
+        };
+        Ok(OpenWalk { walk, edges, group })
+    }
+
+    fn bound_of(&mut self, written: &ast::Expr) -> Result<Expr> {
+        let bound = self.typed_into(written, Some(&DataType::Int8))?;
+        if !is_integer(bound.data_type()) {
+            return Err(mismatch("a bound of a quantifier", "an integer", &bound));
+        }
+        let varies = bound.has_subquery() || bound.is_volatile() || bound.calls_routine();
+        if varies || !bound.columns().is_empty() {
+            let what = "a bound of a quantifier that is no constant and no parameter";
+            return Err(Failure::unsupported(what));
+        }
+        self.coerce(bound, DataType::Int8)
+    }
+
+    /// The edges of one table that satisfy the condition of a hop. `ends`: the positions of its vertex tables.
+    fn edge_table(
+        &mut self,
+        all: &Match<'_>,
+        hop: &Hop<'_>,
+        rows: &ElementRows,
+        ends: [usize; 2],
+    ) -> Result<EdgeTable> {
+        self.declare_element(all, &all.pattern.variables[hop.edge], rows)?;
+        let mut conditions = Vec::new();
+        if let Some(condition) = &hop.written.element.condition {
+            conditions.push(self.clause_condition(condition, "WHERE", "element patterns")?);
+        }
+        let cost = hop
+            .written
+            .cost
+            .as_ref()
+            .map(|cost| self.cost(cost))
+            .transpose()?;
+        let (mut expressions, keys) = (Vec::new(), [&rows.ends[0], &rows.ends[1], &rows.key]);
+        let mut ids: [Vec<ColumnId>; 3] = Default::default();
+        for (key, ids) in keys.into_iter().zip(&mut ids) {
+            for e in self.walk_key(key)? {
+                let id = self.column_id();
+                ids.push(id);
+                expressions.push((id, e));
+            }
+        }
+        let cost = cost.map(|cost| (self.column_id(), cost));
+        expressions.extend(cost.clone());
+        let input = Box::new(filtered(rows.rel.clone(), conditions));
+        let rel = Rel::Project { input, expressions };
+        if !rel.outer_columns().is_empty() {
+            let what =
+                "another variable or a column of an outer query in a quantified edge pattern";
+            return Err(Failure::unsupported(what));
+        }
+        let [source, destination, key] = ids;
+        Ok(EdgeTable {
+            rel,
+            ends: [(ends[0], source), (ends[1], destination)],
+            key,
+            cost: cost.map(|(id, _)| id),
+            elements: Vec::new(),
+        })
+    }
+
+    fn cost(&mut self, written: &ast::Expr) -> Result<Expr> {
+        let around = std::mem::replace(&mut self.clause, Clause::Named("COST"));
+        let cost = self.typed_into(written, Some(&DataType::Float8));
+        self.clause = around;
+        match cost? {
+            cost if is_number(cost.data_type()) || self.is_field(&cost) => {
+                self.coerce(cost, DataType::Float8)
+            }
+            other => Err(mismatch("COST", "a number", &other)),
+        }
+    }
+
+    /// `references`: the scans of the edge tables that lead to it, each with its columns that hold the key.
+    fn vertex_table(
+        &mut self,
+        all: &Match<'_>,
+        table: usize,
+        references: Vec<(Option<&Scan>, &[Expr])>,
+    ) -> Result<VertexTable> {
+        let rows = self.element_rows(&all.graph, table, &|_| false)?;
+        // A routine can run between a write and the check of its foreign keys.
+        let is_proven = self.notes.variables.is_none()
+            && matches!(&rows.rel, Rel::Scan(vertices) if references.iter().all(|(edges, key)| {
+                edges.is_some_and(|edges| has_foreign_key((edges, key), (vertices, &rows.key)))
+            }));
+        let key = self.walk_key(&rows.key)?;
+        Ok(VertexTable {
+            key_types: key.iter().map(Expr::data_type).collect(),
+            visible: (!is_proven).then(|| Rel::Project {
+                input: Box::new(rows.rel),
+                expressions: key.into_iter().map(|e| (self.column_id(), e)).collect(),
+            }),
+        })
+    }
+
+    /// Makes a walk give an array with one element for each edge. `element` gets an edge table with its expressions, and
+    /// the end of the edge at which the path leaves it.
+    pub(super) fn walk_array(
+        &mut self,
+        open: &mut OpenWalk,
+        of: DataType,
+        element: &dyn Fn(&mut Self, usize, &ElementRows, usize) -> Result<Expr>,
+    ) -> Result<Expr> {
+        let array = (self.column_id(), array::of(of)?);
+        for (edges, (table, rows)) in open.walk.edges.iter_mut().zip(&open.edges) {
+            let ids = [self.column_id(), self.column_id()];
+            for (id, exit) in ids.into_iter().zip([1, 0]) {
+                let value = element(self, *table, rows, exit)?;
+                let value = self.coerce_exactly(value, of)?;
+                if let Rel::Project { expressions, .. } = &mut edges.rel {
+                    expressions.push((id, value));
+                }
+            }
+            edges.elements.push(ids);
+        }
+        open.walk.arrays.push(array);
+        Ok(Expr::column(array.0, array.1))
+    }
+}
+
+/// Whether a foreign key that cannot be deferred leads from these columns of the edges to the key of the vertices.
+fn has_foreign_key(edges: (&Scan, &[Expr]), vertices: (&Scan, &[Expr])) -> bool {
+    let position = |scan: &Scan, e: &Expr| scan.position(*columns_in(e).first()?);
+    let pairs = edges.1.iter().zip(vertices.1);
+    let pairs = pairs.map(|(from, to)| position(edges.0, from).zip(position(vertices.0, to)));
+    let Some(pairs) = pairs.collect::<Option<Vec<_>>>() else {
+        return false;
+    };
+    edges.0.collection.references.iter().any(|reference| {
+        let mut own = reference.columns.iter().zip(&reference.to_columns);
+        reference.to == vertices.0.collection.id
+            && reference.timing == ReferenceTiming::Always
+            && reference.columns.len() == pairs.len()
+            && own.all(|(from, to)| pairs.contains(&(*from, *to)))
+    })
+}
+
+fn mismatch(what: &str, wanted: &str, found: &Expr) -> Failure {
+    let message = format!(
+        "{what} must be {wanted}, not type {}",
+        found.data_type().plain_name()
+    );
+    Failure::new(SqlState::DatatypeMismatch, message)
+}

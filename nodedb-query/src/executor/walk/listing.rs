@@ -1,0 +1,181 @@
+//! Lists all paths from a vertex, depth first.
+//!
+//! A selector comes here if the best walk may break the path mode. Then the best of all paths are kept, which can take
+//! exponential time: the problem is NP-hard for a general lower bound.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use datafusion_common::Result;
+use nodedb_bridge::account::Charge;
+
+use super::output::Step;
+use super::{NONE, Targets, Walker, bytes_of, hold, in_order};
+use crate::rel::walk::{PathMode, Selector};
+
+/// Hops that read only the next few vertices, which is enough for a small `LIMIT`. Then all within reach are read.
+const SMALL_HOPS_MAX: usize = 8;
+
+/// A vertex on the present path.
+struct Frame {
+    vertex: u32,
+    /// The edge that led to it.
+    edge: u32,
+    cost: f64,
+    /// Its edges that were not followed yet.
+    rest: Range<u32>,
+}
+
+/// The best paths so far, by their last vertex: their length or cost, and their edges.
+#[derive(Default)]
+struct Best {
+    paths: BTreeMap<u32, (f64, Vec<Vec<u32>>)>,
+    bytes: usize,
+}
+
+impl Best {
+    fn offer(&mut self, selector: Selector, path: &[Frame], last: &Frame) {
+        const BYTES_PER_PATH: usize = 128;
+        let score = match selector {
+            Selector::AnyCheapest => last.cost,
+            _ => path.len() as f64,
+        };
+        let (best, paths) = self.paths.entry(last.vertex).or_insert((score, Vec::new()));
+        if score < *best {
+            let sizes = paths.drain(..).map(|path| BYTES_PER_PATH + 4 * path.len());
+            self.bytes -= sizes.sum::<usize>();
+            *best = score;
+        }
+        if score == *best && (paths.is_empty() || selector == Selector::AllShortest) {
+            self.bytes += BYTES_PER_PATH + 4 * path.len();
+            paths.push(edges_of(path, last).collect());
+        }
+    }
+}
+
+fn edges_of<'p>(path: &'p [Frame], last: &'p Frame) -> impl DoubleEndedIterator<Item = u32> {
+    let edges = path.iter().chain([last]).map(|frame| frame.edge);
+    edges.filter(|edge| *edge != NONE)
+}
+
+impl Walker<'_> {
+    pub(super) async fn list(
+        &mut self,
+        side: usize,
+        source: u32,
+        targets: Targets<'_>,
+    ) -> Result<()> {
+        let program = self.program;
+        let (mut path, mut best, mut hops) = (Vec::<Frame>::new(), Best::default(), 0);
+        let mut charge = Charge::new(program.account.clone());
+        let mut next = Some(Frame {
+            vertex: source,
+            edge: NONE,
+            cost: 0.0,
+            rest: 0..0,
+        });
+        while let Some(mut frame) = next {
+            let length = path.len() as u32;
+            if length >= program.min && self.is_target(side, frame.vertex, targets) {
+                match program.selector {
+                    Some(selector) => best.offer(selector, &path, &frame),
+                    None => {
+                        let ends = in_order(side, source, frame.vertex);
+                        self.push_listed(side, ends, length, 0.0, edges_of(&path, &frame));
+                    }
+                }
+            }
+            if length < program.max {
+                if !self.graph.is_loaded(side, frame.vertex) {
+                    hops += 1;
+                    let siblings = path.last().map_or(0..0, |parent| parent.rest.clone());
+                    let near = siblings.map(|edge| self.graph.target(edge));
+                    let near = near.chain([frame.vertex]).collect();
+                    match hops {
+                        ..=SMALL_HOPS_MAX => self.load(side, near).await?,
+                        _ => self.load_within_reach(side, vec![source]).await?,
+                    }
+                }
+                frame.rest = self.graph.edges(side, frame.vertex);
+                self.set_used(&frame, true);
+                path.push(frame);
+            }
+            next = self.advance(&mut path);
+            if self.is_due(1) {
+                hold(&mut charge, bytes_of(&path) + best.bytes)?;
+                self.pause().await?;
+            }
+        }
+        for (target, (cost, paths)) in best.paths {
+            for path in paths {
+                let ends = in_order(side, source, target);
+                self.push_listed(side, ends, path.len() as u32, cost, path.into_iter());
+                if self.is_due(1) {
+                    self.pause().await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Follows the next edge that the path mode allows, and leaves the vertices that have none.
+    fn advance(&mut self, path: &mut Vec<Frame>) -> Option<Frame> {
+        loop {
+            let last = path.last_mut()?;
+            for edge in last.rest.by_ref() {
+                let (vertex, cost) = (self.graph.target(edge), last.cost + self.graph.cost(edge));
+                let frame = Frame {
+                    vertex,
+                    edge,
+                    cost,
+                    rest: 0..0,
+                };
+                self.steps += 1;
+                if self
+                    .mark_of(&frame)
+                    .is_none_or(|at| self.is_used.get(at) != Some(&true))
+                {
+                    return Some(frame);
+                }
+            }
+            self.set_used(&path.pop()?, false);
+        }
+    }
+
+    /// The vertex or edge that a path must not have twice.
+    fn mark_of(&self, frame: &Frame) -> Option<usize> {
+        match self.program.mode {
+            PathMode::Acyclic => Some(frame.vertex as usize),
+            PathMode::Trail if frame.edge != NONE => Some(self.graph.identity(frame.edge) as usize),
+            PathMode::Trail | PathMode::Walk => None,
+        }
+    }
+
+    fn set_used(&mut self, frame: &Frame, is_used: bool) {
+        if let Some(at) = self.mark_of(frame) {
+            if at >= self.is_used.len() {
+                self.is_used.resize(at + 1, false);
+            }
+            self.is_used[at] = is_used;
+        }
+    }
+
+    /// Adds a path whose edges come in the order of the search.
+    fn push_listed(
+        &mut self,
+        side: usize,
+        ends: [u32; 2],
+        length: u32,
+        cost: f64,
+        edges: impl DoubleEndedIterator<Item = u32>,
+    ) {
+        let steps = edges.map(|edge| Step {
+            side: side as u8,
+            edge,
+        });
+        match side {
+            0 => self.found.push(ends, length, cost, steps),
+            _ => self.found.push(ends, length, cost, steps.rev()),
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! The tree of SQL/PGQ's `GRAPH_TABLE (graph MATCH patterns [WHERE condition] COLUMNS (items))`.
+//!
+//! sqlparser reads `GRAPH_TABLE (…)` as a function in `FROM`. A hook of the dialect parses its only argument, and
+//! [`extension::graph_table`](crate::extension::graph_table) reads it back from the tree.
+
+mod parse;
+mod print;
+
+use sqlparser::ast::{Expr, Ident, ObjectName, SelectItem};
+
+pub(crate) use parse::argument;
+
+#[derive(Debug, Clone)]
+pub struct GraphTable {
+    pub graph: ObjectName,
+    pub paths: Vec<PathPattern>,
+    pub condition: Option<Expr>,
+    pub columns: Vec<SelectItem>,
+}
+
+#[derive(Debug, Clone)]
+pub struct PathPattern {
+    pub variable: Option<Ident>,
+    pub selector: Option<Selector>,
+    pub mode: PathMode,
+    /// One more than there are edges. Edge `i` lies between the vertices `i` and `i + 1`.
+    pub vertices: Vec<ElementPattern>,
+    pub edges: Vec<EdgePattern>,
+}
+
+/// What stands in `(…)` or `[…]`.
+#[derive(Debug, Clone, Default)]
+pub struct ElementPattern {
+    pub variable: Option<Ident>,
+    /// The element needs one of these. Empty: any label.
+    pub labels: Vec<Ident>,
+    pub condition: Option<Expr>,
+}
+
+#[derive(Debug, Clone)]
+pub struct EdgePattern {
+    pub element: ElementPattern,
+    pub cost: Option<Expr>,
+    pub direction: Direction,
+    pub quantifier: Option<Quantifier>,
+}
+
+/// How often an edge pattern repeats.
+#[derive(Debug, Clone)]
+pub struct Quantifier {
+    pub min: Expr,
+    /// `None`: unbounded.
+    pub max: Option<Expr>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    /// `->`
+    Right,
+    /// `<-`
+    Left,
+    /// `-`
+    Any,
+}
+
+/// What a path may repeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PathMode {
+    /// Edges and vertices.
+    Walk,
+    /// Vertices, but no edge.
+    Trail,
+    /// No vertex.
+    Acyclic,
+}
+
+/// Which of the paths between two vertices are kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Selector {
+    AnyShortest,
+    AllShortest,
+    AnyCheapest,
+}
+
+impl Direction {
+    pub(crate) const ALL: [Direction; 3] = [Direction::Right, Direction::Left, Direction::Any];
+
+    /// What stands before and after `[…]`.
+    pub fn arrows(self) -> [&'static str; 2] {
+        match self {
+            Direction::Right => ["-", "->"],
+            Direction::Left => ["<-", "-"],
+            Direction::Any => ["-", "-"],
+        }
+    }
+}
+
+impl PathMode {
+    pub(crate) const ALL: [PathMode; 3] = [PathMode::Walk, PathMode::Trail, PathMode::Acyclic];
+
+    pub fn words(self) -> &'static str {
+        match self {
+            PathMode::Walk => "WALK",
+            PathMode::Trail => "TRAIL",
+            PathMode::Acyclic => "ACYCLIC",
+        }
+    }
+}
+
+impl Selector {
+    pub(crate) const ALL: [Selector; 3] = [Self::AnyShortest, Self::AllShortest, Self::AnyCheapest];
+
+    pub fn words(self) -> &'static str {
+        match self {
+            Selector::AnyShortest => "ANY SHORTEST",
+            Selector::AllShortest => "ALL SHORTEST",
+            Selector::AnyCheapest => "ANY CHEAPEST",
+        }
+    }
+}
