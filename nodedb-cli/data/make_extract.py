@@ -1,14 +1,15 @@
-"""Makes the demo's data from the atlas data set: 2,000 packages and a few questions.
+"""Makes the demo's data from the atlas data set: 2,000 packages, their dependencies and a few questions.
 
     python3 make_extract.py DIRECTORY_WITH_ATLAS
 
-needs pyarrow, numpy and geographiclib. It writes atlas-2000.parquet and queries.parquet beside
-itself. The choice is deterministic: every package that the demo's text condition accepts (so
-that the answers are those of the whole set), then the nearest packages to each question, then
-packages in the order of a hash of their name, until there are 2,000. Columns, rows' order and
-embeddings (384 x float16, unit length) are as in the source.
+needs pyarrow and numpy. It writes atlas-2000.parquet, depends.parquet and queries.parquet beside
+itself. The choice is deterministic: every package that the demo's text condition accepts, with the
+packages on its chains of dependencies to zlib (so that the answers are those of the whole set), then
+the nearest packages to each question, then packages in the order of a hash of their name, until there
+are 2,000. Columns, rows' order and embeddings (384 x float16, unit length) are as in the source.
 """
 
+import collections
 import hashlib
 import re
 import sys
@@ -30,6 +31,8 @@ QUESTIONS = [
 ]
 # A package whose own embedding asks for packages like it.
 LIKE = "libheaptrack"
+# The demo asks for packages that use this one within so many steps.
+LIBRARY, STEPS = "zlib1g", 3
 
 
 def in_text(row):
@@ -37,6 +40,14 @@ def in_text(row):
     words = re.findall(r"\w+", (row["summary"] + " " + row["description"]).lower())
     topic = any(w.startswith(("memor", "perform")) for w in words)
     return topic and any(w.startswith(("debug", "profil", "analy")) for w in words)
+
+
+def on_chains(name, needs, steps):
+    """The packages on the chains of at most so many dependencies from a package to the library."""
+    if name == LIBRARY:
+        return {name}
+    found = set().union(*(on_chains(other, needs, steps - 1) for other in needs[name] if steps))
+    return found | {name} if found else found
 
 
 def main(source):
@@ -53,6 +64,11 @@ def main(source):
     questions += [(text, np.array(by_text[text], dtype=np.float16)) for text in QUESTIONS]
 
     chosen = {i for i, row in enumerate(rows) if in_text(row)}
+    depends, needs = pq.read_table(source / "depends.parquet"), collections.defaultdict(set)
+    for edge in depends.to_pylist():
+        needs[edge["from_name"]].add(edge["to_name"])
+    linking = set().union(*(on_chains(rows[i]["name"], needs, STEPS) for i in chosen))
+    chosen.update(i for i, row in enumerate(rows) if row["name"] in linking)
     for _, vector in questions:
         order = np.argsort(-(vectors @ vector.astype(np.float32)), kind="stable")
         chosen.update(int(i) for i in order[:NEAREST_PER_QUESTION])
@@ -64,6 +80,9 @@ def main(source):
 
     extract = packages.take(pa.array(sorted(chosen)))
     write(extract, here / "atlas-2000.parquet")
+    names = set(extract["name"].to_pylist())
+    is_inside = [edge["from_name"] in names and edge["to_name"] in names for edge in depends.to_pylist()]
+    write(depends.filter(pa.array(is_inside)), here / "depends.parquet")
     embedding = packages.schema.field("embedding").type
     table = pa.table(
         {
@@ -74,7 +93,7 @@ def main(source):
         }
     )
     write(table, here / "queries.parquet")
-    print(f"{extract.num_rows} packages, {table.num_rows} questions")
+    print(f"{extract.num_rows} packages, {sum(is_inside)} dependencies, {table.num_rows} questions")
 
 
 def write(table, path):

@@ -78,7 +78,7 @@ enum Command {
     Load(script::Load),
     /// Set the password of a user
     Passwd(login::Passwd),
-    /// Load real data into a fresh node, ask the cross-engine question, explain the answer
+    /// Load real data into a fresh node, ask one question over all engines, explain the answer
     Demo(Demo),
 }
 
@@ -127,7 +127,7 @@ struct Demo {
     /// Compare every answer with brute force
     #[arg(long)]
     check: bool,
-    /// Folder with packages.parquet of the whole data set, instead of the extract
+    /// Folder with packages.parquet and depends.parquet of the whole data set, instead of the extract
     #[arg(long, value_name = "DIR")]
     full: Option<PathBuf>,
     /// Where the demo's node keeps its data

@@ -21,11 +21,13 @@ use nodedb_types::{DataType, Result, key};
 
 use super::key_set::{JoinKeys, KeyTest};
 use super::operator::{Input, operator};
+use crate::array::is_array;
 use crate::expr::types::is_integer;
 use crate::expr::{ColumnId, Expr};
 use crate::planner::{Graph, visible};
 use crate::rel::{JoinKind, Rel, Scan, SetKind};
 use crate::rules::lookup::{FEW_KEYS, Lookup, covers};
+use crate::rules::slice::tiles_of_keys;
 
 /// Filters that go into one relation.
 const FILTERS_MAX: usize = 8;
@@ -275,10 +277,17 @@ impl ScanFilters {
         let known = known.filter_map(|f| Some((f, scan.position(f.column)?, f.keys().clone()?)));
         let mut known: Vec<_> = known.collect();
         known.sort_by_key(|(_, _, keys)| keys.len());
+        // In an array, the tiles replace a lookup by the first dimension.
+        let tiles = tiles_of(scan, &known)?;
+        let sliced = tiles.as_ref().and(scan.collection.key.first());
+        tiles
+            .into_iter()
+            .for_each(|tiles| add_conjunct(query, tiles));
         let (mut tests, mut covering) = (Vec::new(), None);
         for (filter, at, keys) in known {
             // Another lookup, or a test of another column, would make an index-only read fetch rows.
             if covering.is_none()
+                && sliced != Some(&at)
                 && let Some((lookup, source)) = reached.look_up(filter, at, &keys, query)?
             {
                 if let Lookup::Covering(index) = lookup {
@@ -300,6 +309,20 @@ impl ScanFilters {
         }
         Ok(())
     }
+}
+
+/// The tiles that have the cells with these keys, if the scan is of an array and some keys are of a later dimension than
+/// the first.
+fn tiles_of(scan: &Scan, known: &[(&KeyFilter, usize, Arc<JoinKeys>)]) -> Result<Option<Source>> {
+    let array = &scan.collection;
+    if !is_array(array) || !known.iter().any(|(_, at, _)| array.key[1..].contains(at)) {
+        return Ok(None);
+    }
+    let useful = known.iter().filter(|(filter, at, keys)| {
+        array.is_key(*at) && (filter.is_selective || keys.len() <= FEW_KEYS)
+    });
+    let keys = useful.filter_map(|(_, at, keys)| Some((*at, keys.integers()?)));
+    tiles_of_keys(scan, &keys.collect::<Vec<_>>())
 }
 
 impl Reached {

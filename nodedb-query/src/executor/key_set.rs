@@ -83,7 +83,7 @@ impl JoinKeys {
         self.arrays
     }
 
-    fn integers(&self) -> Option<Vec<i64>> {
+    pub(super) fn integers(&self) -> Option<Vec<i64>> {
         if !is_integer(self.data_type) {
             return None;
         }

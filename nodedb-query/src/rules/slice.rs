@@ -26,6 +26,19 @@ type Intervals<T> = Vec<(T, T)>;
 /// The source of a slice's tiles, or `None` if the scan is of no array or needs all tiles. Removes the conditions that
 /// the tiles imply.
 pub(super) fn tiles(scan: &Scan, conjuncts: &mut Vec<Expr>) -> Result<Option<Source>> {
+    select(scan, conjuncts, &[])
+}
+
+/// The same for the keys of a join: columns by their positions, each with the values that it may have.
+pub(crate) fn tiles_of_keys(scan: &Scan, keys: &[(usize, Vec<i64>)]) -> Result<Option<Source>> {
+    select(scan, &mut Vec::new(), keys)
+}
+
+fn select(
+    scan: &Scan,
+    conjuncts: &mut Vec<Expr>,
+    keys: &[(usize, Vec<i64>)],
+) -> Result<Option<Source>> {
     let Some(shape) = Shape::of(&scan.collection) else {
         return Ok(None);
     };
@@ -41,7 +54,7 @@ pub(super) fn tiles(scan: &Scan, conjuncts: &mut Vec<Expr>) -> Result<Option<Sou
     };
     let dimensions = &shape.dimensions;
     let along = dimensions.iter();
-    let along: Vec<_> = along.map(|d| positions(scan, conjuncts, d)).collect();
+    let along: Vec<_> = along.map(|d| positions(scan, conjuncts, keys, d)).collect();
     if along.iter().any(Vec::is_empty) {
         return Ok(source(Op::Listed(List::new(Vec::new())?)));
     }
@@ -93,10 +106,19 @@ fn numbers(dimensions: &[Dimension], along: &[Intervals<u64>]) -> Vec<u64> {
     numbers
 }
 
-/// The positions along a dimension of the tiles in which all conditions can be true.
-fn positions(scan: &Scan, conjuncts: &[Expr], dimension: &Dimension) -> Intervals<u64> {
+/// The positions along a dimension of the tiles in which all conditions can be true and the keys can be found.
+fn positions(
+    scan: &Scan,
+    conjuncts: &[Expr],
+    keys: &[(usize, Vec<i64>)],
+    dimension: &Dimension,
+) -> Intervals<u64> {
     let bounds = (dimension.low, dimension.high);
-    let inside = of_all(conjuncts, scan.columns[dimension.column], bounds).into_iter();
+    let mut inside = of_all(conjuncts, scan.columns[dimension.column], bounds);
+    for (_, values) in keys.iter().filter(|(at, _)| *at == dimension.column) {
+        inside = intersection(&inside, &merged(values.iter().map(|n| (*n, *n))));
+    }
+    let inside = inside.into_iter();
     merged(inside.map(|(low, high)| (dimension.tile_of(low), dimension.tile_of(high))))
 }
 
