@@ -252,7 +252,8 @@ class Run:
             shown = re.search(r"ef_search [^\n]*recall [\d.]+", "".join(plans))
             print(f"  {what:17} {recall:.3f}   {walks:4.0%}   {cost:.2f}          {shown[0] if shown else ''}", flush=True)
         self.db.execute("RESET vector_recall")
-        self.check(walks > 0, f"{title}: no query without a filter used the graph")
+        # With --cost the choice is judged by its cost: near 100,000 rows a walk and a scan cost the same.
+        self.check(walks > 0 or self.options.cost, f"{title}: no query without a filter used the graph")
         self.check(self.db.execute("SELECT * FROM ndb_vector_recall").fetchall(), "ndb_vector_recall is empty")
         self.check(not self.db.execute("CHECK COLLECTION items").fetchall(), f"{title}: CHECK COLLECTION")
 
