@@ -12,7 +12,7 @@ use crate::executor::key_filter::{KeyFilter, below};
 use crate::executor::recursion::Working;
 use crate::executor::scan::schema_of;
 use crate::executor::walk::lookup::{Lookup, lookup};
-use crate::executor::walk::{self, EdgeRead, KeyedRead, Program, Shown};
+use crate::executor::walk::{self, EdgeRead, KeyedRead, Shown, WalkPlan};
 use crate::expr::builder::{rows_only, single};
 use crate::expr::{ColumnId, Expr, eval};
 use crate::planner::{Columns, Wanted, of_inputs};
@@ -127,7 +127,7 @@ impl Physical {
             let type_of = |key: &ColumnId| columns.iter().find(|c| c.0 == *key).map(|c| c.1);
             table.key.iter().filter_map(type_of).collect()
         });
-        let rows = walk::walk(Program {
+        let rows = walk::walk(WalkPlan {
             mode: walk.mode,
             selector: walk.selector_for(|id| wanted.contains(id)),
             min,

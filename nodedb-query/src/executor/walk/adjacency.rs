@@ -16,7 +16,7 @@ use nodedb_bridge::account::Charge;
 use nodedb_types::{Failure, SqlState};
 
 use super::key_map::KeyMap;
-use super::{EdgeRead, NONE, Program, bytes_of, columns_at, hold};
+use super::{EdgeRead, NONE, WalkPlan, bytes_of, columns_at, hold};
 use crate::executor::error::wrap;
 
 /// Values of [`Edges::start`] before the edges are known, and while they are read.
@@ -73,7 +73,7 @@ struct Hop {
 }
 
 pub(super) struct Adjacency<'a> {
-    program: &'a Program,
+    plan: &'a WalkPlan,
     pub task: Arc<TaskContext>,
     vertices: Vec<Vertex>,
     keys: Vec<Keys>,
@@ -91,27 +91,27 @@ pub(super) struct Adjacency<'a> {
 }
 
 impl<'a> Adjacency<'a> {
-    pub(super) fn new(program: &'a Program, task: Arc<TaskContext>) -> Result<Self> {
-        let keys = program.vertices.iter().map(|(types, _)| {
+    pub(super) fn new(plan: &'a WalkPlan, task: Arc<TaskContext>) -> Result<Self> {
+        let keys = plan.vertices.iter().map(|(types, _)| {
             let (numbers, chunks) = (KeyMap::new(types)?, Vec::new());
             Ok(Keys { numbers, chunks })
         });
-        let edge_keys = program.edge_keys.iter().map(|types| KeyMap::new(types));
+        let edge_keys = plan.edge_keys.iter().map(|types| KeyMap::new(types));
         let has_details =
             |r: &EdgeRead| r.cost.is_some() || !r.key.is_empty() || !r.elements.is_empty();
         Ok(Adjacency {
-            program,
+            plan,
             task,
             vertices: Vec::new(),
             keys: keys.collect::<Result<_>>()?,
             targets: Vec::new(),
             details: Vec::new(),
-            has_details: program.reads.iter().flatten().any(has_details),
+            has_details: plan.reads.iter().flatten().any(has_details),
             edge_keys: edge_keys.collect::<Result<_>>()?,
             identities: 0,
             batches: Vec::new(),
             array_bytes: 0,
-            charge: Charge::new(program.account.clone()),
+            charge: Charge::new(plan.account.clone()),
         })
     }
 
@@ -125,7 +125,7 @@ impl<'a> Adjacency<'a> {
     }
 
     fn list(&self, side: usize) -> usize {
-        if self.program.is_undirected { 0 } else { side }
+        if self.plan.is_undirected { 0 } else { side }
     }
 
     pub(super) fn is_loaded(&self, side: usize, vertex: u32) -> bool {
@@ -203,7 +203,7 @@ impl<'a> Adjacency<'a> {
     ) -> Result<Vec<u32>> {
         let (known, vertices) = (&mut self.keys[table], &mut self.vertices);
         let (chunk, mut rows) = (known.chunks.len() as u32, Vec::new());
-        let presence = match self.program.vertices[table].1 {
+        let presence = match self.plan.vertices[table].1 {
             Some(_) => Presence::Unknown,
             None => Presence::Visible,
         };
@@ -241,7 +241,7 @@ impl<'a> Adjacency<'a> {
     fn keys_in(&self, table: usize, vertices: &[u32]) -> Result<Option<Vec<ArrayRef>>> {
         let own = vertices.iter().filter(|v| self.table_of(**v) == table);
         let own: Vec<u32> = own.copied().collect();
-        let columns = 0..self.program.vertices[table].0.len();
+        let columns = 0..self.plan.vertices[table].0.len();
         let keys = || {
             columns
                 .map(|column| self.key_column(&own, column))
@@ -260,12 +260,12 @@ impl<'a> Adjacency<'a> {
                 unknown.push(*vertex);
             }
         }
-        let program = self.program;
-        for (table, (_, read)) in program.vertices.iter().enumerate() {
+        let plan = self.plan;
+        for (table, (_, read)) in plan.vertices.iter().enumerate() {
             let (Some(read), Some(keys)) = (read, self.keys_in(table, &unknown)?) else {
                 continue;
             };
-            let mut rows = read.open(keys, &program.account, &self.task)?;
+            let mut rows = read.open(keys, &plan.account, &self.task)?;
             while let Some(batch) = rows.try_next().await? {
                 let found = self.add(table, &columns_at(&batch, &read.key), |_| false)?;
                 self.mark_visible(&found);
@@ -277,7 +277,7 @@ impl<'a> Adjacency<'a> {
 
     /// Reads the edges of vertices that are not loaded: one hop.
     pub(super) async fn load(&mut self, side: usize, mut vertices: Vec<u32>) -> Result<()> {
-        let (program, list) = (self.program, self.list(side));
+        let (plan, list) = (self.plan, self.list(side));
         vertices.retain(|vertex| {
             let start = &mut self.vertices[*vertex as usize].edges[list].start;
             std::mem::replace(start, 0) == UNREAD
@@ -287,11 +287,11 @@ impl<'a> Adjacency<'a> {
             self.vertices[*vertex as usize].edges[list].start = READING;
         }
         let mut hop = Hop::default();
-        for read in &program.reads[list] {
+        for read in &plan.reads[list] {
             let Some(keys) = self.keys_in(read.tables[0], &vertices)? else {
                 continue;
             };
-            let mut rows = read.read.open(keys, &program.account, &self.task)?;
+            let mut rows = read.read.open(keys, &plan.account, &self.task)?;
             while let Some(batch) = rows.try_next().await? {
                 self.add_edges(list, read, batch, &mut hop)?;
                 self.charge(bytes_of(&hop.ends) + bytes_of(&hop.details))?;
@@ -320,7 +320,7 @@ impl<'a> Adjacency<'a> {
         let to = columns_at(&batch, &read.to);
         let to = self.add(read.tables[1], &to, |row| from[row] != NONE)?;
         // An undirected pattern matches a loop once.
-        let skips_loops = self.program.is_undirected && read.is_from_destination;
+        let skips_loops = self.plan.is_undirected && read.is_from_destination;
         let is_kept = |row: usize| {
             from[row] != NONE && to[row] != NONE && !(skips_loops && from[row] == to[row])
         };

@@ -65,9 +65,9 @@ impl Walker<'_> {
         source: u32,
         targets: Targets<'_>,
     ) -> Result<()> {
-        let program = self.program;
+        let plan = self.plan;
         let (mut path, mut best, mut hops) = (Vec::<Frame>::new(), Best::default(), 0);
-        let mut charge = Charge::new(program.account.clone());
+        let mut charge = Charge::new(plan.account.clone());
         let mut next = Some(Frame {
             vertex: source,
             edge: NONE,
@@ -76,8 +76,8 @@ impl Walker<'_> {
         });
         while let Some(mut frame) = next {
             let length = path.len() as u32;
-            if length >= program.min && self.is_target(side, frame.vertex, targets) {
-                match program.selector {
+            if length >= plan.min && self.is_target(side, frame.vertex, targets) {
+                match plan.selector {
                     Some(selector) => best.offer(selector, &path, &frame),
                     None => {
                         let ends = in_order(side, source, frame.vertex);
@@ -85,7 +85,7 @@ impl Walker<'_> {
                     }
                 }
             }
-            if length < program.max {
+            if length < plan.max {
                 if !self.graph.is_loaded(side, frame.vertex) {
                     hops += 1;
                     let siblings = path.last().map_or(0..0, |parent| parent.rest.clone());
@@ -144,7 +144,7 @@ impl Walker<'_> {
 
     /// The vertex or edge that a path must not have twice.
     fn mark_of(&self, frame: &Frame) -> Option<usize> {
-        match self.program.mode {
+        match self.plan.mode {
             PathMode::Acyclic => Some(frame.vertex as usize),
             PathMode::Trail if frame.edge != NONE => Some(self.graph.identity(frame.edge) as usize),
             PathMode::Trail | PathMode::Walk => None,

@@ -76,7 +76,7 @@ pub(super) struct EdgeRead {
 }
 
 /// What a walk does. Side 0 is the search from the left end of the pattern, side 1 that from the right end.
-pub(super) struct Program {
+pub(super) struct WalkPlan {
     pub mode: PathMode,
     pub selector: Option<Selector>,
     pub min: u32,
@@ -98,13 +98,12 @@ pub(super) struct Program {
     pub account: Arc<MemoryAccount>,
 }
 
-pub(super) fn walk(program: Program) -> Input {
-    let (schema, program) = (program.schema.clone(), Arc::new(program));
+pub(super) fn walk(plan: WalkPlan) -> Input {
+    let (schema, plan) = (plan.schema.clone(), Arc::new(plan));
     operator("Walk", Vec::new(), schema, move |_, task| {
-        let program = program.clone();
-        let run = |emitter: Arc<Emitter>| async move {
-            Walker::new(&program, task, &emitter)?.run().await
-        };
+        let plan = plan.clone();
+        let run =
+            |emitter: Arc<Emitter>| async move { Walker::new(&plan, task, &emitter)?.run().await };
         Ok(emitter::stream_of(run).boxed())
     })
 }
@@ -198,7 +197,7 @@ impl Starts {
 
 /// A walk that is running.
 struct Walker<'a> {
-    program: &'a Program,
+    plan: &'a WalkPlan,
     emitter: &'a Emitter,
     graph: Adjacency<'a>,
     trees: [Tree; 2],
@@ -211,21 +210,21 @@ struct Walker<'a> {
 }
 
 impl<'a> Walker<'a> {
-    fn new(program: &'a Program, task: Arc<TaskContext>, emitter: &'a Emitter) -> Result<Self> {
+    fn new(plan: &'a WalkPlan, task: Arc<TaskContext>, emitter: &'a Emitter) -> Result<Self> {
         Ok(Walker {
-            program,
+            plan,
             emitter,
-            graph: Adjacency::new(program, task)?,
+            graph: Adjacency::new(plan, task)?,
             trees: Default::default(),
-            found: Paths::new(program),
+            found: Paths::new(plan),
             is_used: Vec::new(),
             steps: 0,
-            charge: Charge::new(program.account.clone()),
+            charge: Charge::new(plan.account.clone()),
         })
     }
 
     async fn run(mut self) -> Result<()> {
-        let mut charge = Charge::new(self.program.account.clone());
+        let mut charge = Charge::new(self.plan.account.clone());
         let starts = self.starts(&mut charge).await?;
         let (mut rest, mut size) = (&starts.sources[..], 1);
         while !rest.is_empty() {
@@ -253,14 +252,14 @@ impl<'a> Walker<'a> {
         /// A vertex, its place among the sources, and room to grow.
         const BYTES_PER_ROW: usize = 48;
         let mut ends = [None, None];
-        for (rows, keys) in &self.program.seeds {
+        for (rows, keys) in &self.plan.seeds {
             let mut rows = reset_plan_states(rows.clone())?.execute(0, self.graph.task.clone())?;
             let mut vertices = [Vec::new(), Vec::new()];
             while let Some(batch) = rows.try_next().await? {
                 charge.add(batch.num_rows() * BYTES_PER_ROW).map_err(wrap)?;
                 for side in (0..2).filter(|side| !keys[*side].is_empty()) {
                     let keys = columns_at(&batch, &keys[side]);
-                    vertices[side].extend(self.graph.add_visible(self.program.ends[side], &keys)?);
+                    vertices[side].extend(self.graph.add_visible(self.plan.ends[side], &keys)?);
                 }
             }
             let Some(side) = keys.iter().position(Vec::is_empty).map(|other| 1 - other) else {
@@ -276,8 +275,8 @@ impl<'a> Walker<'a> {
 
     fn is_two_sided(&self, targets: Targets<'_>) -> bool {
         use Selector::{AllShortest, AnyShortest};
-        matches!(self.program.selector, Some(AnyShortest | AllShortest))
-            && self.program.min <= 1
+        matches!(self.plan.selector, Some(AnyShortest | AllShortest))
+            && self.plan.min <= 1
             && targets.is_some_and(|targets| targets.len() <= TWO_SIDED_TARGETS_MAX)
     }
 
@@ -302,14 +301,14 @@ impl<'a> Walker<'a> {
         source: u32,
         targets: Targets<'_>,
     ) -> Result<()> {
-        let program = self.program;
+        let plan = self.plan;
         // A best walk repeats nothing, unless it has to be long or can return along its first edge.
-        let may_repeat = match (program.mode, program.min) {
+        let may_repeat = match (plan.mode, plan.min) {
             (PathMode::Walk, _) | (_, 0) | (PathMode::Acyclic, 1) => false,
-            (PathMode::Trail, 1) => program.is_undirected && self.is_target(side, source, targets),
+            (PathMode::Trail, 1) => plan.is_undirected && self.is_target(side, source, targets),
             _ => true,
         };
-        match program.selector {
+        match plan.selector {
             Some(selector) if !may_repeat => {
                 self.search_best(side, source, targets, selector).await
             }
@@ -320,7 +319,7 @@ impl<'a> Walker<'a> {
     fn is_target(&self, side: usize, vertex: u32, targets: Targets<'_>) -> bool {
         match targets {
             Some(targets) => targets.binary_search(&vertex).is_ok(),
-            None => self.graph.table_of(vertex) == self.program.ends[1 - side],
+            None => self.graph.table_of(vertex) == self.plan.ends[1 - side],
         }
     }
 
@@ -337,9 +336,9 @@ impl<'a> Walker<'a> {
     /// Reads all edges that paths from these vertices can have, with one hop for each level.
     async fn load_within_reach(&mut self, side: usize, mut frontier: Vec<u32>) -> Result<()> {
         let mut is_seen = Vec::new();
-        for depth in 1..=self.program.max {
+        for depth in 1..=self.plan.max {
             self.load(side, frontier.clone()).await?;
-            if depth == self.program.max || frontier.is_empty() {
+            if depth == self.plan.max || frontier.is_empty() {
                 break;
             }
             is_seen.resize(self.graph.len(), false);
@@ -373,7 +372,7 @@ impl<'a> Walker<'a> {
     async fn flush(&mut self) -> Result<()> {
         let trees = self.trees.iter().map(Tree::bytes).sum::<usize>();
         hold(&mut self.charge, trees + bytes_of(&self.is_used))?;
-        if let Some(batch) = self.found.take(self.program, &self.graph)? {
+        if let Some(batch) = self.found.take(self.plan, &self.graph)? {
             self.emitter.emit(batch).await;
         }
         Ok(())

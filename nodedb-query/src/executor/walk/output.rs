@@ -8,7 +8,7 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Value, budget};
 
-use super::Program;
+use super::WalkPlan;
 use super::adjacency::Adjacency;
 use crate::executor::error::wrap;
 use crate::expr::builder::{array_of, batch_of};
@@ -48,9 +48,9 @@ pub(super) struct Paths {
 }
 
 impl Paths {
-    pub(super) fn new(program: &Program) -> Paths {
+    pub(super) fn new(plan: &WalkPlan) -> Paths {
         Paths {
-            has_steps: program.shown.iter().any(|c| matches!(c, Shown::Array(..))),
+            has_steps: plan.shown.iter().any(|c| matches!(c, Shown::Array(..))),
             ..Paths::default()
         }
     }
@@ -79,7 +79,7 @@ impl Paths {
     /// The paths so far, if there are any.
     pub(super) fn take(
         &mut self,
-        program: &Program,
+        plan: &WalkPlan,
         graph: &Adjacency<'_>,
     ) -> Result<Option<RecordBatch>> {
         if self.lengths.is_empty() {
@@ -95,8 +95,8 @@ impl Paths {
                 }
             })
         };
-        let columns = program.shown.iter().map(column).collect::<Result<_>>()?;
-        let batch = batch_of(program.schema.clone(), columns, self.lengths.len()).map_err(wrap)?;
+        let columns = plan.shown.iter().map(column).collect::<Result<_>>()?;
+        let batch = batch_of(plan.schema.clone(), columns, self.lengths.len()).map_err(wrap)?;
         self.ends.iter_mut().for_each(Vec::clear);
         self.lengths.clear();
         self.costs.clear();

@@ -146,7 +146,7 @@ impl Walker<'_> {
         Rule {
             side,
             min,
-            keeps_ties: self.program.selector == Some(Selector::AllShortest),
+            keeps_ties: self.plan.selector == Some(Selector::AllShortest),
             cost_max: None,
         }
     }
@@ -181,7 +181,7 @@ impl Walker<'_> {
         targets: Targets<'_>,
         selector: Selector,
     ) -> Result<()> {
-        let mut rule = self.rule(side, self.program.min);
+        let mut rule = self.rule(side, self.plan.min);
         let mut missing = targets.map_or(usize::MAX, <[u32]>::len);
         self.trees[side].restart(source, self.graph.len());
         loop {
@@ -192,7 +192,7 @@ impl Walker<'_> {
             } else {
                 missing -= self.emit_nodes(side, frontier.clone(), targets).await?;
             }
-            if missing == 0 || frontier.is_empty() || depth == self.program.max {
+            if missing == 0 || frontier.is_empty() || depth == self.plan.max {
                 break;
             }
             self.grow(&rule).await?;
@@ -211,12 +211,12 @@ impl Walker<'_> {
         nodes: Range<usize>,
         targets: Targets<'_>,
     ) -> Result<usize> {
-        let (program, source) = (self.program, self.trees[side].nodes[0].vertex);
-        let is_traced = self.found.has_steps || program.selector == Some(Selector::AllShortest);
+        let (plan, source) = (self.plan, self.trees[side].nodes[0].vertex);
+        let is_traced = self.found.has_steps || plan.selector == Some(Selector::AllShortest);
         let mut count = 0;
         for at in nodes {
             let node = self.trees[side].nodes[at];
-            if node.depth < program.min
+            if node.depth < plan.min
                 || self.trees[side].node_of(node.vertex) != Some(at as u32)
                 || !self.is_target(side, node.vertex, targets)
             {
@@ -224,7 +224,7 @@ impl Walker<'_> {
             }
             count += 1;
             let ends = in_order(side, source, node.vertex);
-            if program.mode == PathMode::Acyclic && node.vertex == source && node.depth > 0 {
+            if plan.mode == PathMode::Acyclic && node.vertex == source && node.depth > 0 {
                 continue;
             } else if is_traced {
                 let nodes = in_order(side, at as u32, NONE);
@@ -274,7 +274,7 @@ impl Walker<'_> {
         for (tree, root) in self.trees.iter_mut().zip(ends) {
             tree.restart(root, self.graph.len());
         }
-        for _ in 0..self.program.max {
+        for _ in 0..self.plan.max {
             let sizes = self.trees.each_ref().map(|tree| tree.frontier().len());
             if sizes.contains(&0) {
                 break;
