@@ -29,7 +29,7 @@ VERTICES = {"p": ["pid"], "t": ["tid"], "c": ["cx", "cy"]}
 EDGES = {"pp": "pp", "safe": "pp", "pt": "pt", "tp": "tp", "tt": "tt", "pc": "pc", "cp": "cp"}
 KEYLESS = ["tp", "tt"]
 SHARED_LABELS = {"plain": ["p", "t"], "inside": ["pp", "safe", "tt"]}
-TYPES = {"pid": "int", "tid": "text", "cx": "int", "cy": "text"}
+TYPES = {"pid": "int", "tid": "text", "cx": "numeric(10, 0)", "cy": "text"}
 # Patterns with more rows are drawn again.
 ROWS_MAX = 1500
 # Integers that can be parameters: compared with a property, or a bound of a quantifier.
@@ -50,7 +50,7 @@ def schema(reader, engine):
         columns = ", ".join(f"{column} {TYPES[column]}" for column in key)
         yield f"CREATE TABLE {table} (uid int, n int, {columns}, PRIMARY KEY ({', '.join(key)})){engine}"
     for table in EDGES:
-        types = TYPES | {"pid": {"safe": "int REFERENCES p", "pp": "bigint"}.get(table, "int")}
+        types = TYPES | {"pid": {"safe": "int REFERENCES p", "pp": "bigint"}.get(table, "int"), "cx": "numeric"}
         columns = ", ".join(f"{column} {types[column[1:]]}" for prefix in "sd" for column in ends_of(table, prefix))
         yield f"CREATE TABLE {table} (eid int {'' if table in KEYLESS else 'PRIMARY KEY'}, w int, {columns}){engine}"
     for table in [*VERTICES, *EDGES]:

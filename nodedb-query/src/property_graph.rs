@@ -79,14 +79,16 @@ impl PropertyGraph {
         element.ends.map_or([0, 0], widths)
     }
 
-    /// The types of the columns of an element's key.
-    pub(crate) fn key_types(&self, element: usize) -> Vec<DataType> {
+    /// The types of the columns of an element's key, source key and destination key.
+    pub(crate) fn key_types(&self, element: usize) -> [Vec<DataType>; 3] {
         let width = |e: &Element| {
             e.key_width + self.end_widths(e).iter().sum::<usize>() + e.properties.len()
         };
         let start: usize = self.elements[..element].iter().map(width).sum();
-        let columns = &self.view.columns[start..start + self.elements[element].key_width];
-        columns.iter().map(|(_, data_type)| *data_type).collect()
+        let mut types = self.view.columns[start..].iter().map(|column| column.1);
+        let element = &self.elements[element];
+        let [source, destination] = self.end_widths(element);
+        [element.key_width, source, destination].map(|count| types.by_ref().take(count).collect())
     }
 
     /// The type of a property. It is the same in all element tables, but for lengths and digits.

@@ -69,9 +69,6 @@ pub async fn write(
     let schemas = ask(client, SCHEMAS).await?;
     let relations = ask(client, RELATIONS).await?;
     let relations: Vec<&Row> = relations.iter().filter(|r| has(r.text(1))).collect();
-    let policies = ask_definitions(client, POLICIES, &[4, 5]).await?;
-    let policies: Vec<Row> = policies.into_iter().filter(|p| has(p.text(0))).collect();
-    write_policies(&policies, out)?;
     for table in ask(client, GUARDED).await? {
         for (at, how) in [(2, "ENABLE"), (1, "FORCE")] {
             if has(table.text(0)) && table.text(at) == "t" {
@@ -147,7 +144,15 @@ fn write_routine(routine: &Row, dump: &Dump, out: &mut String) -> Result<()> {
     On::whole(kind, object.to_owned()).write(&known, owner, routine.field(3), out)
 }
 
-fn write_policies(policies: &[Row], out: &mut String) -> Result<()> {
+/// A condition that `is_foreign` becomes `false`. Leaving out a restrictive policy would show more rows.
+pub async fn write_policies(
+    client: &Client,
+    has: impl Fn(&str) -> bool,
+    is_foreign: impl Fn(&str) -> bool,
+    out: &mut String,
+) -> Result<()> {
+    let mut policies = ask_definitions(client, POLICIES, &[4, 5]).await?;
+    policies.retain(|policy| has(policy.text(0)));
     let is_same = |a: &Row, b: &Row| (a.text(0), a.text(1)) == (b.text(0), b.text(1));
     for policy in policies.chunk_by(is_same) {
         let one = &policy[0];
@@ -167,8 +172,13 @@ fn write_policies(policies: &[Row], out: &mut String) -> Result<()> {
             "\nCREATE POLICY {name} ON {table} AS {how} FOR {command} TO {to}"
         )?;
         for (at, word) in [(4, "USING"), (5, "WITH CHECK")] {
-            if let Some(condition) = one.field(at) {
-                write!(out, " {word} ({condition})")?;
+            match one.field(at) {
+                Some(condition) if is_foreign(condition) => {
+                    eprintln!("replaced by false: {word} of policy {name} on {table}");
+                    write!(out, " {word} (false)")?;
+                }
+                Some(condition) => write!(out, " {word} ({condition})")?,
+                None => {}
             }
         }
         writeln!(out, ";")?;

@@ -153,9 +153,10 @@ impl Schema {
         let mut edges = routines.edges(views.map(|view| (view[0].text(4), view[0].text(2))));
         edges.extend(dependencies.iter().cloned());
         sort_views(&mut all.views, &edges);
-        if dump.postgres {
-            all.leave_out_foreign(&dependencies);
-        }
+        let left_out = match dump.postgres {
+            true => all.leave_out_foreign(&dependencies),
+            false => BTreeSet::new(),
+        };
         all.take_tile_indexes();
         all.refuse_shadowed(&ask(client, SHADOWED).await?)?;
         let name = |sequence: &Row| sequence.text(0).to_owned();
@@ -196,6 +197,8 @@ impl Schema {
         // After the rows, so that loading them fires nothing.
         let async_triggers =
             super::triggers::write(client, dump, |name| all.has(name), &mut after).await?;
+        let is_foreign = |sql: &str| mentions(sql, &left_out);
+        access::write_policies(client, |name| all.has(name), is_foreign, &mut after).await?;
         access::write(client, dump, |name| all.has(name), &routines, &mut after).await?;
         // Last, because a refresh needs the privileges of the view's owner.
         all.write_refreshes(&dependencies, &mut after)?;
@@ -242,8 +245,8 @@ impl Definitions {
         Ok(())
     }
 
-    /// Keeps what PostgreSQL knows without extensions.
-    fn leave_out_foreign(&mut self, dependencies: &[Row]) {
+    /// Keeps what PostgreSQL knows without extensions. Returns the names of the relations that are left out.
+    fn leave_out_foreign(&mut self, dependencies: &[Row]) -> BTreeSet<String> {
         let is_foreign = |c: &&Row| FOREIGN_TYPES.iter().any(|t| c.text(3).starts_with(t));
         let foreign = self.columns.iter().filter(is_foreign);
         let mut left: BTreeSet<String> = foreign.map(|c| c.text(0).to_owned()).collect();
@@ -252,12 +255,10 @@ impl Definitions {
         let tables = self.tables.iter().filter(is_left);
         let mut names: BTreeSet<String> = tables.map(|table| table.text(3).to_owned()).collect();
         self.views.retain(|view| {
-            let is_part = |c: char| c.is_alphanumeric() || c == '_';
-            let mut words = view.text(2).split(|c| !is_part(c));
             let mut reads = dependencies.iter().filter(|e| e.text(0) == view.text(4));
             let is_foreign = is_graph(view)
                 || reads.any(|edge| left.contains(edge.text(1)))
-                || words.any(|word| names.contains(word));
+                || mentions(view.text(2), &names);
             if is_foreign {
                 names.insert(view.text(3).to_owned());
                 left.insert(view.text(4).to_owned());
@@ -303,6 +304,7 @@ impl Definitions {
         let comments = self.comments.iter().filter(has_object).cloned();
         self.comments = comments.collect();
         self.streams.clear();
+        names
     }
 
     /// An array is created with its tile index, so that index becomes an option with its name.
@@ -615,6 +617,12 @@ pub(super) fn plain(constraint: &str) -> String {
 
 fn is_over_tiles(index: &Row) -> bool {
     index.text(2).contains(" USING btree (pg_catalog.ndb_tile(")
+}
+
+/// Whether a definition has one of these names as a word.
+fn mentions(sql: &str, names: &BTreeSet<String>) -> bool {
+    let mut words = sql.split(|c: char| !c.is_alphanumeric() && c != '_');
+    words.any(|word| names.contains(word))
 }
 
 fn is_graph(view: &Row) -> bool {

@@ -39,6 +39,8 @@ const SCHEMA: &[&str] = &[
     "CREATE VIEW foreign_one AS TABLE v",
     "CREATE VIEW found AS SELECT highlight(body, 'a') AS marked FROM v WHERE text_match(v, 'a')",
     "CREATE FUNCTION marked() RETURNS text BEGIN ATOMIC SELECT highlight(body, 'a') FROM v LIMIT 1; END",
+    "CREATE PROPERTY GRAPH web VERTEX TABLES (u)",
+    "CREATE POLICY ranked ON made AS RESTRICTIVE USING (id IN (SELECT key FROM pagerank('web')))",
     "CREATE SEQUENCE free INCREMENT 3 START 7 CYCLE MAXVALUE 1000",
     "CREATE CHANGE STREAM st ON u WITH (retention_bytes = 1000000)",
     "COMMENT ON TABLE \"Odd.name\" IS 'it''s \\ odd'",
@@ -127,7 +129,9 @@ async fn a_dump_is_loaded_to_the_last_byte() {
         "STREAM",
         "public.v ",
         "foreign_one",
+        "pagerank",
     ];
+    assert!(plain.contains("AS RESTRICTIVE FOR ALL TO PUBLIC USING (false);"));
     assert!(plain.contains("key_of_r") && plain.ends_with("-- end of the dump\n"));
     assert!(
         foreign.iter().all(|word| !plain.contains(word)),

@@ -15,7 +15,7 @@ use nodedb_types::{Failure, Result};
 
 use super::read::{self, Rows};
 use crate::dispatch::collect::{broken_off, unexpected};
-use crate::transaction::StatementContext;
+use crate::transaction::{Command, StatementContext};
 
 /// Most scan requests of one query that wait for the worker.
 const ASKS: usize = 8;
@@ -96,6 +96,7 @@ pub async fn relational(
         scans: std::sync::Arc::new(Port { asks }),
         account: statement.account.clone(),
         explain,
+        foreign_keys_hold: (caller.command.as_ref()).is_none_or(Command::sees_foreign_keys_hold),
     };
     let worker = caller.worker.clone();
     let runtime = worker.runtime.clone();

@@ -632,7 +632,15 @@ impl Command {
         (is_serializable && !self.is_newest).then_some(&self.open.reads)
     }
 
-    /// The same, reading what is committed by now.
+    /// Whether the rows that it sees satisfy the foreign keys. An older snapshot may be from before a key was added, or
+    /// have rows that refer to one that the transaction has deleted. Its own writes may not be checked yet.
+    pub(crate) fn sees_foreign_keys_hold(&self) -> bool {
+        self.snapshot.is_none()
+            && self.open.isolation() == Isolation::ReadCommitted
+            && self.open.relations.borrow().is_empty()
+    }
+
+    /// The same command, reading what is committed by now.
     pub(crate) fn at_newest(mut self) -> Command {
         self.is_newest = true;
         self

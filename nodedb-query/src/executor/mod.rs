@@ -128,6 +128,8 @@ pub struct RunContext {
     pub routines: Option<Arc<dyn Routines>>,
     /// What is to be reported; see [`Reports`].
     pub explain: Option<Reports>,
+    /// The rows that it sees satisfy all foreign keys that cannot be deferred, so a plan may rely on these.
+    pub foreign_keys_hold: bool,
 }
 
 /// What one core did for one scan.

@@ -52,7 +52,7 @@ pub(crate) enum Asked {
 impl Planned {
     async fn new(mut rel: Rel, shown: &Columns, context: &RunContext) -> Result<Planned> {
         let sizes = sizes(&mut rel, context).await?;
-        let graph = planner::plan(rel, sizes)?;
+        let graph = planner::plan(rel, sizes, context.foreign_keys_hold)?;
         let wanted: Wanted = shown.iter().map(|(id, _)| *id).collect();
         Ok(Planned {
             parts: of_parts(&graph, &wanted),

@@ -82,7 +82,7 @@ async fn start(
     let shown = shown.map(|(id, column)| (*id, column.data_type)).collect();
     let sizes = sizes(&mut plan.query.rel, &context).await?;
     let rows = budget::scope(|| {
-        let graph = planner::plan(plan.query.rel, sizes)?;
+        let graph = planner::plan(plan.query.rel, sizes, context.foreign_keys_hold)?;
         let physical = Physical::query(graph, &shown, context, plan.environment).map_err(unwrap)?;
         physical.execute(0, task).map_err(unwrap)
     })?;

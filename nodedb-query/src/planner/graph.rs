@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use nodedb_types::DataType;
+use nodedb_types::{DataType, budget};
 
 use super::domain::Domains;
 use super::size::Sizes;
@@ -35,6 +35,8 @@ pub(crate) struct Part {
     pub rel: Rel,
     /// What it gives, each a column that `rel` shows.
     pub columns: Columns,
+    /// Its estimate, once it is final. Without it, `n` parts that each read the one before twice would take `2^n` steps.
+    pub(super) rows: Option<f64>,
 }
 
 impl Graph {
@@ -60,9 +62,17 @@ impl Graph {
 
     /// Makes a relation a part, with all the columns that it shows. Gives its number.
     pub(super) fn share(&mut self, rel: Rel) -> usize {
-        let columns = visible(&rel);
-        self.parts.push(Part { rel, columns });
+        let (columns, rows) = (visible(&rel), None);
+        self.parts.push(Part { rel, columns, rows });
         self.parts.len() - 1
+    }
+
+    /// The same for a relation whose conditions and joins are in their final place.
+    pub(super) fn share_planned(&mut self, rel: Rel) -> usize {
+        let rows = self.size(&rel);
+        let part = self.share(rel);
+        self.parts[part].rows = Some(rows);
+        part
     }
 
     /// A reading of a part under the ids that the part itself uses. Two such readings must not meet
@@ -93,6 +103,7 @@ impl Graph {
 
     /// Columns that a relation refers to and does not make: those of relations around it.
     pub(super) fn free(&self, rel: &Rel) -> Named {
+        budget::tick();
         let mut all = Named::new();
         for input in rel.inputs() {
             all.extend(self.free(input));

@@ -47,8 +47,8 @@ pub(crate) use unnest::row_number;
 /// Most operators of one plan.
 const OPERATORS_MAX: usize = 50_000;
 
-/// Plans a query whose parameters are filled in.
-pub(crate) fn plan(mut rel: Rel, sizes: Sizes) -> Result<Graph> {
+/// Plans a query whose parameters are filled in. For `foreign_keys_hold`, see [`crate::RunContext`].
+pub(crate) fn plan(mut rel: Rel, sizes: Sizes, foreign_keys_hold: bool) -> Result<Graph> {
     // Whose column it is follows from its id from here on.
     let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {
         Ok(match e {
@@ -62,6 +62,9 @@ pub(crate) fn plan(mut rel: Rel, sizes: Sizes) -> Result<Graph> {
     flatten::flatten(&mut graph)?;
     unnest::unnest(&mut graph)?;
     check_size(&graph)?;
+    if foreign_keys_hold {
+        walk::drop_vertex_checks(&mut graph);
+    }
     set_operations::lower(&mut graph);
     graph.domains = domain::Domains::new(&graph);
     pushdown::conditions(&mut graph);

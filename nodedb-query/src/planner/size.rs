@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use nodedb_types::{CollectionId, Value};
+use nodedb_types::{CollectionId, Value, budget};
 
 use super::graph::Graph;
 use crate::algorithm::Call;
@@ -38,6 +38,7 @@ impl Graph {
 
     /// Rows that a relation gives, about; at least one.
     pub(crate) fn size(&self, rel: &Rel) -> f64 {
+        budget::tick();
         let rows = match rel {
             Rel::Scan(scan) => self.sizes.of(scan),
             Rel::Filter { input, predicate } => {
@@ -103,7 +104,10 @@ impl Graph {
                 let seeds = walk.seeds.iter().map(|seed| self.size(&seed.rel));
                 seeds.reduce(f64::min).unwrap_or(1.0) * 10.0
             }
-            Rel::Shared { part, .. } => self.size(&self.parts[*part].rel),
+            Rel::Shared { part, .. } => {
+                let part = &self.parts[*part];
+                part.rows.unwrap_or_else(|| self.size(&part.rel))
+            }
             Rel::Algorithm { call, inputs, .. } => {
                 let vertices = &inputs[Call::FIRST_TABLE..][..call.tables.len()];
                 vertices.iter().map(|table| self.size(table)).sum()

@@ -176,6 +176,7 @@ fn domain_sides(
     graph.parts.push(Part {
         rel: distinct,
         columns,
+        rows: None,
     });
     let mut push = Push {
         domain: graph.parts.len() - 1,

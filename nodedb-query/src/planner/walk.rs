@@ -1,12 +1,13 @@
 //! Plans the walks of graph patterns ([`Walk`]).
 //!
-//! 1. The binder joins a walk with the rows of its two ends. [`lift_projection`] brings the joins around `GRAPH_TABLE`
+//! 1. [`drop_vertex_checks`] removes the lookups of vertices that a foreign key proves.
+//! 2. The binder joins a walk with the rows of its two ends. [`lift_projection`] brings the joins around `GRAPH_TABLE`
 //!    together with these, so that they can narrow an end.
-//! 2. When all conditions are in place, [`seed`] shares the rows of the more selective end and makes them the start of
+//! 3. When all conditions are in place, [`seed`] shares the rows of the more selective end and makes them the start of
 //!    the walk. If both ends are selective the walk gets both, and compares their real sizes.
-//! 3. [`drop_end_joins`] removes the join with an end that gives only its key, if a foreign key proves that it exists.
+//! 4. [`drop_end_joins`] removes the join with an end that gives only its key, if a foreign key proves that it exists.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::graph::{Graph, Named, filter, join, kept, one_row, visible};
 use super::{Wanted, of_inputs, order};
@@ -24,14 +25,34 @@ fn is_open(walk: &Walk) -> bool {
     walk.seeds.is_empty()
 }
 
+/// Lets the walks rely on foreign keys. Only for a statement in whose snapshot these hold.
+pub(super) fn drop_vertex_checks(graph: &mut Graph) {
+    fn drop_in(rel: &mut Rel) {
+        if let Rel::Walk(walk) = rel {
+            let proven = walk.vertices.iter_mut().filter(|t| t.has_foreign_keys);
+            proven.for_each(|table| table.visible = None);
+        }
+        rel.inputs_mut().into_iter().for_each(drop_in);
+    }
+    let parts = graph.parts.iter_mut().map(|part| &mut part.rel);
+    parts.chain([&mut graph.root]).for_each(drop_in);
+}
+
 /// If one of these relations is a projection over a walk, their product with that projection on top.
 pub(super) fn lift_projection(relations: &mut Vec<Rel>) -> Option<Rel> {
-    let hides_walk = |rel: &Rel| {
+    // A view of vertices stays below the walks that start from its columns.
+    let is_end = |at: usize| {
+        let starts_here = |walk: &Walk| walk.ends.iter().any(|end| has_end(&relations[at], end));
+        let mut others = relations.iter().enumerate().filter(|other| other.0 != at);
+        others.any(|(_, other)| other.joined_walk(&starts_here).is_some())
+    };
+    let hides_walk = |(at, rel): (usize, &Rel)| {
         matches!(rel, Rel::Project { .. })
             && rel.joined_walk(&is_open).is_some()
             && !rel.is_volatile()
+            && !is_end(at)
     };
-    let at = relations.iter().position(hides_walk)?;
+    let at = relations.iter().enumerate().position(hides_walk)?;
     let Rel::Project {
         mut input,
         mut expressions,
@@ -62,6 +83,13 @@ struct Joins<'g> {
     terms: &'g mut Vec<Expr>,
 }
 
+/// Positions among [`Joins::relations`].
+struct Owners {
+    of_columns: BTreeMap<ColumnId, usize>,
+    /// For each condition, the relations that it refers to. `None` if it refers to anything else.
+    of_terms: Vec<Option<BTreeSet<usize>>>,
+}
+
 /// Relations whose join has the rows of an end.
 struct Candidate {
     members: BTreeSet<usize>,
@@ -90,37 +118,48 @@ pub(super) fn seed(graph: &mut Graph, mut relations: Vec<Rel>, terms: &mut Vec<E
 impl Joins<'_> {
     /// The walk and the end with the fewest rows.
     fn best_start(&self, walks: &mut [Rel]) -> Option<(usize, usize, Candidate)> {
-        let mut all = Vec::new();
+        let (mut all, owners) = (Vec::new(), self.owners());
         for (at, walk) in walks.iter_mut().enumerate() {
             for (side, end) in walk_of(walk)?.ends.iter().enumerate() {
-                all.extend(self.candidate(end).map(|found| (at, side, found)));
+                all.extend(self.candidate(end, &owners).map(|found| (at, side, found)));
             }
         }
         all.into_iter().min_by(|a, b| a.2.rows.total_cmp(&b.2.rows))
     }
 
-    /// The relations that a condition refers to. `None` if it refers to anything else.
-    fn owners(&self, term: &Expr) -> Option<BTreeSet<usize>> {
-        let mut used = Named::new();
-        self.graph.used(term, &mut used);
-        let owner = |id| self.relations.iter().position(|rel| shows(rel, id));
-        used.into_keys().map(owner).collect()
+    fn owners(&self) -> Owners {
+        let mut of_columns = BTreeMap::new();
+        for (at, rel) in self.relations.iter().enumerate().rev() {
+            of_columns.extend(visible(rel).into_iter().map(|(id, _)| (id, at)));
+        }
+        let of_terms = self.terms.iter().map(|term| {
+            let mut used = Named::new();
+            self.graph.used(term, &mut used);
+            used.keys().map(|id| of_columns.get(id).copied()).collect()
+        });
+        Owners {
+            of_terms: of_terms.collect(),
+            of_columns,
+        }
     }
 
     /// The relation of an end, with those that equalities connect it to unless they multiply its rows.
-    fn candidate(&self, end: &WalkEnd) -> Option<Candidate> {
-        let own = self.relations.iter().position(|rel| has_end(rel, end))?;
-        let is_equality =
-            |e: &&Expr| matches!(e, Expr::Compare(CompareOp::Eq, ..) | Expr::Same(..));
-        let links = self.terms.iter().filter(is_equality);
-        let mut links: Vec<_> = links.filter_map(|term| self.owners(term)).collect();
+    fn candidate(&self, end: &WalkEnd, owners: &Owners) -> Option<Candidate> {
+        let (first, _) = end.key.iter().flat_map(Expr::columns).next()?;
+        let own = *owners.of_columns.get(&first)?;
+        has_end(&self.relations[own], end).then_some(())?;
+        let terms = self.terms.iter().zip(&owners.of_terms);
+        let terms = terms.filter_map(|(term, of)| Some((term, of.as_ref()?)));
+        let is_equality = |e: &Expr| matches!(e, Expr::Compare(CompareOp::Eq, ..) | Expr::Same(..));
+        let links = terms.clone().filter(|(term, _)| is_equality(term));
+        let mut links: Vec<_> = links.map(|(_, of)| of).collect();
         let mut members = BTreeSet::from([own]);
         while let Some(at) = links.iter().position(|link| !link.is_disjoint(&members)) {
             members.extend(links.swap_remove(at));
         }
         let size = |at: &usize| self.graph.size(&self.relations[*at]);
-        let is_within = |e: &&Expr| self.owners(e).is_some_and(|of| of.is_subset(&members));
-        let terms = self.terms.iter().filter(is_within).cloned().collect();
+        let terms = terms.filter(|(_, of)| of.is_subset(&members));
+        let terms = terms.map(|(term, _)| term.clone()).collect();
         let copies = members.iter().map(|at| self.relations[*at].clone());
         let joined = order::joins(self.graph, copies.collect(), terms);
         let mut rows = self.graph.size(&joined);
@@ -142,11 +181,11 @@ impl Joins<'_> {
     /// Takes out the conditions that refer only to these relations.
     fn terms_of(&mut self, relations: &[Rel]) -> Vec<Expr> {
         let graph = &*self.graph;
+        let shown: Named = relations.iter().flat_map(visible).collect();
         let is_within = |term: &mut Expr| {
             let mut used = Named::new();
             graph.used(term, &mut used);
-            let is_shown = |id| relations.iter().any(|rel| shows(rel, id));
-            used.into_keys().all(is_shown)
+            used.keys().all(|id| shown.contains_key(id))
         };
         self.terms.extract_if(.., is_within).collect()
     }
@@ -157,7 +196,7 @@ impl Joins<'_> {
         let members: Vec<Rel> = members.map(|at| self.relations.remove(*at)).collect();
         let terms = self.terms_of(&members);
         let joined = order::joins(self.graph, members, terms);
-        let part = self.graph.share(joined);
+        let part = self.graph.share_planned(joined);
         let rows = self.graph.read(part);
         let (mut keys, mut expressions) = ([Vec::new(), Vec::new()], Vec::new());
         for (end, ids) in walk.ends.iter().zip(&mut keys) {
@@ -184,7 +223,8 @@ impl Joins<'_> {
                 && (second.rows <= SECOND_END_ROWS.max(SECOND_END_FACTOR * first.rows)
                     || is_long && second.rows <= SECOND_END_SHARE * second.rows_in_all)
         };
-        if let Some(second) = self.candidate(&walk.ends[1 - side]).filter(is_selective) {
+        let second = self.candidate(&walk.ends[1 - side], &self.owners());
+        if let Some(second) = second.filter(is_selective) {
             shared.push(self.share(&second, walk));
         }
         for rows in shared {

@@ -51,8 +51,10 @@ pub(crate) struct WalkEnd {
 #[derive(Clone, Debug)]
 pub(crate) struct VertexTable {
     pub key_types: Vec<DataType>,
-    /// The keys of its visible rows. `None` if every edge is known to lead to such a row.
+    /// The keys of its visible rows. The planner removes it if every edge is known to lead to such a row.
     pub visible: Option<Rel>,
+    /// It has no row policy, and all edges that lead to it have a foreign key.
+    pub has_foreign_keys: bool,
 }
 
 /// The edges of one table that satisfy the pattern's condition. The other fields are columns of `rel`.

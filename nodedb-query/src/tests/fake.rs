@@ -385,6 +385,7 @@ impl Db {
                     scans: Arc::new(self.clone()),
                     account: Arc::new(MemoryAccount::new(1 << 28)),
                     explain: None,
+                    foreign_keys_hold: true,
                 };
                 let rows = run_inline(*plan, context);
                 let rows: Vec<Result<RecordBatch>> =

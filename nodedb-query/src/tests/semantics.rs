@@ -521,6 +521,7 @@ fn a_join_runs_on_the_executors_threads() {
             scans: std::sync::Arc::new(db.clone()),
             account: std::sync::Arc::new(nodedb_bridge::account::MemoryAccount::new(1 << 26)),
             explain: None,
+            foreign_keys_hold: true,
         };
         let rows = executor.run(*plan, context).unwrap();
         let batches = futures::executor::block_on(rows.collect::<Vec<_>>());

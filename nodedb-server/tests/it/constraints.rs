@@ -334,3 +334,35 @@ fn a_value_from_after_the_snapshot_is_no_duplicate_but_a_conflict() {
     });
     node.stop().expect("stops");
 }
+
+#[test]
+fn a_walk_relies_on_foreign_keys_only_where_they_hold() {
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    block_on(async {
+        let (a, b) = (connect(&node).await, connect(&node).await);
+        let run = async |client: &Client, sql: &str| client.batch_execute(sql).await.expect(sql);
+        let schema = "CREATE TABLE v (id INT PRIMARY KEY); INSERT INTO v VALUES (1), (2), (3); \
+            CREATE TABLE e (s INT REFERENCES v, d INT REFERENCES v); INSERT INTO e VALUES (1, 2), (2, 3); \
+            CREATE PROPERTY GRAPH g VERTEX TABLES (v) \
+            EDGE TABLES (e SOURCE KEY (s) REFERENCES v (id) DESTINATION KEY (d) REFERENCES v (id))";
+        run(&a, schema).await;
+        let reached = "SELECT count(*) FROM GRAPH_TABLE (g MATCH (a WHERE a.id = 1)->{1,2}(b) COLUMNS (b.id))";
+        // The snapshot has edges to a vertex that the transaction has deleted.
+        run(&a, "BEGIN ISOLATION LEVEL REPEATABLE READ").await;
+        assert_eq!(count(&a, reached).await, 2);
+        run(&b, "DELETE FROM e").await;
+        run(&a, "DELETE FROM v WHERE id = 2").await;
+        assert_eq!(count(&a, reached).await, 0);
+        run(&a, "COMMIT").await;
+        // The snapshot is older than the foreign key.
+        run(&b, "ALTER TABLE e DROP CONSTRAINT e_d_fkey").await;
+        run(&b, "INSERT INTO e VALUES (1, 9)").await;
+        run(&a, "BEGIN ISOLATION LEVEL REPEATABLE READ").await;
+        assert_eq!(count(&a, "SELECT count(*) FROM v").await, 2);
+        run(&b, "DELETE FROM e").await;
+        run(&b, "ALTER TABLE e ADD FOREIGN KEY (d) REFERENCES v").await;
+        assert_eq!(count(&a, reached).await, 0);
+    });
+    node.stop().expect("stops");
+}

@@ -1,6 +1,7 @@
 //! Prints expressions.
 
 use nodedb_types::budget;
+use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{
     self, AccessExpr, CastKind, CeilFloorKind, DateTimeField, Expr, FunctionArg, FunctionArgExpr,
     FunctionArgumentClause, FunctionArguments, Subscript, UnaryOperator, Value, WindowFrameBound,
@@ -23,6 +24,11 @@ impl Print for Expr {
             None => node(edited.unwrap_or(self), out),
         }
     }
+}
+
+/// `name.*` as an expression, so that a caller who looks at all expressions also finds it in calls and select lists.
+pub(super) fn starred(name: &ast::ObjectName) -> Expr {
+    Expr::QualifiedWildcard(name.clone(), AttachedToken::empty())
 }
 
 fn node(e: &Expr, out: &mut Printer<'_>) {
@@ -423,7 +429,7 @@ impl Print for FunctionArgExpr {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
             FunctionArgExpr::Expr(value) => out.put(value),
-            FunctionArgExpr::QualifiedWildcard(name) => out.put((name, ".*")),
+            FunctionArgExpr::QualifiedWildcard(name) => out.put(starred(name)),
             other => out.put(Words(other)),
         }
     }

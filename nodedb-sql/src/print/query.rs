@@ -6,6 +6,7 @@ use sqlparser::ast::{
     TableFactor,
 };
 
+use super::expression::starred;
 use super::{Print, Printer, Spaced, Words, clause, items, when};
 use crate::extension::{self, LockStrength};
 
@@ -148,7 +149,7 @@ impl Print for SelectItem {
                 SelectItemQualifiedWildcardKind::ObjectName(name),
                 star,
             ) => {
-                out.put((name, ".*", Words(star)));
+                out.put((starred(name), Words(star)));
             }
             other => out.put(Words(other)),
         }

@@ -82,7 +82,7 @@ impl Binder<'_> {
         let mut branches = pattern.branches(&graph.definition)?;
         let is_possible = !branches.is_empty();
         branches.extend((!is_possible).then(|| pattern.some_branch()));
-        let mentions = Mentions::of(written, &pattern);
+        let mentions = Mentions::of(written);
         let all = Match {
             written,
             graph,

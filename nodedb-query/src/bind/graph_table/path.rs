@@ -19,7 +19,6 @@ use crate::expr::Expr;
 use crate::expr::types::{is_integer, plain};
 use crate::function::array::{MADE, TEXTS};
 use crate::function::path::{ALL_DIFFERENT, ELEMENT_ID};
-use crate::property_graph::PropertyGraph;
 
 const PATH_FUNCTIONS: [&str; 4] = ["path_length", "vertices", "edges", "path_cost"];
 
@@ -226,16 +225,21 @@ impl Match<'_> {
             .flat_map(|table| graph.elements[table].ends)
             .flatten();
         let first = self.branches.iter().map(|branch| branch.table(path.first));
+        let key_of = |table: usize| graph.key_types(table).into_iter().take(1);
+        // A walk takes the keys of its vertices from the edges, whose columns may be wider.
+        let in_edges = edges
+            .clone()
+            .flat_map(|table| graph.key_types(table).into_iter().skip(1));
         [
-            common_key_type(graph, first.chain(ends)),
-            common_key_type(graph, edges),
+            common_key_type(first.chain(ends).flat_map(key_of).chain(in_edges)),
+            common_key_type(edges.flat_map(key_of)),
         ]
     }
 }
 
-/// The type of the keys of these tables if each is one column of that type, and otherwise text.
-fn common_key_type(graph: &PropertyGraph, tables: impl Iterator<Item = usize>) -> DataType {
-    let types = tables.map(|table| match graph.key_types(table)[..] {
+/// The type of these keys if each is one column of that type, and otherwise text.
+fn common_key_type(keys: impl Iterator<Item = Vec<DataType>>) -> DataType {
+    let types = keys.map(|key| match key[..] {
         [one] if array::of(plain(one)).is_ok() => plain(one),
         _ => TEXT,
     });

@@ -365,7 +365,7 @@ pub(super) struct Mentions {
 }
 
 impl Mentions {
-    pub(super) fn of(table: &GraphTable, pattern: &Pattern<'_>) -> Mentions {
+    pub(super) fn of(table: &GraphTable) -> Mentions {
         let (mut found, mut items) = (Mentions::default(), Vec::new());
         for item in &table.columns {
             match item {
@@ -380,9 +380,13 @@ impl Mentions {
             }
         }
         let parts = (&table.paths, &table.condition, items);
-        let text = Edits::default().text_with(&parts, &mut |e| {
+        Edits::default().text_with(&parts, &mut |e| {
             match e {
                 Expr::Identifier(name) => drop(found.rows.insert(lowered(name))),
+                Expr::QualifiedWildcard(name, _) => {
+                    let parts = name.0.iter().filter_map(|part| part.as_ident());
+                    found.rows.extend(parts.map(lowered));
+                }
                 Expr::CompoundIdentifier(parts) if let [variable, property, ..] = &parts[..] => {
                     found
                         .properties
@@ -392,14 +396,6 @@ impl Mentions {
             }
             None
         });
-        // `v.*` in a call or a subquery is no expression, so it is looked for in the text.
-        let text = text.replace('"', "").to_lowercase();
-        for name in pattern.variables.iter().flat_map(|variable| &variable.name) {
-            budget::scan(text.len());
-            if text.contains(&(name.replace('"', "").to_lowercase() + ".*")) {
-                found.rows.insert(name.clone());
-            }
-        }
         found
     }
 

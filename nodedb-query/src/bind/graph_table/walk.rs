@@ -10,7 +10,7 @@ use crate::bind::name::NamedColumn;
 use crate::bind::property_graph::ElementRows;
 use crate::bind::{Binder, Clause, array};
 use crate::expr::Expr;
-use crate::expr::types::{is_integer, is_number};
+use crate::expr::types::{is_integer, is_number, plain};
 use crate::rel::walk::{EdgeTable, VertexTable, Walk, WalkEnd};
 use crate::rel::{ColumnId, Rel, Scan};
 
@@ -25,8 +25,7 @@ pub(super) struct OpenWalk {
 
 /// The type in which a walk compares keys. An edge's key may be of another width than its vertex's.
 fn key_type(data_type: DataType) -> DataType {
-    match data_type {
-        DataType::Text(_) => DataType::Text(None),
+    match plain(data_type) {
         integer if is_integer(integer) => DataType::Int8,
         other => other,
     }
@@ -199,15 +198,14 @@ impl Binder<'_> {
         references: Vec<(Option<&Scan>, &[Expr])>,
     ) -> Result<VertexTable> {
         let rows = self.element_rows(&all.graph, table, &|_| false)?;
-        // A routine can run between a write and the check of its foreign keys.
-        let is_proven = self.notes.variables.is_none()
-            && matches!(&rows.rel, Rel::Scan(vertices) if references.iter().all(|(edges, key)| {
-                edges.is_some_and(|edges| has_foreign_key((edges, key), (vertices, &rows.key)))
-            }));
+        let has_foreign_keys = matches!(&rows.rel, Rel::Scan(vertices) if references.iter().all(|(edges, key)| {
+            edges.is_some_and(|edges| has_foreign_key((edges, key), (vertices, &rows.key)))
+        }));
         let key = self.walk_key(&rows.key)?;
         Ok(VertexTable {
             key_types: key.iter().map(Expr::data_type).collect(),
-            visible: (!is_proven).then(|| Rel::Project {
+            has_foreign_keys,
+            visible: Some(Rel::Project {
                 input: Box::new(rows.rel),
                 expressions: key.into_iter().map(|e| (self.column_id(), e)).collect(),
             }),

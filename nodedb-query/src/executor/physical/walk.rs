@@ -11,7 +11,7 @@ use crate::executor::join::JoinMode;
 use crate::executor::key_filter::{KeyFilter, below};
 use crate::executor::recursion::Working;
 use crate::executor::scan::schema_of;
-use crate::executor::walk::lookup::{Lookup, lookup};
+use crate::executor::walk::lookup::{LookupJoin, lookup_join};
 use crate::executor::walk::{self, EdgeRead, KeyedRead, Shown, WalkPlan};
 use crate::expr::builder::{rows_only, single};
 use crate::expr::{ColumnId, Expr, eval};
@@ -86,7 +86,7 @@ impl Physical {
         };
         let Built { rows, columns } =
             joined(JoinMode::Inner, other, right, on.clone(), wanted, false)?;
-        let rows = lookup(Lookup {
+        let rows = lookup_join(LookupJoin {
             paths: paths.rows,
             join: rows,
             chunk,

@@ -1,7 +1,7 @@
 //! Gives keys their numbers. A key of one integer is looked up as it is, any other in Arrow's row format.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasherDefault, Hasher};
+use std::hash::{BuildHasher, Hasher, RandomState};
 
 use arrow::array::types::Int64Type;
 use arrow::array::{Array, ArrayRef, AsArray};
@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::NONE;
 use crate::executor::key;
 
-type Map<K> = HashMap<K, u32, BuildHasherDefault<KeyHasher>>;
+type Map<K> = HashMap<K, u32, Seed>;
 
 pub(super) enum KeyMap {
     Integers(Map<i64>),
@@ -97,8 +97,24 @@ impl KeyMap {
     }
 }
 
+/// Random, so that a user cannot choose keys that collide. No result depends on it.
+pub(super) struct Seed(u64);
+
+impl Default for Seed {
+    fn default() -> Seed {
+        Seed(RandomState::new().hash_one(0))
+    }
+}
+
+impl BuildHasher for Seed {
+    type Hasher = KeyHasher;
+
+    fn build_hasher(&self) -> KeyHasher {
+        KeyHasher(self.0)
+    }
+}
+
 /// One multiplication for an integer. The standard hasher would be most of the work for an edge.
-#[derive(Default)]
 pub(super) struct KeyHasher(u64);
 
 impl Hasher for KeyHasher {

@@ -1,20 +1,23 @@
 //! Lists all paths from a vertex, depth first.
 //!
 //! A selector comes here if the best walk may break the path mode. Then the best of all paths are kept, which can take
-//! exponential time: the problem is NP-hard for a general lower bound.
+//! exponential time: the problem is NP-hard for a general lower bound. If only the ends are shown, the first path to each
+//! target is enough.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Range;
 
 use datafusion_common::Result;
 use nodedb_bridge::account::Charge;
 
-use super::output::Step;
+use super::output::{Shown, Step};
 use super::{NONE, Targets, Walker, bytes_of, hold, in_order};
 use crate::rel::walk::{PathMode, Selector};
 
 /// Hops that read only the next few vertices, which is enough for a small `LIMIT`. Then all within reach are read.
 const SMALL_HOPS_MAX: usize = 8;
+/// The memory of a path in [`Best`], without its edges.
+const BYTES_PER_PATH: usize = 128;
 
 /// A vertex on the present path.
 struct Frame {
@@ -34,8 +37,17 @@ struct Best {
 }
 
 impl Best {
+    /// Notes a vertex without a path. Returns whether it is new.
+    fn reach(&mut self, vertex: u32) -> bool {
+        let Entry::Vacant(entry) = self.paths.entry(vertex) else {
+            return false;
+        };
+        entry.insert(Default::default());
+        self.bytes += BYTES_PER_PATH;
+        true
+    }
+
     fn offer(&mut self, selector: Selector, path: &[Frame], last: &Frame) {
-        const BYTES_PER_PATH: usize = 128;
         let score = match selector {
             Selector::AnyCheapest => last.cost,
             _ => path.len() as f64,
@@ -68,6 +80,9 @@ impl Walker<'_> {
         let plan = self.plan;
         let (mut path, mut best, mut hops) = (Vec::<Frame>::new(), Best::default(), 0);
         let mut charge = Charge::new(plan.account.clone());
+        let is_key = |shown: &Shown| matches!(shown, Shown::Key { .. });
+        let is_first_enough =
+            plan.selector != Some(Selector::AllShortest) && plan.shown.iter().all(is_key);
         let mut next = Some(Frame {
             vertex: source,
             edge: NONE,
@@ -78,11 +93,16 @@ impl Walker<'_> {
             let length = path.len() as u32;
             if length >= plan.min && self.is_target(side, frame.vertex, targets) {
                 match plan.selector {
-                    Some(selector) => best.offer(selector, &path, &frame),
-                    None => {
+                    Some(selector) if !is_first_enough => best.offer(selector, &path, &frame),
+                    Some(_) if !best.reach(frame.vertex) => {}
+                    _ => {
                         let ends = in_order(side, source, frame.vertex);
                         self.push_listed(side, ends, length, 0.0, edges_of(&path, &frame));
                     }
+                }
+                if is_first_enough && targets.is_some_and(|all| all.len() == best.paths.len()) {
+                    path.iter().for_each(|frame| self.set_used(frame, false));
+                    break;
                 }
             }
             if length < plan.max {

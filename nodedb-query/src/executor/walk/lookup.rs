@@ -19,7 +19,7 @@ const CHUNK_ROWS_MAX: usize = 64 * 1024;
 /// A chunk also ends when it takes this part of the statement's memory.
 const MEMORY_PER_CHUNK: usize = 32;
 
-pub(in crate::executor) struct Lookup {
+pub(in crate::executor) struct LookupJoin {
     pub paths: Input,
     /// The join of the table with `chunk`.
     pub join: Input,
@@ -31,9 +31,9 @@ pub(in crate::executor) struct Lookup {
     pub account: Arc<MemoryAccount>,
 }
 
-pub(in crate::executor) fn lookup(lookup: Lookup) -> Input {
+pub(in crate::executor) fn lookup_join(lookup: LookupJoin) -> Input {
     let (schema, lookup) = (lookup.join.schema(), Arc::new(lookup));
-    operator("Lookup", Vec::new(), schema, move |_, task| {
+    operator("LookupJoin", Vec::new(), schema, move |_, task| {
         let lookup = lookup.clone();
         let run = |emitter: Arc<Emitter>| async move {
             let mut paths = reset_plan_states(lookup.paths.clone())?.execute(0, task.clone())?;
