@@ -130,7 +130,7 @@ struct Demo {
     /// Folder with packages.parquet and depends.parquet of the whole data set, instead of the extract
     #[arg(long, value_name = "DIR")]
     full: Option<PathBuf>,
-    /// Where the demo's node keeps its data
+    /// Where the demo's node keeps its data: a new folder, or that of an earlier demo
     #[arg(long, value_name = "DIR", default_value = DEMO_DIR)]
     data_dir: PathBuf,
 }

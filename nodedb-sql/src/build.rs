@@ -70,6 +70,11 @@ impl Sql {
         Sql::token(Token::make_word(name, Some('"')))
     }
 
+    /// The same with quotes only if it needs them, as a rename writes it into a stored definition.
+    pub fn stored_name(name: &str) -> Sql {
+        Sql::token(Token::make_word(name, crate::name::ident(name).quote_style))
+    }
+
     /// A relation with its schema.
     pub fn relation(name: &RelationName) -> Sql {
         sql!("{}.{}", Sql::name(name.schema()), Sql::name(name))

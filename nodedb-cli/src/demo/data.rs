@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use arrow::array::types::{Float16Type, Float32Type};
 use arrow::array::{Array, AsArray};
 use bytes::Bytes;
@@ -20,6 +20,12 @@ use crate::load;
 static PACKAGES: &[u8] = include_bytes!("../../data/atlas-2000.parquet");
 static DEPENDS: &[u8] = include_bytes!("../../data/depends.parquet");
 static QUERIES: &[u8] = include_bytes!("../../data/queries.parquet");
+
+/// An empty schema marks a database as the demo's.
+const MARK: &str = "CREATE SCHEMA IF NOT EXISTS ndb_demo";
+const FOREIGN_TABLES: &str = "SELECT table_name::text FROM information_schema.tables \
+     WHERE table_schema NOT IN ('pg_catalog', 'information_schema') \
+     AND NOT EXISTS (SELECT 1 FROM pg_namespace WHERE nspname = 'ndb_demo') ORDER BY 1 LIMIT 1";
 
 const BEFORE_LOADING: [&str; 3] = [
     // An earlier demo may have been interrupted, or was of the other size.
@@ -87,12 +93,26 @@ fn file(full: Option<&Path>, name: &str, extract: &'static [u8]) -> Result<Bytes
         .into())
 }
 
+/// Fails for a database with tables that no demo has used, because loading drops tables.
+async fn claim(client: &Client) -> Result<()> {
+    if let Some(table) = super::ask(client, FOREIGN_TABLES, &[]).await?.first() {
+        bail!(
+            "the data directory is not the demo's: it has the table \"{}\"\n  \
+             name a new folder with --data-dir",
+            super::first_text(table)
+        );
+    }
+    client.execute(MARK, &[]).await?;
+    Ok(())
+}
+
 /// Loads the tables, unless an earlier run did.
 pub async fn prepare(client: &Client, full: Option<&Path>) -> Result<()> {
     let packages = file(full, "packages.parquet", PACKAGES)?;
     let depends = file(full, "depends.parquet", DEPENDS)?;
     let reader = ParquetRecordBatchReaderBuilder::try_new(packages.clone())?;
     let expected = reader.metadata().file_metadata().num_rows();
+    claim(client).await?;
     let mut out = io::stdout();
     if is_complete(client, expected).await {
         return Ok(writeln!(

@@ -245,7 +245,7 @@ impl Definitions {
         Ok(())
     }
 
-    /// Keeps what PostgreSQL knows without extensions. Returns the names of the relations that are left out.
+    /// Keeps what PostgreSQL knows without extensions. Returns the names that a definition must not have.
     fn leave_out_foreign(&mut self, dependencies: &[Row]) -> BTreeSet<String> {
         let is_foreign = |c: &&Row| FOREIGN_TYPES.iter().any(|t| c.text(3).starts_with(t));
         let foreign = self.columns.iter().filter(is_foreign);
@@ -254,6 +254,7 @@ impl Definitions {
         let is_left = |table: &&Row| left.contains(table.text(0));
         let tables = self.tables.iter().filter(is_left);
         let mut names: BTreeSet<String> = tables.map(|table| table.text(3).to_owned()).collect();
+        names.insert("array_cells".to_owned());
         self.views.retain(|view| {
             let mut reads = dependencies.iter().filter(|e| e.text(0) == view.text(4));
             let is_foreign = is_graph(view)

@@ -11,6 +11,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use arrow::datatypes::{ArrowPrimitiveType, Float16Type};
 use nodedb_client::{Client, Value};
 
+use super::parquet_values::exact;
 use super::watch::Progress;
 use super::{Loader, Rows, columns_of, quoted_relation};
 
@@ -311,9 +312,9 @@ impl Rows for Cells {
         let count = self.axes.len();
         let cast = |at: usize, value: Value| match value {
             Value::Text(digits) => loader.cast(at, &digits),
-            value => value
-                .coerce(loader.data_type(at))
-                .map_err(|failure| loader.fault(at, &failure)),
+            value => {
+                exact(value, loader.data_type(at)).map_err(|failure| loader.fault(at, &failure))
+            }
         };
         let mut row = vec![Value::Null; count + 1];
         let mut place = 0;

@@ -331,7 +331,7 @@ fn write_json(array: &dyn Array, row: usize, out: &mut String) -> Result<()> {
 
 /// A value as a column stores it. Text is cast; of other values nothing may be lost that a cast of their text would
 /// keep or refuse.
-fn exact(value: Value, to: &DataType) -> Result<Value> {
+pub(super) fn exact(value: Value, to: &DataType) -> Result<Value> {
     let shown = |value: &Value| {
         let mut shown = String::new();
         text::format(value, &mut shown);

@@ -41,6 +41,9 @@ const SCHEMA: &[&str] = &[
     "CREATE FUNCTION marked() RETURNS text BEGIN ATOMIC SELECT highlight(body, 'a') FROM v LIMIT 1; END",
     "CREATE PROPERTY GRAPH web VERTEX TABLES (u)",
     "CREATE POLICY ranked ON made AS RESTRICTIVE USING (id IN (SELECT key FROM pagerank('web')))",
+    "CREATE FUNCTION parts() RETURNS bigint RETURN (SELECT count(*) FROM wcc('web'))",
+    "CREATE ARRAY grid DIMS (x INT [0..9]) ATTRS (n INT) TILE_EXTENTS (2) WITH (dense = true)",
+    "CREATE VIEW filled AS SELECT * FROM array_cells(grid)",
     "CREATE SEQUENCE free INCREMENT 3 START 7 CYCLE MAXVALUE 1000",
     "CREATE CHANGE STREAM st ON u WITH (retention_bytes = 1000000)",
     "COMMENT ON TABLE \"Odd.name\" IS 'it''s \\ odd'",
@@ -130,6 +133,8 @@ async fn a_dump_is_loaded_to_the_last_byte() {
         "public.v ",
         "foreign_one",
         "pagerank",
+        "wcc",
+        "array_cells",
     ];
     assert!(plain.contains("AS RESTRICTIVE FOR ALL TO PUBLIC USING (false);"));
     assert!(plain.contains("key_of_r") && plain.ends_with("-- end of the dump\n"));

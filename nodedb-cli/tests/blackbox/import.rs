@@ -253,3 +253,31 @@ async fn an_interruption_says_what_was_committed() {
         format!("ndb: interrupted; {count} rows were committed\n")
     );
 }
+
+#[tokio::test]
+async fn values_of_a_npy_file_are_not_changed_silently() {
+    let folder = Folder::new("npy");
+    let array =
+        "CREATE ARRAY a DIMS (x INT [0..3]) ATTRS (whole INT, wide FLOAT8) TILE_EXTENTS (2)";
+    let server = start(&folder, array).await;
+    let too_long = (1i64 << 53) + 1;
+    for (attribute, descr, value, problem) in [
+        ("whole", "<f8", 1.5f64.to_le_bytes(), "invalid input syntax"),
+        ("wide", "<i8", too_long.to_le_bytes(), "all digits"),
+    ] {
+        let header = format!("{{'descr': '{descr}', 'fortran_order': False, 'shape': (1,)}}\n");
+        let length = (header.len() as u16).to_le_bytes();
+        let file = [
+            &b"\x93NUMPY\x01\x00"[..],
+            &length,
+            header.as_bytes(),
+            &value,
+        ]
+        .concat();
+        std::fs::write(folder.path().join("a.npy"), file).expect("it is written");
+        let arguments = ["import", "a.npy", "--into", "a", "--attribute", attribute];
+        let done = fed(ndb(&server, folder.path(), &arguments), b"");
+        assert!(!done.status.success(), "{done:?}");
+        assert!(text(&done.stderr).contains(problem), "{done:?}");
+    }
+}

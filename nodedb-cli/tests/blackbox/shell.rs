@@ -70,6 +70,26 @@ fn a_word_that_is_no_command_makes_no_folder() {
 }
 
 #[test]
+fn the_demo_refuses_a_database_with_other_tables() {
+    let folder = Folder::new("demo");
+    let run = |arguments: &[&str]| {
+        let mut ndb = Command::new(env!("CARGO_BIN_EXE_ndb"));
+        let done = ndb.current_dir(folder.path()).args(arguments).output();
+        done.expect("it runs")
+    };
+    run(&[
+        "./mine",
+        "-c",
+        "CREATE TABLE details AS SELECT 'kept' AS note",
+    ]);
+    let done = run(&["demo", "--data-dir", "./mine"]);
+    assert!(!done.status.success(), "{done:?}");
+    assert!(text(&done.stderr).contains("is not the demo's"), "{done:?}");
+    let done = run(&["./mine", "-c", "TABLE details"]);
+    assert!(text(&done.stdout).contains("kept"), "{done:?}");
+}
+
+#[test]
 fn piped_output_is_whole() {
     let folder = Folder::new("piped");
     let server = start(&folder);

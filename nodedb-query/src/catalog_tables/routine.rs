@@ -274,6 +274,7 @@ fn dependencies(snapshot: &Snapshot) -> Vec<Row> {
     let catalog = &snapshot.catalog;
     let id_of = |name: &RelationName| match catalog.collection(name) {
         Some(table) => Some(table.id),
+        None if let Some(graph) = catalog.property_graph(name) => Some(graph.view.id),
         None => Some(catalog.view(name)?.id),
     };
     let mut rows = Vec::new();

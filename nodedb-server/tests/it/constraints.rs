@@ -361,7 +361,19 @@ fn a_walk_relies_on_foreign_keys_only_where_they_hold() {
         run(&a, "BEGIN ISOLATION LEVEL REPEATABLE READ").await;
         assert_eq!(count(&a, "SELECT count(*) FROM v").await, 2);
         run(&b, "DELETE FROM e").await;
-        run(&b, "ALTER TABLE e ADD FOREIGN KEY (d) REFERENCES v").await;
+        run(
+            &b,
+            "ALTER TABLE e ADD FOREIGN KEY (d) REFERENCES v ON DELETE CASCADE",
+        )
+        .await;
+        assert_eq!(count(&a, reached).await, 0);
+        run(&a, "COMMIT").await;
+        // A trigger skips the cascade.
+        let skip = "INSERT INTO e VALUES (1, 3); \
+            CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'; \
+            CREATE TRIGGER skip BEFORE DELETE ON e FOR EACH ROW EXECUTE FUNCTION skip()";
+        run(&a, skip).await;
+        run(&a, "DELETE FROM v WHERE id = 3").await;
         assert_eq!(count(&a, reached).await, 0);
     });
     node.stop().expect("stops");

@@ -37,7 +37,7 @@ pub(super) fn complete(array: &mut Collection) -> Result<()> {
         *value = is_dense.to_string();
     }
     let arguments = Shape::read(array)?.dimensions.into_iter().flat_map(|d| {
-        let name = Sql::name(&array.columns[d.column].name);
+        let name = Sql::stored_name(&array.columns[d.column].name);
         // The smallest bigint is no literal of its type.
         let number = |n: i64| match n {
             i64::MIN => sql!("CAST({} AS bigint)", Sql::integer(n)),

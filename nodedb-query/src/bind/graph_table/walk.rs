@@ -1,6 +1,7 @@
 //! Binds a quantified edge pattern to a [`Walk`].
 
 use nodedb_types::schema::ReferenceTiming;
+use nodedb_types::trigger::Timing;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
@@ -245,6 +246,11 @@ fn has_foreign_key(edges: (&Scan, &[Expr]), vertices: (&Scan, &[Expr])) -> bool 
     let Some(pairs) = pairs.collect::<Option<Vec<_>>>() else {
         return false;
     };
+    // Such a trigger can skip a cascade, and so keep an edge whose vertex is deleted.
+    let mut triggers = edges.0.collection.triggers.iter();
+    if triggers.any(|trigger| trigger.timing == Timing::Before && trigger.is_per_row) {
+        return false;
+    }
     edges.0.collection.references.iter().any(|reference| {
         let mut own = reference.columns.iter().zip(&reference.to_columns);
         reference.to == vertices.0.collection.id

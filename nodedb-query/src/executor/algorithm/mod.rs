@@ -152,7 +152,10 @@ impl Reader {
     }
 }
 
-/// The edges of a batch whose vertices exist. Fails with 22023 if one of them has an invalid weight.
+/// With this limit, sums of weights and the products of two sums are finite.
+const WEIGHT_MAX: f64 = 1e100;
+
+/// The edges of a batch whose vertices exist. Fails with 22023 or 22003 if one of them has an invalid weight.
 fn chunk_of(batch: &RecordBatch, tables: [&Dictionary; 2]) -> nodedb_types::Result<Chunk> {
     let sources = tables[0].find(batch.column(0))?;
     let destinations = tables[1].find(batch.column(1))?;
@@ -170,6 +173,10 @@ fn chunk_of(batch: &RecordBatch, tables: [&Dictionary; 2]) -> nodedb_types::Resu
                 let message = "the weight of an edge is null, negative or not finite";
                 return Err(Failure::new(SqlState::InvalidParameterValue, message));
             };
+            if weight > WEIGHT_MAX {
+                let message = format!("the weight of an edge must not exceed {WEIGHT_MAX:e}");
+                return Err(Failure::new(SqlState::NumericOutOfRange, message));
+            }
             chunk.weights.push(weight.abs());
         }
     }

@@ -70,6 +70,8 @@ pub(super) struct Detail {
 struct Hop {
     ends: Vec<[u32; 2]>,
     details: Vec<Detail>,
+    /// Positions of the edges whose cost is NULL, negative or NaN, with that cost.
+    invalid: Vec<(usize, Option<f64>)>,
 }
 
 pub(super) struct Adjacency<'a> {
@@ -294,11 +296,25 @@ impl<'a> Adjacency<'a> {
             let mut rows = read.read.open(keys, &plan.account, &self.task)?;
             while let Some(batch) = rows.try_next().await? {
                 self.add_edges(list, read, batch, &mut hop)?;
-                self.charge(bytes_of(&hop.ends) + bytes_of(&hop.details))?;
+                self.charge(bytes_of(&hop.ends) + bytes_of(&hop.details) + bytes_of(&hop.invalid))?;
             }
         }
+        self.check_costs(&hop).await?;
         self.append(list, &vertices, &hop);
         self.charge(0)
+    }
+
+    /// Fails for an invalid cost, unless its edge leads to a vertex that is missing or hidden.
+    async fn check_costs(&mut self, hop: &Hop) -> Result<()> {
+        if hop.invalid.is_empty() {
+            return Ok(());
+        }
+        let target = |(at, _): &(usize, _)| hop.ends[*at][1];
+        let mut targets = hop.invalid.iter().map(target).collect();
+        self.retain_visible(&mut targets).await?;
+        let mut edges = hop.invalid.iter();
+        let followed = edges.find(|edge| targets.first() == Some(&target(edge)));
+        followed.map_or(Ok(()), |(_, cost)| Err(wrap(invalid_cost(*cost))))
     }
 
     /// Adds those edges of a batch that begin in the frontier.
@@ -330,7 +346,7 @@ impl<'a> Adjacency<'a> {
             hop.ends.push([from[row], to[row]]);
         }
         if self.has_details && hop.ends.len() > before {
-            self.add_details(read, batch, is_kept, &mut hop.details)?;
+            self.add_details(read, batch, is_kept, hop)?;
         }
         match self.vertices.len().max(self.targets.len() + hop.ends.len()) {
             ..ELEMENTS_MAX => Ok(()),
@@ -346,7 +362,7 @@ impl<'a> Adjacency<'a> {
         read: &'a EdgeRead,
         batch: RecordBatch,
         is_kept: impl Fn(usize) -> bool,
-        details: &mut Vec<Detail>,
+        hop: &mut Hop,
     ) -> Result<()> {
         let count = &mut self.identities;
         let mut next = || std::mem::replace(count, *count + 1);
@@ -361,9 +377,16 @@ impl<'a> Adjacency<'a> {
             .cost
             .map(|at| batch.column(at).as_primitive::<Float64Type>());
         for row in (0..batch.num_rows()).filter(|row| is_kept(*row)) {
-            let cost = costs.map(|costs| costs.is_valid(row).then(|| costs.value(row)));
-            details.push(Detail {
-                cost: cost.map_or(Ok(0.0), checked_cost)?,
+            let cost = match costs.map(|costs| costs.is_valid(row).then(|| costs.value(row))) {
+                None => 0.0,
+                Some(Some(cost)) if cost >= 0.0 => cost,
+                Some(invalid) => {
+                    hop.invalid.push((hop.details.len(), invalid));
+                    0.0
+                }
+            };
+            hop.details.push(Detail {
+                cost,
                 identity: match identities.get(row) {
                     Some(&NONE) => next(),
                     known => known.copied().unwrap_or(0),
@@ -414,9 +437,8 @@ impl<'a> Adjacency<'a> {
     }
 }
 
-fn checked_cost(cost: Option<f64>) -> Result<f64> {
+fn invalid_cost(cost: Option<f64>) -> Failure {
     let (code, message) = match cost {
-        Some(cost) if cost >= 0.0 => return Ok(cost),
         Some(_) => (
             SqlState::InvalidParameterValue,
             "the cost of an edge must not be negative or NaN",
@@ -427,5 +449,5 @@ fn checked_cost(cost: Option<f64>) -> Result<f64> {
         ),
     };
     let hint = "Exclude such edges with a condition in the edge pattern.";
-    Err(wrap(Failure::new(code, message).with_hint(hint)))
+    Failure::new(code, message).with_hint(hint)
 }
