@@ -85,8 +85,8 @@ def disk_bytes(folder, is_counted=lambda path: True):
 def run_tiledb(args, grid, folder):
     import tiledb
 
-    dimensions = [tiledb.Dim(name, (0, args.side - 1), args.tile, np.int32) for name in "xy"]
-    tiledb.Array.create(folder, tiledb.ArraySchema(tiledb.Domain(*dimensions), [tiledb.Attr("v", np.float64)]))
+    dimensions = [tiledb.Dim(name, (0, args.side - 1), args.tile, dtype=np.int32) for name in "xy"]
+    tiledb.Array.create(folder, tiledb.ArraySchema(tiledb.Domain(*dimensions), [tiledb.Attr("v", dtype=np.float64)]))
     with tiledb.open(folder, "w") as array:
         array[:] = grid
     with tiledb.open(folder) as array:
