@@ -64,7 +64,9 @@ impl State {
                 if rows >= PUBLISH_ROWS {
                     self.await_checkpoint(reply).await?;
                 }
-                SchemaRecord::PublishIndex(id)
+                self.log_schema(SchemaRecord::PublishIndex(id)).await?;
+                // A write from before the index was added may have reset it meanwhile.
+                return self.build_whole(id).await;
             }
             SchemaStep::DropIndex(id) => SchemaRecord::DropIndex(id),
             SchemaStep::SetEmit {
@@ -231,6 +233,18 @@ impl State {
             }
         }
         reply.send(Frame::Progress { done, total: done }).await
+    }
+
+    /// Builds what is missing of an index, without a client that waits for it.
+    pub async fn build_whole(&self, id: IndexId) -> Result<()> {
+        for (table, part) in &self.index_parts(id)? {
+            while !table.is_dropped() && self.build_step(table, part, &mut 0).await? {}
+            self.measure(table);
+            if part.method.borrow().is_behind() {
+                self.maintenance.merge_later(table);
+            }
+        }
+        Ok(())
     }
 
     /// Does the background work for the rows that a build has added, so that its progress includes it. The work is

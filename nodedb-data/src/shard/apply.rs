@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::event::EventOp;
 use nodedb_types::row::RowView;
+use nodedb_types::schema::IndexState;
 use nodedb_types::{ActorId, CommitTs, Result, SchemaVersion, Surrogate};
 
 use super::effect::RowEffect;
@@ -78,7 +79,10 @@ impl Table {
         let _whole = Critical;
         let surrogate = effect.surrogate;
         let before = self.before(surrogate)?;
-        let change = match self.pin_indexes(before.as_deref(), effect) {
+        let pinned = self
+            .reset_refusing_indexes(effect)
+            .and_then(|()| self.pin_indexes(before.as_deref(), effect));
+        let change = match pinned {
             Ok(change) => change,
             Err(failure) => return Ok(Err(failure)),
         };
@@ -96,6 +100,24 @@ impl Table {
         let bytes = effect.after.len() + before.map_or(0, |b| b.len());
         let units = units_of(1, bytes) + (indexes * bytes / INDEX_BYTES_PER_UNIT) as u32;
         Ok(indexed.map(|()| units))
+    }
+
+    /// A row that was checked before an index was added may be one that the index cannot take. The build then begins
+    /// again, and fails at this row.
+    fn reset_refusing_indexes(&self, effect: &RowEffect) -> Result<()> {
+        let refuses = |index: &&TableIndex| {
+            let check = |row| index.method.borrow().check_row(&row);
+            index.definition.state == IndexState::WriteOnly
+                && effect.op != EventOp::Delete
+                && index.covers(effect.surrogate)
+                && RowView::new(&effect.after).and_then(check).is_err()
+        };
+        let refusing: Vec<_> = {
+            let indexes = self.indexes.borrow();
+            let refusing = indexes.iter().filter(refuses);
+            refusing.map(|index| index.definition.id).collect()
+        };
+        refusing.into_iter().try_for_each(|id| self.reset_index(id))
     }
 
     /// The row as it is, if indexes need it.
@@ -303,6 +325,12 @@ impl Table {
             locations.set(entry.surrogate, Location::NONE);
             log.release(tombstone.location);
         }
+    }
+
+    /// Whether the id names a deleted row that is kept for older snapshots.
+    pub fn has_tombstone(&self, surrogate: Surrogate) -> bool {
+        let location = self.locations.borrow().get(surrogate);
+        !location.is_none() && location.is_deletion()
     }
 
     /// Whether there is anything that a later trim could release.

@@ -551,7 +551,7 @@ impl Table {
         Ok(())
     }
 
-    /// Makes an index empty and not built. Nobody reads it.
+    /// Makes an index empty and not built. Nobody reads it, and a build under way continues without effect.
     pub(super) fn reset_index(&self, id: IndexId) -> Result<()> {
         for index in self
             .indexes
@@ -564,7 +564,7 @@ impl Table {
                 &self.collection(),
                 Pages::new(&self.buffer_pool),
             )?;
-            index.built.set(0);
+            index.built = Rc::new(Cell::new(0));
         }
         Ok(())
     }

@@ -4,6 +4,9 @@
 //! showed after some number of steps, so no transaction is there by half, and `CHECK COLLECTION` finds the
 //! entries of all unique indexes and the rows of all foreign keys.
 
+use std::cell::RefCell;
+use std::rc::Rc;
+
 use nodedb_data::io::sim::TearVariant;
 
 use crate::machine::{Down, Machine};
@@ -142,4 +145,53 @@ fn a_table_is_dropped_on_all_cores_in_the_end() {
             server.rows(sql).expect("power");
         }
     }
+}
+
+#[test]
+fn a_value_that_is_too_long_races_with_a_new_index() -> Result<(), Down> {
+    for delay in 0..60 {
+        let mut machine = Machine::new(delay);
+        let mut server = machine.start(1)?;
+        server.rows("CREATE TABLE notes (id BIGINT PRIMARY KEY, body TEXT)")?;
+        let outcomes = Rc::new(RefCell::new(Vec::new()));
+        for sql in [
+            "CREATE INDEX ON notes (body)",
+            "INSERT INTO notes VALUES (1, repeat('x', 70000))",
+        ] {
+            let (mut client, outcomes) = (server.connect(), outcomes.clone());
+            server.spawn(async move {
+                let is_done = client.sql(sql).await.is_ok();
+                outcomes.borrow_mut().push(is_done);
+            });
+            (0..delay).for_each(|_| server.step());
+        }
+        server.until(|_| outcomes.borrow().len() == 2)?;
+        let done = outcomes.borrow().iter().filter(|is_done| **is_done).count();
+        assert_eq!(done, 1, "after {delay} steps");
+    }
+    Ok(())
+}
+
+#[test]
+fn row_groups_keep_nothing_of_a_column_that_is_rolled_back() -> Result<(), Down> {
+    let mut machine = Machine::new(setting("NODEDB_TEST_SEED", 1));
+    let mut server = machine.start(1)?;
+    server.rows("CREATE TABLE sales (n INT) WITH (engine = 'columnar')")?;
+    let mut client = server.connect();
+    let begin = "INSERT INTO sales SELECT generate_series(1, 200);\nBEGIN;\n\
+                 ALTER TABLE sales ADD more INT DEFAULT 5";
+    let mut client = server.run(async move { client.sql(begin).await.map(|_| client) })?;
+    // The rows are converted meanwhile.
+    (0..3_000).for_each(|_| server.step());
+    let end = async move { client.as_mut().expect("it has begun").sql("ROLLBACK").await };
+    server.run(end)?.expect("it is rolled back");
+    for (column, value) in [("empty TEXT", "t"), ("other INT DEFAULT 7", "f")] {
+        server.rows(&format!("ALTER TABLE sales ADD {column}"))?;
+        let name = &column[..5];
+        let found = server.rows(&format!("SELECT DISTINCT {name} IS NULL FROM sales"))?;
+        assert_eq!(found, [[Some(value.to_owned())]]);
+    }
+    let found = server.rows("SELECT DISTINCT other FROM sales")?;
+    assert_eq!(found, [[Some("7".to_owned())]]);
+    Ok(())
 }

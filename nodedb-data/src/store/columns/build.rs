@@ -35,6 +35,8 @@ pub struct RowGroupBuilder {
     /// The least and the largest hidden key.
     hidden_keys: Option<(i64, i64)>,
     rows_max: usize,
+    /// The most columns that a row was written with.
+    width: usize,
     /// The longest column of texts, and all rows, bytes.
     largest: usize,
     gathered: usize,
@@ -56,6 +58,7 @@ impl RowGroupBuilder {
             ordinals: Vec::with_capacity(rows),
             hidden_keys: None,
             rows_max,
+            width: 0,
             largest: 0,
             gathered: 0,
         }
@@ -91,6 +94,7 @@ impl RowGroupBuilder {
             if OWN + view.columns() > self.columns.len() {
                 return Err(malformed("a row with more columns than its table"));
             }
+            self.width = self.width.max(view.columns());
             views.push(view);
             self.push_key(version, collection)?;
             debug_assert!(self.ordinals.last() < Some(ordinal), "ordinals ascend");
@@ -131,7 +135,9 @@ impl RowGroupBuilder {
     }
 
     /// The columns are to be encoded. There is a row at least.
-    pub fn finish(self) -> Encoder {
+    pub fn finish(mut self) -> Encoder {
+        // A column that no row was written with may belong to an `ALTER TABLE` that is rolled back later.
+        self.columns.truncate(OWN + self.width);
         assert!(self.rows() <= ROWS_MAX, "the caller checked for room");
         assert!(
             self.columns[OWN..]

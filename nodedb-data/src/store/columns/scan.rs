@@ -370,9 +370,10 @@ fn constant(
     data_type: &DataType,
     rows: usize,
 ) -> Result<ArrayRef> {
-    let added = added.ok_or_else(|| malformed("a row group without a column of its table"))?;
-    let view = RowView::new(added)?;
-    let value = view.column_bytes(column)?;
+    let value = match added {
+        Some(added) => RowView::new(added)?.column_bytes(column)?,
+        None => None,
+    };
     gathered(data_type, (0..rows).map(|_| value))
 }
 
