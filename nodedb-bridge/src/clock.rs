@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use nodedb_types::CommitTs;
 
@@ -29,6 +29,11 @@ pub trait TimeSource: Send + Sync {
 /// The process-wide commit clock.
 pub struct Clock {
     last: AtomicU64,
+    /// The wall time counts only up to this timestamp. See [`Clock::set_ceiling`].
+    ceiling: AtomicU64,
+    /// On a follower `last` moves only by [`Clock::observe`], and new numbers come from `local`.
+    is_following: AtomicBool,
+    local: AtomicU64,
     time: Arc<dyn TimeSource>,
 }
 
@@ -36,8 +41,22 @@ impl Clock {
     pub fn new(time: Arc<dyn TimeSource>) -> Clock {
         Clock {
             last: AtomicU64::new(0),
+            ceiling: AtomicU64::new(u64::MAX),
+            is_following: AtomicBool::new(false),
+            local: AtomicU64::new(0),
             time,
         }
+    }
+
+    /// Says whether the node follows another. A follower's new numbers are unique here, but are no timestamps.
+    pub fn set_following(&self, is_following: bool) {
+        self.is_following.store(is_following, Ordering::SeqCst);
+    }
+
+    /// A leader logs a timestamp that its clock will not pass, and the next leader begins above it. So a snapshot or a
+    /// stream's position that a client has seen is below all later commits, whatever the wall clocks say.
+    pub fn set_ceiling(&self, ceiling: CommitTs) {
+        self.ceiling.store(ceiling.0, Ordering::SeqCst);
     }
 
     /// A timestamp above every one given before.
@@ -49,9 +68,12 @@ impl Clock {
     /// the time while more than 65,536 are taken in a millisecond.
     pub fn reserve(&self, count: u64) -> Range<u64> {
         debug_assert!(count > 0);
-        let wall = self.time.unix_ms() << 16;
-        let previous = self
-            .last
+        let wall = (self.time.unix_ms() << 16).min(self.ceiling.load(Ordering::Relaxed));
+        let counter = match self.is_following.load(Ordering::Acquire) {
+            true => &self.local,
+            false => &self.last,
+        };
+        let previous = counter
             .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |last| {
                 Some(wall.max(last + 1) + count - 1)
             })

@@ -8,6 +8,7 @@
 //! * [`event`]: a core emits each durable write.
 //! * [`live`]: the event plane passes writes to the live queries that they concern.
 //! * [`upcall`]: a core notifies control.
+//! * [`replica`]: the cores of a cluster node exchange records with its Raft thread.
 //! * [`port`]: traits for services that one plane offers another.
 //! * [`plan`], [`key_operation`], [`op`]: plans, commands by key, and the contracts of index
 //!   methods.
@@ -25,6 +26,7 @@ pub mod offload;
 pub mod op;
 pub mod plan;
 pub mod port;
+pub mod replica;
 pub mod reply;
 pub mod request;
 pub mod schedule;

@@ -10,6 +10,7 @@ use std::sync::atomic::AtomicU64;
 use nodedb_types::{CoreId, limits};
 
 use crate::event::{Emitted, LowMark};
+use crate::replica::ReplicaEnds;
 use crate::reply::{Doorbell, Pump, doorbells};
 use crate::request::Request;
 use crate::upcall::Upcall;
@@ -34,6 +35,8 @@ pub struct CoreEnds {
     /// Bytes that all cores together have logged since the start.
     pub logged: Arc<AtomicU64>,
     pub wake: Arc<Wake>,
+    /// Only on a cluster node; see [`crate::replica::wire`].
+    pub replica: Option<ReplicaEnds>,
 }
 
 /// What a control worker holds.
@@ -128,6 +131,7 @@ pub fn wire(
             log_end,
             logged: logged.clone(),
             wake,
+            replica: None,
         });
     }
     let mut worker_ends = Vec::new();

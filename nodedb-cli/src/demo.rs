@@ -4,6 +4,7 @@
 
 mod check;
 mod data;
+pub mod failover;
 
 use std::io::{self, Write};
 use std::path::Path;

@@ -25,6 +25,12 @@ impl Embedded {
             ..LogConfig::default()
         })
         .map_err(|failure| explained(&failure))?;
+        if nodedb_server::cluster::is_member(data_dir) {
+            anyhow::bail!(
+                "{} belongs to a cluster\n  Start it with ndb serve, and connect with ndb sql.",
+                data_dir.display()
+            );
+        }
         let config = Config {
             data_dir: data_dir.to_owned(),
             pg_port: 0,

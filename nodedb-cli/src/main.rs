@@ -2,6 +2,7 @@
 
 mod allocator;
 mod backup;
+mod cluster;
 mod demo;
 mod dump;
 mod embedded;
@@ -78,6 +79,8 @@ enum Command {
     Load(script::Load),
     /// Set the password of a user
     Passwd(login::Passwd),
+    /// Create a cluster, show its nodes, or change them
+    Cluster(cluster::Cluster),
     /// Load real data into a fresh node, ask one question over all engines, explain the answer
     Demo(Demo),
 }
@@ -130,6 +133,9 @@ struct Demo {
     /// Folder with packages.parquet and depends.parquet of the whole data set, instead of the extract
     #[arg(long, value_name = "DIR")]
     full: Option<PathBuf>,
+    /// Run on three nodes in DIR-cluster, kill the leader, and ask again
+    #[arg(long)]
+    cluster: bool,
     /// Where the demo's node keeps its data: a new folder, or that of an earlier demo
     #[arg(long, value_name = "DIR", default_value = DEMO_DIR)]
     data_dir: PathBuf,
@@ -182,6 +188,9 @@ fn is_closed_output(error: &anyhow::Error) -> bool {
 }
 
 fn run(cli: Cli) -> Result<Exit> {
+    if let Some(Command::Cluster(arguments)) = cli.command {
+        return cluster::run(arguments).map(|()| Exit::Good);
+    }
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(1).enable_all();
     if let Some(Command::Import(Import { url: Some(_), .. })) = &cli.command {
@@ -206,6 +215,7 @@ fn run(cli: Cli) -> Result<Exit> {
             Some(Command::Restore(wanted)) => backup::restore(&wanted),
             Some(Command::Check(wanted)) => backup::check(&wanted),
             Some(Command::Import(import)) => import_file(import).await,
+            Some(Command::Cluster(_)) => unreachable!("it needs no runtime"),
             Some(Command::Demo(demo)) => run_demo(demo).await,
             None => {
                 let dir = cli.data_dir.unwrap_or_else(|| PathBuf::from(DATA_DIR));
@@ -227,8 +237,8 @@ fn not_connected(failure: &Failure) -> Exit {
 /// new data directory: that is given with a `/`.
 fn check_is_command(word: &str) -> Result<()> {
     let commands = [
-        "serve", "sql", "import", "backup", "restore", "check", "dump", "load", "passwd", "demo",
-        "help",
+        "serve", "sql", "import", "backup", "restore", "check", "dump", "load", "passwd",
+        "cluster", "demo", "help",
     ];
     if word.starts_with('-')
         || word.contains('/')
@@ -311,6 +321,12 @@ async fn import_file(import: Import) -> Result<Exit> {
 }
 
 async fn run_demo(demo: Demo) -> Result<Exit> {
+    if demo.cluster {
+        let mut dir = demo.data_dir.into_os_string();
+        dir.push("-cluster");
+        demo::failover::run(dir.as_ref(), demo.full.as_deref(), demo.check).await?;
+        return Ok(Exit::Good);
+    }
     let node = Embedded::open(&demo.data_dir).await?;
     demo::run(node.client(), demo.full.as_deref(), demo.check).await?;
     let addresses = node.addresses();

@@ -91,6 +91,9 @@ fn announce(node: &Node) -> Result<()> {
     if let Some(points) = addresses.points {
         write!(out, " points={points}")?;
     }
+    if let Some((id, address)) = node.membership() {
+        write!(out, " node={id} peer={address}")?;
+    }
     writeln!(out)?;
     out.flush()?;
     Ok(())
@@ -108,6 +111,7 @@ async fn run_until_told(node: &Node) -> Result<()> {
         tokio::select! {
             _ = interrupt.recv() => return Ok(()),
             _ = terminate.recv() => return Ok(()),
+            () = node.has_ended() => return Ok(()),
             _ = hangup.recv() => {
                 // The same signal says that the terminal was closed, which ends what runs in it.
                 if had_terminal && !has_terminal() {

@@ -1,5 +1,5 @@
 //! Parses a connection URL: `ndb://USER:PASSWORD@HOST:PORT`, or `ndbs://…` for TLS. With the user `token`, the password
-//! can be an access token.
+//! can be an access token. The nodes of a cluster are `HOST:PORT,HOST:PORT`.
 //!
 //! With TLS, `?ca=FILE` names a PEM file that holds the server's certificate or the CA that signed it. The default is
 //! the system's trusted roots. `cert=FILE&key=FILE` name a client certificate and its key, which can replace a password.
@@ -51,6 +51,16 @@ impl Address {
     /// Whether a token is sent. An eavesdropper could reuse it.
     pub(crate) fn has_token(&self) -> bool {
         self.pass.starts_with(access_token::PREFIX)
+    }
+
+    /// One address for each host of a URL that has several, separated by commas.
+    pub(crate) fn parse_all(url: &str) -> Result<Vec<Address>> {
+        let end = url.find('?').unwrap_or(url.len());
+        let after_user = url[..end].rfind('@').map(|at| at + 1);
+        let start = after_user.or(url[..end].find("://").map(|at| at + 3));
+        let (before, hosts) = url[..end].split_at(start.unwrap_or(0));
+        let of = |host| Address::parse(&format!("{before}{host}{}", &url[end..]));
+        hosts.split(',').map(of).collect()
     }
 
     /// Fails with 22023 for what is not an address.
@@ -152,6 +162,19 @@ mod tests {
     use nodedb_types::RoleId;
 
     use super::*;
+
+    #[test]
+    fn hosts_share_the_rest_of_a_url() {
+        let all = Address::parse_all("ndbs://u:p,w@a:1,[::1],c:3/?ca=x,y").expect("addresses");
+        let shown: Vec<String> = all.iter().map(Address::to_string).collect();
+        assert_eq!(shown, ["a:1", "::1:6433", "c:3"]);
+        let file = Some(Trusted::File("x,y".into()));
+        assert!(
+            all.iter()
+                .all(|one| one.password == "p,w" && one.trusted == file)
+        );
+        assert!(Address::parse_all("ndb://a:1,").is_err());
+    }
 
     #[test]
     fn addresses() {

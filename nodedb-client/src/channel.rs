@@ -1,22 +1,55 @@
 //! Request methods shared by `Client` and `Transaction`.
 
+use std::borrow::Cow;
+use std::sync::Arc;
+
 use nodedb_types::wire::Request;
 use nodedb_types::{Failure, Result, SqlState, Value};
+use tokio::sync::Mutex;
 
 use crate::connection::Connection;
+use crate::servers::Servers;
 use crate::{Query, Rows};
 
 /// Runs statements and requests. A [`Client`](crate::Client) and a
 /// [`Transaction`](crate::Transaction) are channels, so a function that takes `&Channel` works in
 /// both.
 pub struct Channel {
+    /// The first connection, and the only one of a transaction.
     pub(crate) connection: Connection,
+    /// For a client of a cluster: its nodes, and the connection that has replaced the first one.
+    cluster: Option<(Arc<Servers>, Mutex<Option<Connection>>)>,
 }
 
 impl Channel {
+    /// With `servers`, it connects again after a failure.
+    pub(crate) fn new(connection: Connection, servers: Option<Arc<Servers>>) -> Channel {
+        Channel {
+            connection,
+            cluster: servers.map(|servers| (servers, Mutex::default())),
+        }
+    }
+
+    /// The connection for the next request. A new one is a new session, so the end of the old one is always reported
+    /// first.
+    pub(crate) async fn current(&self) -> Result<Cow<'_, Connection>> {
+        let cluster = self
+            .cluster
+            .as_ref()
+            .filter(|_| self.connection.has_failed());
+        let Some((servers, newest)) = cluster else {
+            return Ok(Cow::Borrowed(&self.connection));
+        };
+        let mut newest = newest.lock().await;
+        Ok(Cow::Owned(match &*newest {
+            Some(connection) if !connection.has_failed() => connection.clone(),
+            _ => newest.insert(Box::pin(servers.open()).await?).clone(),
+        }))
+    }
+
     /// Runs one statement and streams its rows.
     pub async fn sql(&self, text: &str, params: &[Value]) -> Result<Rows> {
-        self.connection.send_sql(text, params).await
+        self.current().await?.send_sql(text, params).await
     }
 
     /// Runs one statement to its end; gives the number of rows it returned or changed.
@@ -32,7 +65,8 @@ impl Channel {
     /// `columns` empty: all of them.
     pub async fn get(&self, collection: &str, keys: Vec<Value>, columns: &[&str]) -> Result<Rows> {
         let columns = columns.iter().map(|c| (*c).to_owned()).collect();
-        self.connection
+        self.current()
+            .await?
             .send(&Request::Get {
                 collection: collection.to_owned(),
                 keys,
@@ -54,7 +88,8 @@ impl Channel {
             collection: collection.to_owned(),
             rows,
         };
-        self.connection
+        self.current()
+            .await?
             .send(&request)
             .await?
             .finish()
@@ -68,7 +103,8 @@ impl Channel {
             collection: collection.to_owned(),
             keys,
         };
-        self.connection
+        self.current()
+            .await?
             .send(&request)
             .await?
             .finish()
@@ -78,7 +114,8 @@ impl Channel {
 
     /// Runs a set query and streams its rows.
     pub async fn query(&self, query: Query) -> Result<Rows> {
-        self.connection
+        self.current()
+            .await?
             .send(&Request::Query(query.into_wire()))
             .await
     }
@@ -88,7 +125,8 @@ impl Channel {
         let mut wire = query.into_wire();
         wire.count = true;
         let rows = self
-            .connection
+            .current()
+            .await?
             .send(&Request::Query(wire))
             .await?
             .collect()

@@ -4,7 +4,7 @@
 //! once its small buffer is full.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
 use nodedb_types::scram::{NONCE_BYTES, Proof};
@@ -40,6 +40,8 @@ struct Shared {
     next: AtomicU32,
     /// Why the connection ended, once it has.
     ended: Mutex<Option<Failure>>,
+    /// A request has failed with that.
+    has_told: AtomicBool,
     /// Those that write and read.
     tasks: Mutex<Vec<AbortHandle>>,
 }
@@ -49,6 +51,7 @@ impl Shared {
         *lock(&self.ended) = Some(failure.clone());
         let left: Vec<_> = lock(&self.waiting).drain().collect();
         for (_, reader) in left {
+            self.has_told.store(true, Ordering::Relaxed);
             let _ = reader.try_send(Err(failure.clone()));
         }
     }
@@ -158,6 +161,7 @@ impl Connection {
             waiting: Mutex::new(HashMap::new()),
             next: AtomicU32::new(1),
             ended: Mutex::new(None),
+            has_told: AtomicBool::new(false),
             tasks: Mutex::default(),
         });
         let (outbox, frames) = mpsc::channel(OUTBOX_MAX);
@@ -169,6 +173,11 @@ impl Connection {
             outbox,
             version,
         })
+    }
+
+    /// Whether it has ended, and a request has failed because of that.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.shared.has_told.load(Ordering::Relaxed)
     }
 
     /// Closes the connection at once, whatever is under way on it.
@@ -207,6 +216,7 @@ impl Connection {
         // The first to see the end of the connection empties the table; either order is fine.
         if let Some(failure) = lock(&self.shared.ended).clone() {
             lock(&self.shared.waiting).remove(&number);
+            self.shared.has_told.store(true, Ordering::Relaxed);
             return Err(failure);
         }
         let answer = Answer {

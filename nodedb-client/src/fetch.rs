@@ -200,7 +200,7 @@ impl Channel {
         // The server ends a connection whose request is too deep to be decoded.
         request.check_budget()?;
         let request = Request::Fetch(Box::new(request));
-        let mut rows = self.connection.send(&request).await?;
+        let mut rows = self.current().await?.send(&request).await?;
         let mut trees = Vec::new();
         while let Some(row) = rows.next().await? {
             let names = row.columns().iter().map(|(name, _)| name.clone());

@@ -59,6 +59,7 @@ mod live;
 mod query;
 mod rows;
 mod search;
+mod servers;
 mod target;
 mod topic;
 mod transaction;
@@ -82,9 +83,8 @@ pub use search::{FacetValue, Ranking, Step};
 pub use topic::Message;
 pub use transaction::Transaction;
 
-use connection::Connection;
 use nodedb_types::wire::Request;
-use target::Target;
+use servers::Servers;
 use transaction::Spares;
 
 /// A connection to a server. Cheap to clone; all clones use the same connection. Statements and
@@ -111,13 +111,17 @@ impl Client {
     /// `user:password@` before the host says who connects. `token:` with an access token says the same; it is sent
     /// to other machines only with TLS. So does a certificate that names the user: `?cert=FILE&key=FILE`.
     ///
+    /// The nodes of a cluster are `ndb://host1:port,host2:port`. The first that answers is used. When its connection
+    /// ends, the requests under way fail, or else the next one. None is repeated, because a write may have taken effect.
+    /// The request after that connects again, in a new session.
+    ///
     /// Fails with 58030 when there is no server or it is not verified, 08P01 when it speaks something else.
     pub async fn connect(url: &str) -> Result<Client> {
-        let target = Target::new(url)?;
-        let connection = Connection::open(&target).await?;
+        let servers = Arc::new(Servers::new(url)?);
+        let cluster = servers.is_cluster().then(|| servers.clone());
         Ok(Client {
-            channel: Arc::new(Channel { connection }),
-            spares: Arc::new(Spares::new(target)),
+            channel: Arc::new(Channel::new(servers.open().await?, cluster)),
+            spares: Arc::new(Spares::new(servers)),
         })
     }
 
@@ -142,14 +146,15 @@ impl Client {
     /// Starts a `LIVE SELECT`: the rows of a query, and then their changes. It has a connection of its own, so settings
     /// of this client's session do not apply to it.
     pub async fn live(&self, text: &str, params: &[Value]) -> Result<Live> {
-        let connection = Connection::open(&self.spares.target).await?;
+        let connection = self.spares.servers.open().await?;
         Live::start(connection, text, params).await
     }
 
     /// Returns when the server has answered.
     pub async fn ping(&self) -> Result<()> {
         self.channel
-            .connection
+            .current()
+            .await?
             .send(&Request::Ping)
             .await?
             .finish()

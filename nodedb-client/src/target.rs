@@ -34,9 +34,8 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Fails with 22023 for what is not an address, and when the certificates cannot be read.
-    pub(crate) fn new(url: &str) -> Result<Target> {
-        let address = Address::parse(url)?;
+    /// Fails with 22023 when the certificates cannot be read.
+    pub(crate) fn new(address: Address) -> Result<Target> {
         let identity = address.identity.as_ref();
         let tls = address.trusted.as_ref();
         let tls = tls

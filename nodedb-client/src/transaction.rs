@@ -14,7 +14,7 @@ use nodedb_types::{Result, SqlState};
 
 use crate::channel::Channel;
 use crate::connection::Connection;
-use crate::target::Target;
+use crate::servers::Servers;
 
 /// Connections that are kept for later transactions.
 const SPARES_MAX: usize = 8;
@@ -30,14 +30,14 @@ const RESET: &str = "DISCARD ALL";
 
 /// Connections without a transaction, and how to get more of them.
 pub(crate) struct Spares {
-    pub(crate) target: Target,
+    pub(crate) servers: Arc<Servers>,
     idle: Mutex<Vec<Connection>>,
 }
 
 impl Spares {
-    pub(crate) fn new(target: Target) -> Spares {
+    pub(crate) fn new(servers: Arc<Servers>) -> Spares {
         Spares {
-            target,
+            servers,
             idle: Mutex::default(),
         }
     }
@@ -80,10 +80,10 @@ impl Transaction {
             let is_new = spare.is_none();
             let connection = match spare {
                 Some(connection) => connection,
-                None => Connection::open(&spares.target).await?,
+                None => spares.servers.open().await?,
             };
             let transaction = Transaction {
-                channel: Channel { connection },
+                channel: Channel::new(connection, None),
                 spares: spares.clone(),
                 is_over: AtomicBool::new(false),
             };

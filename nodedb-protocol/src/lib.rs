@@ -1,7 +1,7 @@
 //! The listeners: pgwire, HTTP, the native protocol, RESP and line protocol. They connect clients to sessions.
 //!
 //! A task on the first worker accepts connections and passes each to the least loaded worker. [`outbound`] is the
-//! HTTP client of webhooks.
+//! HTTP client of webhooks. In a cluster, followers [`relay`] their clients to the leader.
 
 pub mod buffers;
 mod client_certificate;
@@ -11,6 +11,7 @@ pub mod login;
 pub mod native;
 pub mod outbound;
 pub mod pgwire;
+pub mod relay;
 pub mod resp;
 pub mod shared;
 pub mod stream;
@@ -21,13 +22,14 @@ use std::sync::Arc;
 
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::stream::Stream;
 use nodedb_control::node::{Node, Worker};
 use nodedb_control::worker::pool::Pool;
 
 /// Accepts connections until the node stops and hands each to a worker, where `serve` runs over it.
 pub async fn accept<F, W>(listener: TcpListener, pool: Pool, node: Arc<Node>, serve: F)
 where
-    F: Fn(TcpStream, Rc<Worker>) -> W + Clone + Send + 'static,
+    F: Fn(Stream, Rc<Worker>) -> W + Clone + Send + 'static,
     W: Future<Output = ()> + 'static,
 {
     let accepting = accept_all(&listener, &pool, serve);
@@ -37,7 +39,7 @@ where
 
 async fn accept_all<F, W>(listener: &TcpListener, pool: &Pool, serve: F)
 where
-    F: Fn(TcpStream, Rc<Worker>) -> W + Clone + Send + 'static,
+    F: Fn(Stream, Rc<Worker>) -> W + Clone + Send + 'static,
     W: Future<Output = ()> + 'static,
 {
     loop {
@@ -58,7 +60,7 @@ where
         let _ = pool.submit(Box::new(move |worker| {
             Box::pin(async move {
                 if let Ok(stream) = TcpStream::from_std(stream) {
-                    serve(stream, worker).await;
+                    serve(stream.into(), worker).await;
                 }
             })
         }));

@@ -3,13 +3,16 @@
 use std::sync::{Arc, OnceLock};
 
 use nodedb_control::node::Node;
+use tokio::sync::mpsc;
 
 use crate::buffers::Buffers;
 use crate::login::Logins;
+use crate::relay::Peers;
 use crate::resp::pubsub::Broker;
 use crate::resp::scan::Cursors;
 use crate::resp::waiters::Waiters;
 use crate::resp::watch::Watches;
+use crate::stream::Stream;
 use crate::tls::Tls;
 
 /// The state of a node's listeners. It is made on first use and lives as long as the node.
@@ -27,6 +30,10 @@ pub struct Shared {
     pub broker: Arc<Broker>,
     /// Set by the server if it has a certificate. Without it clients cannot use TLS.
     pub tls: OnceLock<Tls>,
+    /// Set by the server on a node of a cluster.
+    pub peers: OnceLock<Box<dyn Peers>>,
+    /// Brings relayed connections to the HTTP listener.
+    pub(crate) relayed_http: OnceLock<mpsc::Sender<Stream>>,
 }
 
 /// Gives a node its listeners' state.
@@ -45,6 +52,8 @@ impl Listening for Node {
                 waiters: Arc::default(),
                 broker: Arc::default(),
                 tls: OnceLock::new(),
+                peers: OnceLock::new(),
+                relayed_http: OnceLock::new(),
             })
         });
         shared.downcast_ref().expect("only this function sets it")

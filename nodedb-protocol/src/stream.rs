@@ -3,19 +3,28 @@
 //! Every connection begins plain. A client of PostgreSQL's protocol may ask for TLS with a message
 //! ([`Stream::encrypt`]). A client of any protocol may begin with the TLS handshake on the same port: its
 //! first bytes differ from those of a plain connection ([`Stream::open`]).
+//!
+//! On the leader of a cluster, a connection checks the lease after each read. So every request is served by a node that
+//! has led at some moment after the request arrived, whatever its protocol (R4). Nothing is written after the tenure:
+//! an error could be taken for the outcome of a write (R5).
 
 use std::io::{self, IoSlice};
 use std::mem;
+use std::net::SocketAddr;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::{Buf, Bytes};
+use nodedb_bridge::replica::Replica;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::ProtocolVersion;
+use tokio_rustls::rustls::{CipherSuite, ProtocolVersion};
 use tokio_rustls::server::TlsStream;
 
 use crate::client_certificate::common_name;
+use crate::relay::{Introduction, Tunnel};
 use crate::tls::Tls;
 use nodedb_control::node::activity::{Encryption, Protocol};
 
@@ -23,30 +32,121 @@ use nodedb_control::node::activity::{Encryption, Protocol};
 /// being a session.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
-pub enum Stream {
+pub struct Stream {
+    transport: Transport,
+    /// Bytes that were read and put back.
+    unread: Bytes,
+    /// The leader whose lease it checks.
+    lease: Option<Arc<Replica>>,
+    has_read: bool,
+}
+
+enum Transport {
     Plain(TcpStream),
     /// On the heap, because it is much larger than a plain connection.
     Tls(Box<Encrypted>),
+    /// Through a follower.
+    Relayed(Box<(Tunnel, Introduction)>),
     /// A handshake has failed, or was not waited for.
     Closed,
 }
 
-pub struct Encrypted {
+struct Encrypted {
     stream: TlsStream<TcpStream>,
     certificate_hash: Option<Vec<u8>>,
 }
 
 impl From<TcpStream> for Stream {
     fn from(socket: TcpStream) -> Stream {
-        Stream::Plain(socket)
+        // Small answers must not wait for one another.
+        let _ = socket.set_nodelay(true);
+        Stream::over(Transport::Plain(socket))
     }
 }
 
+/// Calls a method of whichever connection it is.
+macro_rules! on_transport {
+    ($stream:expr, $method:ident($($argument:expr),*), $closed:expr) => {
+        match &mut $stream.transport {
+            Transport::Plain(socket) => Pin::new(socket).$method($($argument),*),
+            Transport::Tls(tls) => Pin::new(&mut tls.stream).$method($($argument),*),
+            Transport::Relayed(relayed) => Pin::new(&mut relayed.0).$method($($argument),*),
+            Transport::Closed => Poll::Ready($closed),
+        }
+    };
+}
+
 impl Stream {
+    fn over(transport: Transport) -> Stream {
+        Stream {
+            transport,
+            unread: Bytes::new(),
+            lease: None,
+            has_read: false,
+        }
+    }
+
+    pub(crate) fn relayed(tunnel: Tunnel, introduction: Introduction) -> Stream {
+        Stream::over(Transport::Relayed(Box::new((tunnel, introduction))))
+    }
+
+    pub(crate) fn is_relayed(&self) -> bool {
+        self.introduction().is_some()
+    }
+
+    fn introduction(&self) -> Option<&Introduction> {
+        match &self.transport {
+            Transport::Relayed(relayed) => Some(&relayed.1),
+            _ => None,
+        }
+    }
+
+    fn socket(&self) -> Option<&TcpStream> {
+        match &self.transport {
+            Transport::Plain(socket) => Some(socket),
+            Transport::Tls(tls) => Some(tls.stream.get_ref().0),
+            Transport::Relayed(_) | Transport::Closed => None,
+        }
+    }
+
+    /// The client's address.
+    pub fn client(&self) -> Option<SocketAddr> {
+        let relayed = self.introduction().and_then(|known| known.client);
+        relayed.or_else(|| self.socket()?.peer_addr().ok())
+    }
+
+    /// The address that the client has connected to.
+    pub(crate) fn server(&self) -> Option<SocketAddr> {
+        let relayed = self.introduction().and_then(|known| known.server);
+        relayed.or_else(|| self.socket()?.local_addr().ok())
+    }
+
+    /// From now on it works only while these cores lead.
+    pub(crate) fn require_lease(&mut self, replica: Arc<Replica>) {
+        self.lease = Some(replica);
+    }
+
+    /// The next reads give these bytes again.
+    pub(crate) fn unread(&mut self, bytes: Bytes) {
+        self.unread = bytes;
+    }
+
+    /// Whether anything was read since the last call.
+    pub(crate) fn take_has_read(&mut self) -> bool {
+        mem::take(&mut self.has_read)
+    }
+
+    fn check_tenure(&self) -> io::Result<()> {
+        match self.lease.as_ref().is_some_and(|replica| replica.is_over()) {
+            true => Err(io::ErrorKind::ConnectionAborted.into()),
+            false => Ok(()),
+        }
+    }
+
     /// Waits for the client's first bytes, and does the TLS handshake if the client begins with one.
     /// Without `tls` it returns at once.
     pub async fn open(&mut self, tls: Option<&Tls>, protocol: Protocol) -> io::Result<()> {
-        let (Stream::Plain(socket), Some(tls)) = (&*self, tls) else {
+        let (Transport::Plain(socket), Some(tls)) = (&self.transport, tls) else {
             return Ok(());
         };
         let mut first = [0; 3];
@@ -63,10 +163,10 @@ impl Stream {
     /// Does the TLS handshake, as the server. When it fails, the connection is closed and the reason is
     /// logged.
     pub async fn encrypt(&mut self, tls: &Tls, protocol: Protocol) -> io::Result<()> {
-        let socket = match mem::replace(self, Stream::Closed) {
-            Stream::Plain(socket) => socket,
+        let socket = match mem::replace(&mut self.transport, Transport::Closed) {
+            Transport::Plain(socket) => socket,
             other => {
-                *self = other;
+                self.transport = other;
                 return Ok(());
             }
         };
@@ -80,7 +180,7 @@ impl Stream {
         };
         match done {
             Ok(stream) => {
-                *self = Stream::Tls(Box::new(Encrypted {
+                self.transport = Transport::Tls(Box::new(Encrypted {
                     stream,
                     certificate_hash,
                 }));
@@ -94,43 +194,50 @@ impl Stream {
         }
     }
 
-    /// How the connection is encrypted; `None` when it is not.
-    pub fn encryption(&self) -> Option<Encryption> {
-        let Stream::Tls(stream) = self else {
-            return None;
+    /// The numbers of the TLS version and of the cipher suite.
+    pub(crate) fn encryption_numbers(&self) -> Option<(u16, u16)> {
+        let Transport::Tls(stream) = &self.transport else {
+            return self.introduction()?.encryption;
         };
         let (_, connection) = stream.stream.get_ref();
+        let suite = connection.negotiated_cipher_suite()?.suite();
+        Some((connection.protocol_version()?.into(), suite.into()))
+    }
+
+    /// How the client's connection is encrypted; `None` when it is not.
+    pub fn encryption(&self) -> Option<Encryption> {
+        let (version, cipher) = self.encryption_numbers()?;
         Some(Encryption {
-            version: match connection.protocol_version()? {
+            version: match ProtocolVersion::from(version) {
                 ProtocolVersion::TLSv1_2 => "TLSv1.2",
                 _ => "TLSv1.3",
             },
-            cipher: connection.negotiated_cipher_suite()?.suite().as_str()?,
+            cipher: CipherSuite::from(cipher).as_str()?,
         })
     }
 
     /// The hash of the server's certificate to which a login can be bound (RFC 5929).
     pub fn certificate_hash(&self) -> Option<&[u8]> {
-        match self {
-            Stream::Tls(stream) => stream.certificate_hash.as_deref(),
-            Stream::Plain(_) | Stream::Closed => None,
+        match &self.transport {
+            Transport::Tls(stream) => stream.certificate_hash.as_deref(),
+            _ => self.introduction()?.certificate_hash.as_deref(),
         }
     }
 
     /// The user that the client's certificate names.
     pub fn certified(&self) -> Option<String> {
-        let Stream::Tls(stream) = self else {
-            return None;
+        let Transport::Tls(stream) = &self.transport else {
+            return self.introduction()?.certified.clone();
         };
         let (_, connection) = stream.stream.get_ref();
         common_name(connection.peer_certificates()?.first()?)
     }
 
-    /// Whether the client has named its protocol in the TLS handshake (ALPN).
-    pub fn has_named_protocol(&self) -> bool {
-        match self {
-            Stream::Tls(stream) => stream.stream.get_ref().1.alpn_protocol().is_some(),
-            Stream::Plain(_) | Stream::Closed => false,
+    /// Whether the client has begun with a TLS handshake that does not name its protocol (ALPN).
+    pub fn lacks_protocol_name(&self) -> bool {
+        match &self.transport {
+            Transport::Tls(stream) => stream.stream.get_ref().1.alpn_protocol().is_none(),
+            _ => false,
         }
     }
 }
@@ -141,11 +248,26 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Stream::Plain(socket) => Pin::new(socket).poll_read(cx, buffer),
-            Stream::Tls(stream) => Pin::new(&mut stream.stream).poll_read(cx, buffer),
-            Stream::Closed => Poll::Ready(Ok(())),
+        let stream = self.get_mut();
+        let before = buffer.filled().len();
+        if stream.unread.is_empty() {
+            ready!(on_transport!(stream, poll_read(cx, buffer), Ok(())))?;
+        } else {
+            let count = stream.unread.len().min(buffer.remaining());
+            buffer.put_slice(&stream.unread[..count]);
+            stream.unread.advance(count);
         }
+        stream.has_read = true;
+        if stream
+            .lease
+            .as_ref()
+            .is_some_and(|lease| !lease.holds_lease())
+        {
+            buffer.set_filled(before);
+            stream.transport = Transport::Closed;
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -155,11 +277,12 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Stream::Plain(socket) => Pin::new(socket).poll_write(cx, bytes),
-            Stream::Tls(stream) => Pin::new(&mut stream.stream).poll_write(cx, bytes),
-            Stream::Closed => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
-        }
+        self.check_tenure()?;
+        on_transport!(
+            self.get_mut(),
+            poll_write(cx, bytes),
+            Err(io::ErrorKind::BrokenPipe.into())
+        )
     }
 
     fn poll_write_vectored(
@@ -167,11 +290,12 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Stream::Plain(socket) => Pin::new(socket).poll_write_vectored(cx, pieces),
-            Stream::Tls(stream) => Pin::new(&mut stream.stream).poll_write_vectored(cx, pieces),
-            Stream::Closed => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
-        }
+        self.check_tenure()?;
+        on_transport!(
+            self.get_mut(),
+            poll_write_vectored(cx, pieces),
+            Err(io::ErrorKind::BrokenPipe.into())
+        )
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -179,18 +303,10 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Stream::Plain(socket) => Pin::new(socket).poll_flush(cx),
-            Stream::Tls(stream) => Pin::new(&mut stream.stream).poll_flush(cx),
-            Stream::Closed => Poll::Ready(Ok(())),
-        }
+        on_transport!(self.get_mut(), poll_flush(cx), Ok(()))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Stream::Plain(socket) => Pin::new(socket).poll_shutdown(cx),
-            Stream::Tls(stream) => Pin::new(&mut stream.stream).poll_shutdown(cx),
-            Stream::Closed => Poll::Ready(Ok(())),
-        }
+        on_transport!(self.get_mut(), poll_shutdown(cx), Ok(()))
     }
 }

@@ -159,7 +159,7 @@ impl Moment {
 /// Makes a data directory of a backup, in a folder that is new or empty. Gives the last commit that
 /// counts in it.
 pub fn restore(backup: &Path, data_dir: &Path, to: Moment) -> Result<CommitTs> {
-    let database = crate::node::random_word()?;
+    let database = crate::planes::random_word()?;
     with_io(IoChoice::Threads, async |io| {
         let backup = restore::Backup::open(io, backup).await?;
         let until = to.commit(backup.range()?.1);

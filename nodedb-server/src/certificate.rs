@@ -18,7 +18,7 @@ use rcgen::{CertificateParams, DnType, KeyPair};
 
 use crate::config::Config;
 use crate::data_dir;
-use crate::node::random_word;
+use crate::planes::random_word;
 
 /// A certificate in use, and its files.
 pub(crate) struct Certificate {

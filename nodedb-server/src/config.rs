@@ -28,6 +28,8 @@ pub struct Setting {
 /// Less would checkpoint after every few statements.
 const CHECKPOINT_LOG_MIN: u64 = 64 << 10;
 
+const CLUSTER_PORT: u16 = 6434;
+
 /// Which I/O backend the cores use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IoSetting {
@@ -68,6 +70,7 @@ pub struct Config {
     /// How long replies over HTTP are kept for requests that come again.
     pub reply_retention: Duration,
     pub consumers: ConsumerConfig,
+    pub cluster: ClusterSettings,
     /// The sites whose pages may use the HTTP interface.
     pub http_allow_origin: nodedb_protocol::http::Origins,
     /// A file with the superuser's password.
@@ -91,6 +94,20 @@ pub struct ConsumerConfig {
     pub runners: u16,
     /// What webhooks may connect to beside public addresses.
     pub outbound_allow: AllowList,
+}
+
+/// How a node takes part in a cluster.
+#[derive(Clone, PartialEq, Debug)]
+pub struct ClusterSettings {
+    /// For the other nodes.
+    pub port: u16,
+    /// The host, and perhaps the port, at which they reach this node.
+    pub advertise: Option<String>,
+    /// The address of any node of the cluster. Only an empty data directory uses it.
+    pub join: Option<String>,
+    pub join_token: Option<String>,
+    /// Bytes of the Raft log that are kept for nodes that are behind.
+    pub raft_log: u64,
 }
 
 /// Every setting there is.
@@ -160,6 +177,49 @@ pub static SETTINGS: &[Setting] = &[
         help: "port for points in InfluxDB's line protocol over TCP; 0 picks a free one",
         default: "off",
         set: |c, v| port_or_off(v).map(|port| c.points_port = port),
+    },
+    Setting {
+        name: "cluster_port",
+        help: "port for the other nodes of a cluster; 0 picks a free one, and keeps it",
+        default: "6434",
+        set: |c, v| number(v).map(|port| c.cluster.port = port),
+    },
+    Setting {
+        name: "advertise",
+        help: "host, or host:port, at which the other nodes of a cluster reach this one",
+        default: "the address to listen on",
+        set: |c, v| {
+            c.cluster.advertise = Some(v.to_owned());
+            Ok(())
+        },
+    },
+    Setting {
+        name: "join",
+        help: "host:port of any node of a cluster; an empty data directory joins it",
+        default: "none",
+        set: |c, v| {
+            let has_port = v
+                .rsplit_once(':')
+                .is_some_and(|(_, port)| number::<u16>(port).is_ok());
+            let default = format!("{v}:{CLUSTER_PORT}");
+            c.cluster.join = Some(if has_port { v.to_owned() } else { default });
+            Ok(())
+        },
+    },
+    Setting {
+        name: "join_token",
+        help: "the token that ndb cluster init has printed",
+        default: "none",
+        set: |c, v| {
+            c.cluster.join_token = Some(v.to_owned());
+            Ok(())
+        },
+    },
+    Setting {
+        name: "raft_log",
+        help: "Raft log that is kept for a node that is away; after more, it copies a snapshot",
+        default: "512MB",
+        set: |c, v| bytes(v).map(|bytes| c.cluster.raft_log = bytes),
     },
     Setting {
         name: "tls_cert",
@@ -430,6 +490,13 @@ impl Default for Config {
                 runners: 1,
                 outbound_allow: AllowList::default(),
             },
+            cluster: ClusterSettings {
+                port: CLUSTER_PORT,
+                advertise: None,
+                join: None,
+                join_token: None,
+                raft_log: 512 << 20,
+            },
             backup_log: None,
             log: LogConfig::default(),
             logging: Logging::default(),
@@ -529,6 +596,10 @@ impl Config {
         if self.tls_cert.is_some() != self.tls_key.is_some() {
             return Err(bad("tls_cert and tls_key must be set together".to_owned())
                 .with_hint("Set both, or set neither to use a self-signed certificate."));
+        }
+        if self.cluster.join.is_some() && self.cluster.join_token.is_none() {
+            return Err(bad("join needs a join_token".to_owned())
+                .with_hint("ndb cluster token prints it on any node of the cluster."));
         }
         Ok(())
     }

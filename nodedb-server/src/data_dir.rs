@@ -91,9 +91,7 @@ impl DataDir {
     ) -> Result<DataDir> {
         make_folder(path)?;
         refuse_foreign(path)?;
-        let closed = fs::set_permissions(path, fs::Permissions::from_mode(0o700));
-        closed.map_err(|e| io("cannot restrict access to", path, &e))?;
-        let lock = take_lock(path)?;
+        let lock = lock(path)?;
         let file = path.join("manifest");
         let (manifest, text) = match fs::read(&file) {
             Ok(bytes) => {
@@ -126,6 +124,24 @@ impl DataDir {
             }
             Err(e) => return Err(io("cannot read", &file, &e)),
         };
+        DataDir::checked(path, manifest, text, shards, lock)
+    }
+
+    /// Opens an existing data directory whose lock the caller holds.
+    pub(crate) fn under_lock(path: &Path, shards: Option<u16>, lock: &File) -> Result<DataDir> {
+        let file = path.join("manifest");
+        let text = fs::read_to_string(&file).map_err(|e| io("cannot read", &file, &e))?;
+        let lock = lock.try_clone().map_err(|e| io("cannot lock", path, &e))?;
+        DataDir::checked(path, read_manifest(&file, &text)?, text, shards, lock)
+    }
+
+    fn checked(
+        path: &Path,
+        manifest: Manifest,
+        text: String,
+        shards: Option<u16>,
+        lock: File,
+    ) -> Result<DataDir> {
         if let Some(asked) = shards
             && asked != manifest.shards
         {
@@ -146,6 +162,13 @@ impl DataDir {
             _lock: lock,
         })
     }
+}
+
+/// Locks a folder, and closes it to other users.
+pub(crate) fn lock(path: &Path) -> Result<File> {
+    let closed = fs::set_permissions(path, fs::Permissions::from_mode(0o700));
+    closed.map_err(|e| io("cannot restrict access to", path, &e))?;
+    take_lock(path)
 }
 
 fn make_folder(path: &Path) -> Result<()> {
@@ -170,7 +193,7 @@ pub(crate) fn open_empty(path: &Path) -> Result<File> {
         )
         .with_hint("Give a new folder."));
     }
-    take_lock(path)
+    lock(path)
 }
 
 /// A data directory that no server has open; nobody opens it while the lock lives.
@@ -197,7 +220,7 @@ fn refuse_foreign(path: &Path) -> Result<()> {
         return Ok(());
     }
     // What an interrupted first start leaves.
-    let own = ["lock", "manifest.new", "spill"];
+    let own = ["lock", "manifest.new", "spill", nodedb_cluster::FOLDER];
     let entries = fs::read_dir(path).map_err(|e| io("cannot read", path, &e))?;
     for entry in entries {
         let entry = entry.map_err(|e| io("cannot read", path, &e))?;

@@ -2,18 +2,22 @@
 
 pub mod backup;
 mod certificate;
+pub mod cluster;
 pub mod config;
 pub mod data_dir;
 pub mod jobs;
 pub mod log;
 pub mod memory;
 pub mod node;
+mod planes;
+mod sockets;
 mod temporary;
 pub mod time;
 
 pub use config::Config;
-pub use node::{Addresses, Node};
+pub use node::Node;
 pub use nodedb_bridge::account::unpark_after_peaks;
 pub use nodedb_bridge::schedule;
 pub use nodedb_query::catalog::{FileWriter, Files, Pieces, ResultColumn, VirtualTable};
 pub use nodedb_query::functions;
+pub use sockets::Addresses;

@@ -14,6 +14,10 @@ pub const ADDED_DEFAULT_BYTES_MAX: usize = 256;
 pub const FRAME_BYTES_MAX: usize = 256 << 10;
 /// Largest WAL frame, bytes: the records of one statement for one core.
 pub const WAL_FRAME_BYTES_MAX: usize = 1 << 20;
+/// Messages in a ring between a core and the Raft thread. When it is full, the sender waits.
+pub const REPLICA_RING: usize = 4096;
+/// Bytes of records that a core of a cluster node has proposed or received and not yet applied. Beyond that it waits.
+pub const REPLICA_UNAPPLIED_BYTES_MAX: usize = 8 << 20;
 /// Largest segment of a core's log, bytes. A core keeps two of them after a checkpoint, so they are
 /// small; each costs two syncs and as many bytes of zeros.
 pub const WAL_SEGMENT_BYTES_MAX: u32 = 4 << 20;

@@ -21,6 +21,7 @@
 
 mod backup;
 mod builds;
+mod cluster;
 mod copy;
 mod disk;
 mod dump;

@@ -415,6 +415,14 @@ impl Snapshot {
         next
     }
 
+    /// A catalog that was read anew, as the successor of another. Plans for that one do not fit it.
+    #[must_use]
+    pub fn succeeding(mut self, before: &Snapshot) -> Snapshot {
+        self.version = self.version.max(before.version + 1);
+        self.filled = before.filled.clone();
+        self
+    }
+
     /// With the moment at which a transaction has published collections with rows that are not its own.
     #[must_use]
     pub fn with_filled(mut self, ids: &[CollectionId], at: CommitTs) -> Snapshot {

@@ -78,6 +78,9 @@ impl SessionTables for Registry {
                 reader: reader.who.clone(),
             })),
             "pg_stat_ssl" => Some(Arc::new(EncryptionTable(self))),
+            "ndb_nodes" => Some(Arc::new(super::cluster::NodeTable(
+                self.cluster.get().cloned(),
+            ))),
             "ndb_vector_recall" => Some(Arc::new(RecallTable {
                 sessions: self,
                 catalog: reader.snapshot.clone(),

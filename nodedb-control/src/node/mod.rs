@@ -7,6 +7,7 @@ pub mod activity;
 mod activity_tables;
 pub mod batches;
 pub mod cancel;
+pub mod cluster;
 pub mod consumers;
 pub mod job;
 pub mod live;
@@ -214,6 +215,17 @@ impl Sessions for Node {
 }
 
 impl Node {
+    /// `None` on a node that belongs to no cluster.
+    pub fn cluster(&self) -> Option<&Arc<cluster::Cluster>> {
+        self.sessions.cluster.get()
+    }
+
+    /// Whether another node of its cluster does the writing.
+    pub fn is_following(&self) -> bool {
+        self.cluster()
+            .is_some_and(|known| known.role() == cluster::Role::Following)
+    }
+
     /// A new memory account for a statement.
     pub fn account(&self) -> Arc<MemoryAccount> {
         let most = self.facts.statement_memory_max;

@@ -54,24 +54,37 @@ impl RecallTable {
 
 impl VirtualTable for RecallTable {
     fn columns(&self) -> Vec<ResultColumn> {
-        let column = |(name, data_type): (&str, DataType)| ResultColumn {
-            name: name.to_owned(),
-            data_type,
-            shown_as: None,
-        };
-        COLUMNS.map(column).into()
+        columns_of(&COLUMNS)
     }
 
     fn rows(&self) -> Result<RecordBatch> {
-        let fields = COLUMNS.map(|(name, data_type)| (name.to_owned(), data_type));
-        let mut builder = BatchBuilder::new(&fields);
         let lines = self.sessions.recalls.lines();
-        for row in lines.iter().filter_map(|line| self.row(line)) {
-            for (at, value) in row.iter().enumerate() {
-                builder.push_value(at, value)?;
-            }
-            builder.end_row();
-        }
-        builder.finish()
+        batch_of(&COLUMNS, lines.iter().filter_map(|line| self.row(line)))
     }
+}
+
+/// The columns of a virtual table with these names and types.
+pub(super) fn columns_of(columns: &[(&str, DataType)]) -> Vec<ResultColumn> {
+    let column = |&(name, data_type): &(&str, DataType)| ResultColumn {
+        name: name.to_owned(),
+        data_type,
+        shown_as: None,
+    };
+    columns.iter().map(column).collect()
+}
+
+/// Its rows.
+pub(super) fn batch_of<const N: usize>(
+    columns: &[(&str, DataType); N],
+    rows: impl Iterator<Item = [Value; N]>,
+) -> Result<RecordBatch> {
+    let fields = columns.map(|(name, data_type)| (name.to_owned(), data_type));
+    let mut builder = BatchBuilder::new(&fields);
+    for row in rows {
+        for (at, value) in row.iter().enumerate() {
+            builder.push_value(at, value)?;
+        }
+        builder.end_row();
+    }
+    builder.finish()
 }

@@ -24,6 +24,8 @@ pub struct Registry {
     pub consumers: Consumers,
     /// What the sessions' vector queries have measured.
     pub recalls: Recalls,
+    /// The server sets it at startup, on a node of a cluster.
+    pub cluster: std::sync::OnceLock<Arc<super::cluster::Cluster>>,
 }
 
 struct Entry {

@@ -36,7 +36,10 @@ pub async fn boot(worker: &Rc<Worker>) -> Result<()> {
     reconcile_streams(worker, &reports, &catalog).await?;
     reconcile_names(worker, &catalog).await?;
     super::consumer::load_all(worker).await?;
-    worker.node.catalog.change(|_| catalog);
+    worker
+        .node
+        .catalog
+        .change(|before| catalog.succeeding(before));
     // What a crash has left.
     audit::seal_soon(worker);
     Ok(())
@@ -79,7 +82,7 @@ async fn make_system_collections(worker: &Worker, reports: &[CoreReport]) -> Res
 
 /// The catalog as its rows say. Rows of indexes and streams whose collection is gone are left
 /// from a `DROP` that was cut short after its commit point; they are deleted.
-async fn read(worker: &Worker) -> Result<Snapshot> {
+pub(super) async fn read(worker: &Worker) -> Result<Snapshot> {
     let mut collections = Vec::new();
     for row in store::scan(worker, system::COLLECTIONS).await? {
         let mut collection = system::read_collection(&row)?;
@@ -182,8 +185,11 @@ fn upgrade_definitions(table: &mut Collection) {
     }
 }
 
-/// Deletes a row that is left; a full disk leaves it to a later start.
+/// Deletes a row that is left; a full disk leaves it to a later start. A follower only passes over it.
 pub(crate) async fn forget(worker: &Worker, collection: CollectionId, id: &Value) -> Result<()> {
+    if worker.node.is_following() {
+        return Ok(());
+    }
     match store::delete(worker, collection, id).await {
         Err(failure) if failure.code() != SqlState::DiskFull => Err(failure),
         _ => Ok(()),
@@ -224,8 +230,9 @@ async fn drop_orphans(
             }
         }
         for collection in catalog.all_collections() {
-            let mut known = report.collections.iter();
-            let known = known.find(|c| c.id == collection.id).ok_or_else(|| {
+            let known = report.collections.iter();
+            let mut known = known.filter(|c| c.id == collection.id).peekable();
+            known.peek().ok_or_else(|| {
                 let name = &collection.name;
                 Failure::new(
                     SqlState::DataCorrupted,
@@ -234,7 +241,7 @@ async fn drop_orphans(
             })?;
             // An `ALTER TABLE` that was cut short has told it otherwise.
             let wanted = collection.of_cores();
-            if known.of_cores() != wanted {
+            if known.any(|known| known.of_cores() != wanted) {
                 let step = SchemaStep::CreateCollection(Arc::new(wanted));
                 undo(worker, core, step).await?;
             }

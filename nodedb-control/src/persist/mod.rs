@@ -7,6 +7,7 @@ pub mod audit;
 pub mod boot;
 pub mod consumer;
 pub mod cores;
+pub mod follower;
 pub mod parts;
 pub mod sequence;
 pub mod store;

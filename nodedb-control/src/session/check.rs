@@ -1,4 +1,4 @@
-//! `CHECK COLLECTION` and `CHECK AUDIT`.
+//! `CHECK COLLECTION`, `CHECK AUDIT` and `CHECK CLUSTER`.
 //!
 //! Each core compares its indexes with its rows. This module checks what spans cores: every value of a unique index has
 //! one entry, and every foreign key refers to a row. `CHECK AUDIT` recomputes the hashes of the audit log.
@@ -95,6 +95,15 @@ pub(super) fn columns() -> Arc<[ResultColumn]> {
     ])
 }
 
+pub(super) fn cluster_columns() -> Arc<[ResultColumn]> {
+    utility::columns(&[
+        ("node", DataType::Int8),
+        ("collection", utility::TEXT),
+        ("shard", DataType::Int4),
+        ("problem", utility::TEXT),
+    ])
+}
+
 pub(super) fn audit_columns() -> Arc<[ResultColumn]> {
     utility::columns(&[
         ("rows", DataType::Int8),
@@ -155,6 +164,44 @@ impl Session {
         }
         batches.extend(utility::rows(&columns(), problems)?);
         Ok(Execution::ready(columns(), Tag::Rows("CHECK"), batches))
+    }
+
+    /// Fails with 0A000 in a session on a follower. `what`: the command.
+    pub(super) fn check_leading(&self, what: &str) -> Result<()> {
+        match self.worker.node.is_following() {
+            true => Err(Failure::unsupported(format!("{what} on a follower"))
+                .with_hint("Connect without follower_reads.")),
+            false => Ok(()),
+        }
+    }
+
+    /// Gives a row for each table and shard in which a node differs from the leader.
+    pub(super) async fn check_cluster(&self, limits: &Deadline) -> Result<Execution> {
+        self.check_leading("CHECK CLUSTER")?;
+        let cluster = self.worker.node.cluster().ok_or_else(|| {
+            let message = "this node belongs to no cluster";
+            Failure::new(
+                nodedb_types::SqlState::ObjectNotInPrerequisiteState,
+                message,
+            )
+        })?;
+        let differences = limits.guard(cluster.raft.check()).await??;
+        let catalog = self.catalog();
+        let name = |id: CollectionId| match catalog.collection_by_id(id) {
+            Some(collection) => collection.name.to_string(),
+            None => id.to_string(),
+        };
+        let row = |found: nodedb_bridge::replica::Difference| {
+            vec![
+                Value::Int8(found.node as i64),
+                (found.place).map_or(Value::Null, |(id, _)| Value::Text(name(id))),
+                (found.place).map_or(Value::Null, |(_, shard)| Value::Int4(shard.0.into())),
+                Value::Text(found.problem),
+            ]
+        };
+        let columns = cluster_columns();
+        let batches = utility::rows(&columns, differences.into_iter().map(row).collect())?;
+        Ok(Execution::ready(columns, Tag::Rows("CHECK"), batches))
     }
 
     /// Gives the number of rows up to the first one that is wrong, and the hash of the last of them.

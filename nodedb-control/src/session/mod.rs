@@ -147,7 +147,11 @@ impl Session {
         secret: Vec<u8>,
     ) -> Result<Session> {
         authority::may_connect(&worker.node.catalog.load(), role)?;
-        Session::without_connect_check(worker, origin, role, parameters, secret)
+        let mut session = Session::without_connect_check(worker, origin, role, parameters, secret)?;
+        if worker.node.is_following() {
+            session.settings.set_on_follower();
+        }
+        Ok(session)
     }
 
     /// The same for work that a table's definition causes. Like a synchronous trigger, it needs no `CONNECT`.

@@ -15,6 +15,7 @@ use nodedb_types::name::SearchPath;
 use nodedb_types::notice::Level;
 use nodedb_types::{Failure, Result, SqlState};
 
+use crate::node::cluster::FollowerReads;
 use crate::node::recall::Accuracy;
 use crate::transaction::LockTimeouts;
 use nodedb_sql::statement::transaction::Isolation;
@@ -79,6 +80,7 @@ const TABLE: &[Definition] = &[
     setting("default_transaction_read_only", "off", true, Some(on_or_off), "Whether new transactions are read-only."),
     setting("enable_seqscan", "on", false, Some(on_or_off), "Has no effect: an index is used wherever it helps."),
     setting("extra_float_digits", "1", false, Some(float_digits), "Digits of floats; above 0 means the shortest exact form."),
+    setting(FOLLOWER_READS, "off", false, None, "Given when connecting to a cluster: on or stale for a read-only session that a follower serves itself."),
     setting(EF_SEARCH, "auto", false, Some(ef_search), "Candidates of a search in a vector graph, 1 to 1000; a number overrides vector_recall."),
     setting("hnsw.iterative_scan", "off", false, Some(|v| only(v, &["off", "relaxed_order", "strict_order"], &[])), "Has no effect: a filter never costs results."),
     setting("hnsw.max_scan_tuples", "20000", false, Some(|v| number_in(v, 1..=i32::MAX)), "Has no effect: a long search ends in an exact scan."),
@@ -115,6 +117,31 @@ const FIXED_IN_PLPGSQL: [(&str, &str); 3] = [
     ("plpgsql.extra_warnings", "none"),
     ("plpgsql.variable_conflict", "error"),
 ];
+
+const FOLLOWER_READS: &str = "follower_reads";
+
+impl FollowerReads {
+    fn named(value: &str) -> Option<FollowerReads> {
+        match on_or_off(value).as_deref() {
+            Ok("on") => Some(FollowerReads::On),
+            Ok(_) => Some(FollowerReads::Off),
+            Err(_) => value
+                .eq_ignore_ascii_case("stale")
+                .then_some(FollowerReads::Stale),
+        }
+    }
+
+    /// What the settings of a new connection ask for. Fails with 22023 for an unknown value.
+    pub fn among<'a>(settings: impl Iterator<Item = (&'a str, &'a str)>) -> Result<FollowerReads> {
+        let given = settings.filter(|(name, _)| name.eq_ignore_ascii_case(FOLLOWER_READS));
+        let value = given.last().map_or("off", |(_, value)| value);
+        FollowerReads::named(value).ok_or_else(|| {
+            let message = format!("invalid value for parameter \"{FOLLOWER_READS}\": \"{value}\"");
+            Failure::new(SqlState::InvalidParameterValue, message)
+                .with_hint("Give off, on or stale.")
+        })
+    }
+}
 
 /// A session's values.
 #[derive(Debug, Clone)]
@@ -170,11 +197,38 @@ impl Settings {
         settings.reset("search_path")?;
         settings.accuracy = settings.read_accuracy();
         for (name, value) in parameters {
-            settings.set(name, value)?;
+            match name.eq_ignore_ascii_case(FOLLOWER_READS) {
+                true => settings.set_follower_reads(value)?,
+                false => settings.set(name, value)?,
+            }
         }
         settings.initial = settings.values.clone();
         settings.reported.clear();
         Ok(settings)
+    }
+
+    fn set_follower_reads(&mut self, value: &str) -> Result<()> {
+        let value = match FollowerReads::among([(FOLLOWER_READS, value)].into_iter())? {
+            FollowerReads::Off => return Ok(()),
+            FollowerReads::On => "on",
+            FollowerReads::Stale => "stale",
+        };
+        self.store(known(FOLLOWER_READS), value.to_owned());
+        // Also on the leader, so that a write fails wherever the session runs.
+        self.set("default_transaction_read_only", "on")
+    }
+
+    pub fn follower_reads(&self) -> FollowerReads {
+        FollowerReads::named(&self.value(known(FOLLOWER_READS))).unwrap_or(FollowerReads::Off)
+    }
+
+    /// The session runs on a follower.
+    pub(super) fn set_on_follower(&mut self) {
+        Arc::make_mut(&mut self.values).insert("in_hot_standby".to_owned(), "on".to_owned());
+    }
+
+    pub fn is_on_follower(&self) -> bool {
+        self.values.contains_key("in_hot_standby")
     }
 
     pub fn get(&self, name: &str) -> Result<String> {

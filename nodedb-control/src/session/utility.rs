@@ -132,6 +132,7 @@ impl Session {
                 Maintenance::Vacuum { .. } | Maintenance::Checkpoint => None,
                 Maintenance::Backup(_) => Some(backup::backup_columns()),
                 Maintenance::Check(_) => Some(check::columns()),
+                Maintenance::CheckCluster => Some(check::cluster_columns()),
                 Maintenance::CheckAudit => Some(check::audit_columns()),
                 Maintenance::Describe(_) => Some(describe_columns()),
                 Maintenance::ShowJobs => Some(job_columns()),
@@ -181,6 +182,7 @@ impl Session {
             Statement::Do(block) => Box::pin(self.run_do(block, &limits)).await,
             Statement::Lock(lock) => Box::pin(self.lock_tables(lock, &limits)).await,
             Statement::Notification(statement) => {
+                self.check_leading(tag)?;
                 Box::pin(self.run_notification(statement, tag, &limits)).await
             }
             Statement::Setting(statement) => Box::pin(self.run_setting(statement)).await,
@@ -259,6 +261,7 @@ impl Session {
             }
             Maintenance::Backup(directory) => {
                 self.check_alone("BACKUP")?;
+                self.check_leading("BACKUP")?;
                 self.backup(directory, limits).await
             }
             Maintenance::Checkpoint => {
@@ -266,6 +269,7 @@ impl Session {
                 Ok(Execution::done(Tag::Plain("CHECKPOINT")))
             }
             Maintenance::Check(table) => self.check(table, limits).await,
+            Maintenance::CheckCluster => self.check_cluster(limits).await,
             Maintenance::CheckAudit => self.check_audit(limits).await,
             Maintenance::Describe(table) => self.describe(table),
             Maintenance::ShowJobs => self.show_jobs(),

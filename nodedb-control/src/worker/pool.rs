@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 
-use futures::future::LocalBoxFuture;
+use futures::future::{Either, LocalBoxFuture, select};
 use nodedb_bridge::clock::Snapshots;
 use nodedb_bridge::offload::Supervisor;
 use nodedb_bridge::schedule;
@@ -22,7 +22,7 @@ use super::{STACK_BYTES, TokioRuntime, pump};
 use crate::dispatch::Dispatcher;
 use crate::node::{Node, Worker, upcall};
 use crate::persist::{audit, sequence};
-use crate::shutdown::{self, FAREWELL, GRACE, Shutdown, Stage};
+use crate::shutdown::{self, FAREWELL, GRACE, Stage};
 
 /// Work for one worker: it runs there to its end, on that thread alone.
 pub type Job = Box<dyn FnOnce(Rc<Worker>) -> LocalBoxFuture<'static, ()> + Send>;
@@ -175,7 +175,7 @@ fn run(
         tokio::task::spawn_local(async move {
             pump.await.expect("a worker can watch its eventfd");
         });
-        let mut stopping = pin!(stop(&node.shutdown, &load));
+        let mut stopping = pin!(stop(&node, &load));
         loop {
             tokio::select! {
                 job = jobs.recv() => {
@@ -194,7 +194,8 @@ fn run(
             }
         }
         // The last one to leave: no session is left anywhere.
-        if left.fetch_sub(1, Ordering::SeqCst) == 1 {
+        let may_write = node.cluster().is_none_or(|cluster| cluster.is_leading());
+        if left.fetch_sub(1, Ordering::SeqCst) == 1 && may_write {
             let close = async {
                 sequence::close(&worker).await;
                 audit::close(&worker).await;
@@ -206,7 +207,8 @@ fn run(
 }
 
 /// Waits until the node has stopped: until all jobs have ended, or their time is over.
-async fn stop(shutdown: &Shutdown, load: &Load) {
+async fn stop(node: &Node, load: &Load) {
+    let shutdown = &node.shutdown;
     shutdown.reached(Stage::Stopping).await;
     let none_left = async {
         while load.jobs.load(Ordering::SeqCst) > 0 {
@@ -215,7 +217,12 @@ async fn stop(shutdown: &Shutdown, load: &Load) {
     };
     let mut none_left = pin!(none_left);
     // reason: a statement may run for long, and a client may not read.
-    if timeout(GRACE, &mut none_left).await.is_err() {
+    let over = pin!(timeout(GRACE, shutdown.reached(Stage::Over)));
+    if let Either::Right(_) = select(&mut none_left, over).await {
+        // The next leader may complete a commit that is under way, so its client must get no error.
+        if let Some(cluster) = node.cluster().filter(|cluster| cluster.is_leading()) {
+            cluster.replica.end();
+        }
         shutdown.advance(Stage::Over);
         // reason: as above; what was not said by then is not said.
         let _ = timeout(FAREWELL, &mut none_left).await;

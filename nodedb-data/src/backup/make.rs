@@ -42,6 +42,8 @@ pub struct Source {
     /// Up to where the log of each core is durable.
     pub log_ends: Vec<Arc<AtomicU64>>,
     pub watermarks: LogWatermarks,
+    /// Other nodes of a cluster may have written to the same backup. Their chains have the same names as this one's.
+    pub is_replica: bool,
 }
 
 /// A backup that is being made.
@@ -92,7 +94,7 @@ impl BackupWriter {
             return Ok(());
         }
         self.read_roots(io).await?;
-        if !self.extend_log(io).await? {
+        if !self.is_own_run(io).await? || !self.extend_log(io).await? {
             self.drop_log(io).await;
             return Ok(());
         }
@@ -105,6 +107,18 @@ impl BackupWriter {
             log_bytes - base.log_bytes > bytes.max(self.source.log_bytes_min)
         });
         Ok(())
+    }
+
+    /// Whether the run that is to be continued has this node's log: it ends where this node's last backup did.
+    async fn is_own_run(&self, io: &Rc<IoHandle>) -> Result<bool> {
+        if !self.source.is_replica {
+            return Ok(true);
+        }
+        let log = self.log.as_ref().expect("a run is continued");
+        let own = mark::read(io, &self.source.data_dir).await?;
+        let last = log.ends.keys().next_back().map(|chain| chain.epoch);
+        let mut newest = log.ends.iter().filter(|(id, _)| Some(id.epoch) == last);
+        Ok(newest.all(|(chain, end)| own.get(chain) == Some(end)))
     }
 
     async fn extend_log(&mut self, io: &Rc<IoHandle>) -> Result<bool> {

@@ -15,7 +15,7 @@ use super::file::{self, NewFile};
 use crate::io::IoHandle;
 use crate::wal::{ChainId, Position};
 
-const MARK: &str = "backed-up";
+pub const MARK: &str = "backed-up";
 const MARK_NEW: &str = "backed-up.new";
 
 /// The ends of chains.

@@ -153,9 +153,14 @@ impl State {
         let changed =
             self.checkpoint.replay_units.get() > 0 || self.maintenance.has_caught_up.get();
         // Where the log could not be begun for want of space, nobody makes checkpoints.
-        if changed && self.watermarks.all_recovered() && self.wal().has_begun() {
+        if changed && self.may_checkpoint() && self.wal().has_begun() {
             self.want_checkpoint();
         }
+    }
+
+    fn may_checkpoint(&self) -> bool {
+        let has_inherited = self.replication.as_ref().is_some_and(|r| r.has_inherited());
+        self.watermarks.all_recovered() && !has_inherited
     }
 
     /// Waits for a round that begins from now on. Fails as the round does.
@@ -190,7 +195,7 @@ impl State {
                 checkpoint.over.notify();
                 return;
             }
-            if !self.watermarks.all_recovered() {
+            if !self.may_checkpoint() {
                 self.pause().await;
                 continue;
             }
@@ -342,15 +347,17 @@ impl State {
         // A read-only node applies effects that are not in its log.
         self.read_only.check()?;
         let shard = self.shard(id)?;
+        let followed = self.replication.as_ref().map(|r| r.newest());
         let mark = CheckpointInfo {
             database: self.config.database,
-            clock: self.clock.now(),
+            clock: self.clock.now().max(followed.unwrap_or_default()),
             chain: self.chain(),
             from: self.needed_from(),
         };
         let open = self.transactions.borrow();
         let open = open.values().filter(|t| t.is_prepared_in(id)).map(|t| t.id);
-        shard.snapshot(mark, open.collect())
+        let in_doubt = self.in_doubt.borrow();
+        shard.snapshot(mark, open.chain(in_doubt.of_shard(id)).collect())
     }
 
     /// Where a start has to read this core's chain from.
@@ -362,7 +369,12 @@ impl State {
         decisions.retain(|(txn, _)| *txn >= oldest);
         let decided = decisions.iter().map(|(_, at)| *at);
         let applied = self.checkpoint.applied_at.get();
-        prepared.chain(decided).fold(applied, Position::min)
+        let in_doubt = self.in_doubt.borrow();
+        let followed = in_doubt.first_frames().map(|(_, at)| at);
+        prepared
+            .chain(followed)
+            .chain(decided)
+            .fold(applied, Position::min)
     }
 
     /// Removes what neither a start nor a change stream nor a backup needs of the log: of this core's chain what

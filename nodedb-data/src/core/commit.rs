@@ -6,7 +6,9 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use nodedb_bridge::event::{EventBatch, EventOp, WriteEvent};
 use nodedb_bridge::plan::Outcome;
 use nodedb_bridge::upcall::Upcall;
@@ -45,8 +47,10 @@ const TRIES_PER_CHECKPOINT: u32 = 10;
 /// Units for copying a loaded row for its event.
 const EVENT_UNITS: u32 = 2;
 
-/// Most bytes of records in one append.
-pub const RECORDS_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
+/// Most bytes of records in one frame.
+pub const FRAME_RECORDS_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
+/// Most bytes of records in one append. A follower puts a record without a payload before them.
+pub const RECORDS_BYTES_MAX: usize = FRAME_RECORDS_BYTES_MAX - RECORD_HEADER_BYTES;
 
 /// Signals that appended work is applied or has failed.
 pub struct Ticket {
@@ -67,7 +71,7 @@ impl Ticket {
         }
     }
 
-    fn finish(&self, result: Result<()>) {
+    pub(super) fn finish(&self, result: Result<()>) {
         *self.result.borrow_mut() = Some(result);
         self.signal.notify();
     }
@@ -140,12 +144,34 @@ pub enum WorkKind {
     Prepared(Rc<Transaction>),
     Finished(Rc<Transaction>, Outcome),
     Schema(Vec<ShardId>, SchemaRecord),
+    /// A follower applies the records themselves.
+    Followed,
 }
 
 /// Appended work.
 pub struct Work {
-    what: WorkKind,
-    ticket: Rc<Ticket>,
+    pub(super) what: WorkKind,
+    pub(super) ticket: Rc<Ticket>,
+    /// Its records, on a cluster node. They wait for the Raft log, and are never given up.
+    pub(super) records: Bytes,
+    /// A task waits for its flush.
+    pub(super) is_urgent: bool,
+}
+
+impl Work {
+    pub(super) fn new(what: WorkKind, lsns: Vec<(ShardId, Lsn)>) -> Work {
+        let ticket = Rc::new(Ticket {
+            lsns,
+            result: RefCell::default(),
+            signal: Signal::default(),
+        });
+        Work {
+            what,
+            ticket,
+            records: Bytes::new(),
+            is_urgent: false,
+        }
+    }
 }
 
 impl State {
@@ -178,6 +204,9 @@ impl State {
         if bytes > RECORDS_BYTES_MAX {
             return Err(WalError::TooLarge { bytes }.into());
         }
+        if let Some(replication) = &self.replication {
+            return replication.reserve(bytes).await;
+        }
         loop {
             self.read_only.check()?;
             if self.wal().has_room(bytes) {
@@ -189,14 +218,26 @@ impl State {
 
     /// Appends records for which room was reserved in this turn.
     pub fn append(&self, drafts: &[Draft], what: WorkKind) -> Result<Rc<Ticket>> {
-        let ticket = self.append_lazily(drafts, what)?;
-        self.wal().hurry();
-        Ok(ticket)
+        self.append_work(drafts, what, true)
     }
 
     /// The same for records that no client waits for. They are flushed with the next ones that a task waits for, and
     /// after [`LAZY_FLUSH_NS`] at the latest.
     pub fn append_lazily(&self, drafts: &[Draft], what: WorkKind) -> Result<Rc<Ticket>> {
+        self.append_work(drafts, what, false)
+    }
+
+    /// Whether a task waits for this work to be applied.
+    pub(super) fn is_awaited(&self, what: &WorkKind) -> bool {
+        self.changed.is_awaited()
+            || match what {
+                WorkKind::Rows { owner, .. } => owner.released.is_awaited(),
+                WorkKind::Finished(transaction, _) => transaction.owner.released.is_awaited(),
+                _ => false,
+            }
+    }
+
+    fn append_work(&self, drafts: &[Draft], what: WorkKind, is_urgent: bool) -> Result<Rc<Ticket>> {
         let lsns: Vec<(ShardId, Lsn)> = drafts
             .iter()
             .map(|d| (d.shard, self.shards[&d.shard].take_lsn()))
@@ -218,21 +259,19 @@ impl State {
                 payload: &draft.payload,
             })
             .collect();
-        let ticket = Rc::new(Ticket {
-            lsns,
-            result: RefCell::default(),
-            signal: Signal::default(),
-        });
-        let is_awaited = self.changed.is_awaited()
-            || match &what {
-                WorkKind::Rows { owner, .. } => owner.released.is_awaited(),
-                WorkKind::Finished(transaction, _) => transaction.owner.released.is_awaited(),
-                WorkKind::Decision(_) | WorkKind::Prepared(_) | WorkKind::Schema(..) => false,
-            };
+        let is_urgent = is_urgent || self.is_awaited(&what);
         let work = Work {
-            what,
-            ticket: ticket.clone(),
+            is_urgent,
+            ..Work::new(what, lsns)
         };
+        let ticket = work.ticket.clone();
+        if self.config.faults.acknowledge_early {
+            ticket.finish(Ok(()));
+        }
+        if let Some(replication) = &self.replication {
+            replication.propose(&records, work);
+            return Ok(ticket);
+        }
         let appended = match work.what {
             WorkKind::Finished(..) => self.wal().append_outcome(&records, work),
             _ => self.wal().append(&records, work),
@@ -244,11 +283,8 @@ impl State {
             }
             return Err(refused.error.into());
         }
-        if is_awaited {
+        if is_urgent {
             self.wal().hurry();
-        }
-        if self.config.faults.acknowledge_early {
-            ticket.finish(Ok(()));
         }
         Ok(ticket)
     }
@@ -265,16 +301,21 @@ impl State {
             let flushed = if first_of(wal.ready(), self.timers.until(idle_at)).await {
                 let latest = self.timers.now_ns() + LAZY_FLUSH_NS;
                 first_of(wal.due(), self.timers.until(Some(latest))).await;
-                wal.flush().await
+                self.timed(wal.flush()).await
             } else if wal.has_begun() {
-                wal.seal().await
+                self.timed(wal.seal()).await
             } else {
                 wal.try_begin().await;
                 continue;
             };
-            match flushed {
-                Ok(durable) => self.hand_over(durable),
-                Err(failed) => {
+            match (flushed, &self.replication) {
+                (Ok(durable), _) => self.hand_over(durable),
+                (Err(failed), Some(replication)) if matches!(failed.error, WalError::NoSpace) => {
+                    replication.retry(failed.abandoned);
+                    let next = self.timers.now_ns() + SPACE_AFTER_NS;
+                    self.timers.until(Some(next)).await;
+                }
+                (Err(failed), _) => {
                     let is_fatal = matches!(failed.error, WalError::Failed(_));
                     self.discard_all(failed);
                     if is_fatal {
@@ -282,6 +323,32 @@ impl State {
                     }
                 }
             }
+            if let Some(replication) = &self.replication {
+                self.log_committed(replication);
+            }
+        }
+    }
+
+    /// Awaits a flush. A cluster node gives up the lead if it takes too long (R6).
+    async fn timed<T>(&self, flush: impl Future<Output = T>) -> T {
+        let note = |since_ns| {
+            if let Some(replication) = &self.replication {
+                let since = &replication.progress().flushing_since_ns;
+                since.store(since_ns, Ordering::Relaxed);
+            }
+        };
+        note(self.timers.now_ns());
+        let flushed = flush.await;
+        note(0);
+        flushed
+    }
+
+    fn report_disk(&self, is_full: bool) {
+        let core = self.config.core;
+        self.upcall(Upcall::DiskFull { core, is_full });
+        if let Some(replication) = &self.replication {
+            let flag = &replication.progress().is_disk_full;
+            flag.store(is_full, Ordering::Relaxed);
         }
     }
 
@@ -295,10 +362,7 @@ impl State {
             if wal.failure().is_some() {
                 return;
             }
-            self.upcall(Upcall::DiskFull {
-                core,
-                is_full: true,
-            });
+            self.report_disk(true);
             let mut is_asked = false;
             for tries in 0_u32.. {
                 if !wal.is_full() {
@@ -323,10 +387,7 @@ impl State {
             if wal.failure().is_some() {
                 return;
             }
-            self.upcall(Upcall::DiskFull {
-                core,
-                is_full: false,
-            });
+            self.report_disk(false);
         }
     }
 
@@ -379,7 +440,7 @@ impl State {
             WorkKind::Finished(transaction, _) => transaction.reopen(),
             // The transaction's own task sees the failure and gives up.
             WorkKind::Decision(_) | WorkKind::Prepared(_) => {}
-            WorkKind::Schema(..) => {}
+            WorkKind::Schema(..) | WorkKind::Followed => {}
         }
     }
 
@@ -415,6 +476,9 @@ impl State {
                     self.checkpoint.note_applied(at);
                     self.checkpoint_if_due();
                     work.ticket.finish(Ok(()));
+                    if let Some(replication) = &self.replication {
+                        self.note_work_applied(replication, work.records.len());
+                    }
                 }
                 Err(failure) => {
                     // Rows that are durable cannot be applied: the core must not go on.
@@ -430,7 +494,7 @@ impl State {
         }
     }
 
-    async fn apply(&self, work: &Work, at: Position) -> Result<()> {
+    async fn apply(self: &Rc<State>, work: &Work, at: Position) -> Result<()> {
         let panics = self.config.faults.panics_in == Some(PanicIn::Apply);
         assert!(
             !panics || !matches!(work.what, WorkKind::Rows { .. }),
@@ -467,6 +531,7 @@ impl State {
                 Ok(())
             }
             WorkKind::Schema(shards, record) => self.apply_schema(shards, record),
+            WorkKind::Followed => self.apply_followed(&work.records, at).await,
             WorkKind::Prepared(transaction) => {
                 transaction.note_prepared(&work.ticket.lsns, self.chain(), at);
                 Ok(())

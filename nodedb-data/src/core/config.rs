@@ -24,6 +24,8 @@ pub struct Faults {
     pub acknowledge_early: bool,
     /// Replay passes over the outcomes of transactions.
     pub forget_outcomes: bool,
+    /// A follower lets the Raft log release a decision before the outcome is in its WAL.
+    pub release_decisions_early: bool,
     /// A task of the core panics.
     pub panics_in: Option<PanicIn>,
 }

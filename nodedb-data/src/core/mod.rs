@@ -10,6 +10,7 @@
 //! * Reads: [`read`].
 //! * Writes: [`write`], [`open`], [`transaction`], [`key_operation`], and then [`commit`].
 //! * Schema changes: [`schema`].
+//! * Following and leading in a cluster: [`replica`].
 //! * Background work: [`checkpoint`], [`compaction`], [`columnar`], [`maintenance`].
 
 mod backup;
@@ -31,6 +32,7 @@ mod output;
 mod queue;
 mod read;
 pub mod read_only;
+pub mod replica;
 pub mod reply;
 pub mod run;
 pub mod schema;
@@ -55,6 +57,7 @@ use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::{CoreReport, MemoryReport, Op, PageReport, Request};
 use nodedb_bridge::wake::Wake;
 use nodedb_bridge::wiring::CoreEnds;
+use nodedb_types::schema::Collection;
 use nodedb_types::{CollectionId, Failure, Result};
 
 pub use config::{CoreConfig, Faults, PanicIn};
@@ -193,6 +196,8 @@ impl Core {
             cpu_clock,
             broken: RefCell::default(),
             recovered: Cell::new(false),
+            in_doubt: RefCell::default(),
+            replication: (ends.replica).map(|ends| replica::Replication::new(config.core, ends)),
             config,
         });
         state.spawner.spawn(recover::recover(state.clone()));
@@ -213,6 +218,11 @@ impl Core {
     /// True once requests are taken.
     pub fn is_recovered(&self) -> bool {
         self.state.recovered.get()
+    }
+
+    /// Whether it belongs to a cluster node.
+    pub fn is_replica(&self) -> bool {
+        self.state.replication.is_some()
     }
 
     /// Units that the last turn spent beyond its budget (P2).
@@ -248,6 +258,7 @@ impl Core {
     /// Takes no more requests; what was begun goes on.
     pub fn stop_accepting(&mut self) {
         if std::mem::replace(&mut self.accepting, false) && self.is_recovered() {
+            self.state.replication.iter().for_each(|r| r.stop());
             self.state.checkpoint_at_stop();
         }
     }
@@ -260,6 +271,10 @@ impl Core {
     /// True when nothing is under way but what waits for more.
     pub fn is_drained(&self) -> bool {
         let state = &self.state;
+        // After a tenure that ended with open work, the disk is left as a crash would leave it.
+        if state.replication.is_some() && state.read_only.why().is_some() {
+            return true;
+        }
         state.to_apply.borrow().is_empty()
             && state.active.borrow().is_empty()
             && state.checkpoint.is_idle()
@@ -279,6 +294,9 @@ impl Core {
         let io = &state.io;
         let mut worked = io.in_flight() > 0 && io.poll() > 0;
         worked |= state.waiters.look();
+        if let Some(replication) = &state.replication {
+            state.poll_replication(replication);
+        }
         let is_tasks_turn = std::mem::take(&mut self.owes_tasks);
         if !is_tasks_turn && self.take_requests() {
             worked = true;
@@ -337,6 +355,7 @@ impl Core {
             || self.state.waiters.look_at_all()
             || self.executor.has_ready()
             || self.state.emitter.can_report_overflow()
+            || (self.state.replication.as_ref()).is_some_and(|r| r.has_news())
     }
 
     /// The core's files; a thread parks in their wait.
@@ -357,6 +376,7 @@ impl Core {
             state.publish_open();
         }
         state.emitter.ring();
+        state.replication.iter().for_each(|r| r.ring());
         state.send_upcalls();
         self.ring_doorbells();
     }
@@ -527,7 +547,7 @@ fn report(state: &State, turns: Turns) -> CoreReport {
     let tables = state.shards.values().flat_map(|s| s.tables());
     CoreReport {
         events_left_to_log: state.emitter.left_to_log(),
-        collections: state.catalog.borrow().values().cloned().collect(),
+        collections: collections(state),
         indexes: state.known_indexes(),
         emitting: emitting(state),
         rows: tables.filter(|t| !t.id.is_system()).map(|t| t.rows()).sum(),
@@ -550,6 +570,20 @@ fn page_report(buffer_pool: &BufferPool) -> PageReport {
         read: stats.read,
         evicted: stats.evicted,
     }
+}
+
+/// The core's collections, and then the other definitions that shards have. A step that a leader with more cores has
+/// left unfinished has reached only some of this core's shards.
+fn collections(state: &State) -> Vec<Arc<Collection>> {
+    let catalog = state.catalog.borrow();
+    let mut others = Vec::new();
+    for table in state.shards.values().flat_map(|s| s.tables()) {
+        let own = table.collection();
+        if !own.id.is_system() && catalog.get(&own.id) != Some(&own) && !others.contains(&own) {
+            others.push(own);
+        }
+    }
+    catalog.values().cloned().chain(others).collect()
 }
 
 /// What the shards keep for streams, each difference once.

@@ -161,6 +161,11 @@ fn run(
             core.stop_accepting();
             let since = *stopping_since.get_or_insert(now);
             if core.is_drained() || now - since > DRAIN_NS {
+                // A cluster node opens the same files again in this process.
+                while core.io().in_flight() > 0 && core.is_replica() {
+                    core.io().wait(Some(Duration::from_millis(1)));
+                    core.io().poll();
+                }
                 return Ok(());
             }
         }

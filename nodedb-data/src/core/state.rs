@@ -27,6 +27,7 @@ use super::maintenance::Maintenance;
 use super::memory::FixedMemory;
 use super::queue::Queue;
 use super::read_only::ReadOnlyFlag;
+use super::replica::Replication;
 use super::reply::{Doorbells, Reply, Waiters, cancelled, timed_out};
 use super::transaction::Transaction;
 use super::watermarks::LogWatermarks;
@@ -34,6 +35,7 @@ use crate::emit::Emitter;
 use crate::emit::retention::Retention;
 use crate::io::IoHandle;
 use crate::pace::{Budget, Turn, UNITS_PER_TURN};
+use crate::recover::InDoubt;
 use crate::set::Host;
 use crate::shard::Shard;
 use crate::shard::hints::KeyHints;
@@ -94,6 +96,9 @@ pub struct State {
     /// Set when the core cannot go on.
     pub broken: RefCell<Option<Failure>>,
     pub recovered: Cell<bool>,
+    pub in_doubt: RefCell<InDoubt>,
+    /// Only on a cluster node.
+    pub replication: Option<Replication>,
 }
 
 impl State {
@@ -203,8 +208,11 @@ impl State {
         }
     }
 
-    /// Makes the node read-only.
+    /// Makes the node read-only. A cluster node stops instead, so that the others go on without it (R6).
     pub fn set_read_only(&self, why: &Failure) {
+        if self.replication.is_some() {
+            self.break_with(why.clone());
+        }
         if self.read_only.set(why.clone()) {
             self.upcall(Upcall::ReadOnly {
                 core: self.config.core,

@@ -92,8 +92,9 @@ pub struct Transaction {
     pub idle: Signal,
 }
 
-/// The statement that locked a row, and the row's table and key.
-type HeldRow = (CommandNumber, Rc<Table>, Arc<[u8]>);
+/// The statement that shares a row, and the row's table and key. Without a statement, the row has a write intent that
+/// changes nothing.
+type HeldRow = (Option<CommandNumber>, Rc<Table>, Arc<[u8]>);
 
 /// What an open transaction holds in one table.
 #[derive(Clone)]
@@ -219,7 +220,7 @@ impl Transaction {
     /// Holds a row beside others, from a statement on.
     pub fn share(&self, table: &Rc<Table>, key: &Arc<[u8]>, lock: Lock, command: CommandNumber) {
         if table.intents.borrow_mut().share(key, &self.owner, lock) {
-            let held = (command, table.clone(), key.clone());
+            let held = (Some(command), table.clone(), key.clone());
             self.held.borrow_mut().push(held);
         }
     }
@@ -227,7 +228,7 @@ impl Transaction {
     /// Lets go of the row that was shared last, if a statement from this number on did so.
     pub fn unshare_last(&self, from: CommandNumber) -> bool {
         let mut held = self.held.borrow_mut();
-        let Some((_, table, key)) = held.pop_if(|(command, ..)| *command >= from) else {
+        let Some((_, table, key)) = held.pop_if(|(command, ..)| *command >= Some(from)) else {
             return false;
         };
         table.intents.borrow_mut().unshare(&key, &self.owner);
@@ -314,8 +315,8 @@ impl Transaction {
         prepared
             .iter()
             .flat_map(|p| p.frames.first())
+            .map(|(_, at)| *at)
             .min()
-            .copied()
     }
 
     /// The records of its outcome: one for each shard that it has prepared.
@@ -435,6 +436,10 @@ impl State {
 
     /// Drops a transaction that has not voted, with its intents.
     async fn forget(&self, transaction: &Rc<Transaction>) {
+        // A single node leaves Prepare records without a vote to its next start. Followers would keep them for ever.
+        if self.replication.is_some() && self.flushed(transaction).await.is_ok() {
+            self.abort_logged(transaction).await;
+        }
         transaction.owner.set_phase(Phase::Aborted);
         self.leave(&transaction.owner);
         self.transactions.borrow_mut().remove(&transaction.id);
@@ -556,7 +561,7 @@ impl State {
                 } else {
                     // A waiter for this row must see what the transaction has done on other cores.
                     let mut held = transaction.held.borrow_mut();
-                    held.push((0, table.clone(), key));
+                    held.push((None, table.clone(), key));
                 }
                 self.spend(CHECK_UNITS / 2).await;
             }
@@ -567,8 +572,15 @@ impl State {
     /// Lets go of the rows that a transaction has only locked. It is over.
     pub async fn release_held(&self, transaction: &Transaction) {
         let held = transaction.held.take();
-        for (_, table, key) in held {
-            table.intents.borrow_mut().release(&key, &transaction.owner);
+        let owner = &transaction.owner;
+        for (shared_by, table, key) in held {
+            // A shared row may also be written. In a cluster that write can be acknowledged and still pending.
+            match shared_by {
+                Some(_) if matches!(owner.phase(), Phase::Logged(_)) => {
+                    table.intents.borrow_mut().unshare(&key, owner)
+                }
+                _ => table.intents.borrow_mut().release(&key, owner),
+            }
             self.spend(1).await;
         }
         self.changed.notify();

@@ -287,8 +287,7 @@ impl ChainIndex {
             }
             if header.kind == RecordKind::Decided {
                 let prepared = PreparedAt::decode(header.shard, record.payload)?;
-                let first = prepared.frames.iter().min();
-                let first = first.map(|at| (prepared.chain, *at));
+                let first = prepared.frames.iter().min().copied();
                 block.prepared = [block.prepared, first].into_iter().flatten().min();
             }
         }
@@ -324,8 +323,9 @@ fn stamp(header: &RecordHeader) -> Option<CommitTs> {
     match header.kind {
         // Taken for this record alone, in the turn in which it was appended.
         RecordKind::Rows => Some(header.commit_ts),
-        // The clock of that turn, which may have been given to a commit before.
-        RecordKind::Prepare if header.commit_ts > CommitTs(0) => {
+        // The clock of that turn, which may have been given to a commit before. A follower's frames begin with a
+        // Seal that has the newest timestamp so far.
+        RecordKind::Prepare | RecordKind::Seal if header.commit_ts > CommitTs(0) => {
             Some(CommitTs(header.commit_ts.0 + 1))
         }
         _ => None,

@@ -343,7 +343,7 @@ fn changes(record: &Record<'_>, collection: CollectionId) -> Result<Vec<LoggedCo
     let header = record.header;
     if header.kind == RecordKind::Decided {
         let prepared = PreparedAt::decode(header.shard, record.payload)?;
-        let found = |at| LoggedCommit::Prepared(header, prepared.chain, at);
+        let found = |(chain, at)| LoggedCommit::Prepared(header, chain, at);
         return Ok(prepared.frames.iter().copied().map(found).collect());
     }
     if header.collection != collection {

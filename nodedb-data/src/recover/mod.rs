@@ -10,6 +10,8 @@
 //! * An index that is not public on all shards of the core is dropped. A public index without a
 //!   snapshot is rebuilt from the rows.
 //!
+//! A core of a cluster node resolves nothing: it goes on as a follower (`core::replica`).
+//!
 //! Recovery is idempotent. It changes files only by records of the new chain, and no checkpoint is
 //! made before every core has recovered.
 //!
@@ -19,6 +21,7 @@
 //! once, readers of a committed transaction's rows wait, and an index that is to be dropped is not
 //! used.
 
+mod in_doubt;
 mod replay;
 mod start;
 
@@ -33,7 +36,9 @@ use crate::core::transaction::Transaction;
 use crate::shard::schema_codec::SchemaRecord;
 use crate::store;
 use crate::wal::{Chain, ChainEnd, ChainReader, Position, Wal, WalConfig, open_dir, scan_chains};
+pub use in_doubt::InDoubt;
 use replay::Replay;
+pub use replay::gap;
 use start::{ReplayFrom, Start};
 
 /// Recovers the core; its failure breaks the core.
@@ -77,7 +82,7 @@ async fn recover_all(state: &Rc<State>) -> Result<()> {
             end,
         }));
     }
-    let open = replay.finish()?;
+    replay.finish();
     let mut wal_config = WalConfig::new(dir.clone(), config.database, state.chain());
     if config.small_segments {
         wal_config.segment_bytes_max = wal_config.first_segment_bytes;
@@ -88,8 +93,13 @@ async fn recover_all(state: &Rc<State>) -> Result<()> {
     state.spawner.spawn(state.clone().flush_loop());
     state.spawner.spawn(state.clone().apply_loop());
     state.spawner.spawn(state.clone().space_loop());
-    resolve_in_doubt(state, open).await?;
-    recover_indexes(state).await?;
+    match &state.replication {
+        Some(replication) => {
+            state.wal().begun().await;
+            state.begin_following(replication).await?;
+        }
+        None => resolve(state).await?,
+    }
     for table in state.shards.values().flat_map(|shard| shard.tables()) {
         state.measure(&table);
         state.spend(1).await;
@@ -99,6 +109,12 @@ async fn recover_all(state: &Rc<State>) -> Result<()> {
     }
     *state.checkpoint.older.borrow_mut() = (dir, chains);
     Ok(())
+}
+
+/// Resolves what was left open. On a cluster node this waits for the beginning of its tenure.
+pub async fn resolve(state: &Rc<State>) -> Result<()> {
+    resolve_in_doubt(state, state.take_in_doubt()?).await?;
+    recover_indexes(state).await
 }
 
 /// Makes checkpoints from the chain's beginning on: before, a later start could take the number of
@@ -181,13 +197,7 @@ async fn recover_indexes(state: &Rc<State>) -> Result<()> {
             drop_index(state, index.id).await?;
             continue;
         }
-        let mut done = 0;
-        for (table, part) in &parts {
-            while state.build_step(table, part, &mut done).await? {}
-            if part.method.borrow().is_behind() {
-                state.maintenance.merge_later(table);
-            }
-        }
+        state.build_whole(index.id).await?;
     }
     Ok(())
 }

@@ -1,65 +1,47 @@
-//! Replays the records of older chains that this core's checkpoints do not hold.
+//! Applies logged records: those of older chains at a start, and committed ones on a follower.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use nodedb_types::limits::CORE_BUFFER_BYTES;
+use nodedb_bridge::event::EventOp;
 use nodedb_types::{
-    ActorId, CollectionId, CommitTs, Failure, Result, SchemaVersion, ShardId, SqlState, TxnId,
+    ActorId, CollectionId, CommitTs, Failure, Result, SchemaVersion, SqlState, TxnId,
 };
 
 use super::start::Start;
 use crate::core::commit::Part;
 use crate::core::state::State;
-use crate::core::transaction::{PreparedAt, Transaction, participants};
+use crate::core::transaction::{PreparedAt, Transaction};
 use crate::shard::apply::Commit;
 use crate::shard::effect::{self, RowEffect};
 use crate::shard::fields::{Fields, malformed};
 use crate::shard::schema_codec::decode_step;
+use crate::shard::table::Table;
 use crate::wal::{ChainId, Position, Record, RecordHeader, RecordKind};
 
-/// Rows of a transaction that are prepared in one shard.
-struct Prepared {
-    actor: ActorId,
-    parts: Vec<(CollectionId, SchemaVersion, Vec<RowEffect>)>,
-    /// One entry, for the one shard.
-    at: Vec<PreparedAt>,
-    /// Bytes of the rows, as the log has them.
-    bytes: usize,
-    /// There are too many rows to be held. They are read again when their outcome is found.
-    is_out: bool,
-}
-
 /// What is known of a transaction without an outcome.
-struct InDoubt {
+struct Unresolved {
     actor: ActorId,
     parts: Vec<Part>,
     at: Vec<PreparedAt>,
     is_out: bool,
+    decision: Option<CommitTs>,
 }
 
-/// Bytes of rows that are held until their outcome is found.
-const HELD_BYTES_MAX: usize = CORE_BUFFER_BYTES / 4;
-
-/// The state of a replay over all chains.
+/// The replay of older chains, as far as this core's checkpoints do not hold them.
 pub struct Replay<'a> {
-    state: Rc<State>,
+    state: &'a State,
     start: &'a Start,
-    prepared: BTreeMap<(TxnId, ShardId), Prepared>,
-    /// Bytes of rows that these hold.
-    held_bytes: usize,
     /// Of all shards: the decision may stand in a chain of another core.
-    decisions: HashMap<TxnId, CommitTs>,
+    decisions: Vec<(TxnId, CommitTs)>,
 }
 
 impl<'a> Replay<'a> {
-    pub fn new(state: &Rc<State>, start: &'a Start) -> Replay<'a> {
+    pub fn new(state: &'a State, start: &'a Start) -> Replay<'a> {
         Replay {
-            state: state.clone(),
+            state,
             start,
-            prepared: BTreeMap::new(),
-            held_bytes: 0,
-            decisions: HashMap::new(),
+            decisions: Vec::new(),
         }
     }
 
@@ -70,17 +52,14 @@ impl<'a> Replay<'a> {
         chain: ChainId,
         at: Position,
     ) -> Result<()> {
-        let header = &record.header;
-        self.state.clock.observe(header.commit_ts);
-        self.state.clock.observe(CommitTs(header.txn.0));
+        let (state, header) = (self.state, &record.header);
+        state.clock.observe(header.commit_ts);
+        state.clock.observe(CommitTs(header.txn.0));
         match header.kind {
             RecordKind::Seal | RecordKind::ChainEnd | RecordKind::ManifestNote => return Ok(()),
-            RecordKind::Decision => {
-                self.decisions.insert(header.txn, header.commit_ts);
-            }
+            RecordKind::Decision => self.decisions.push((header.txn, header.commit_ts)),
             _ => {}
         }
-        let state = self.state.clone();
         let Some(shard) = state.shards.get(&header.shard) else {
             return Ok(());
         };
@@ -88,7 +67,7 @@ impl<'a> Replay<'a> {
             // The checkpoint holds it, but for rows whose outcome was still to come.
             let open = self.start.open.contains(&(header.txn, header.shard));
             return match header.kind {
-                RecordKind::Prepare if open => self.prepare(header, record.payload, chain, at),
+                RecordKind::Prepare if open => state.replay(record, chain, at).await,
                 _ => Ok(()),
             };
         }
@@ -96,43 +75,58 @@ impl<'a> Replay<'a> {
             return Err(gap(header));
         }
         shard.note_applied(header.lsn);
+        state.replay(record, chain, at).await
+    }
+
+    /// All chains are read. The transactions in doubt get their decisions.
+    pub fn finish(self) {
+        let mut in_doubt = self.state.in_doubt.borrow_mut();
+        for (txn, commit_ts) in self.decisions {
+            in_doubt.note_decision(txn, commit_ts, u64::MAX);
+        }
+    }
+}
+
+impl State {
+    /// Applies the next record of one of this core's shards, from the frame at `at`.
+    pub async fn replay(&self, record: &Record<'_>, chain: ChainId, at: Position) -> Result<()> {
+        let header = &record.header;
         match header.kind {
             RecordKind::Rows => {
                 let mut fields = Fields::new(record.payload);
                 let effects = effect::decode(&mut fields)?;
                 fields.end()?;
                 let (collection, schema) = (header.collection, header.schema_version);
-                self.apply(header, header.actor, &[(collection, schema, effects)])
+                self.replay_rows(header, header.actor, &[(collection, schema, effects)])
                     .await
             }
-            RecordKind::Prepare => self.prepare(header, record.payload, chain, at),
-            RecordKind::Decided if state.config.faults.forget_outcomes => {
-                self.take(header);
-                Ok(())
+            RecordKind::Prepare => {
+                let may_hold = !self.config.page_faults;
+                self.in_doubt.borrow_mut().add(record, chain, at, may_hold)
             }
-            RecordKind::Decided => {
-                let open = self.take(header);
+            RecordKind::Decided if !self.config.faults.forget_outcomes => {
+                let open = self.in_doubt.borrow_mut().take(header);
                 let open = open.ok_or_else(|| malformed("an outcome without its Prepare"))?;
                 if !open.is_out {
-                    return self.apply(header, open.actor, &open.parts).await;
+                    return self.replay_rows(header, open.actor, &open.parts).await;
                 }
                 let transaction = Transaction::recovered(header.txn, open.actor, None, open.at);
-                for part in state.read_back(&transaction).await? {
+                for part in self.read_back(&transaction).await? {
                     let loaded = part.loaded.iter().map(|rows| rows.effects().collect());
                     for effects in std::iter::once(part.effects).chain(loaded) {
                         let parts = [(part.table.id, part.schema, effects)];
-                        self.apply(header, open.actor, &parts).await?;
+                        self.replay_rows(header, open.actor, &parts).await?;
                     }
                 }
                 Ok(())
             }
-            RecordKind::Abort => {
-                self.take(header);
+            RecordKind::Decided | RecordKind::Abort => {
+                self.in_doubt.borrow_mut().take(header);
                 Ok(())
             }
             RecordKind::Schema => {
                 let step = decode_step(record.payload)?;
-                state.apply_schema(&[header.shard], &step)
+                self.apply_schema(&[header.shard], &step)
             }
             RecordKind::Void
             | RecordKind::Decision
@@ -142,57 +136,16 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// What was prepared for this outcome.
-    fn take(&mut self, outcome: &RecordHeader) -> Option<Prepared> {
-        let open = self.prepared.remove(&(outcome.txn, outcome.shard))?;
-        self.held_bytes -= open.bytes;
-        Some(open)
-    }
-
-    fn prepare(
-        &mut self,
-        header: &RecordHeader,
-        payload: &[u8],
-        chain: ChainId,
-        at: Position,
-    ) -> Result<()> {
-        let place = (header.txn, header.shard);
-        let prepared = self.prepared.entry(place).or_insert_with(|| Prepared {
-            actor: header.actor,
-            parts: Vec::new(),
-            at: Vec::new(),
-            bytes: 0,
-            is_out: false,
-        });
-        PreparedAt::note(&mut prepared.at, header.shard, header.lsn, chain, at);
-        let is_much = self.held_bytes + payload.len() > HELD_BYTES_MAX;
-        if prepared.is_out || is_much || self.state.config.page_faults {
-            prepared.is_out = true;
-            prepared.parts.clear();
-            self.held_bytes -= std::mem::take(&mut prepared.bytes);
-            return Ok(());
-        }
-        prepared.bytes += payload.len();
-        self.held_bytes += payload.len();
-        let mut fields = Fields::new(payload);
-        participants(&mut fields)?;
-        let effects = effect::decode(&mut fields)?;
-        fields.end()?;
-        prepared
-            .parts
-            .push((header.collection, header.schema_version, effects));
-        Ok(())
-    }
-
-    async fn apply(
-        &mut self,
+    async fn replay_rows(
+        &self,
         header: &RecordHeader,
         actor: ActorId,
         parts: &[(CollectionId, SchemaVersion, Vec<RowEffect>)],
     ) -> Result<()> {
+        let shard = self.shard(header.shard)?;
         for (collection, schema, effects) in parts {
             // A collection that was dropped while the rows were on their way has no table.
-            let Some(table) = self.state.shard(header.shard)?.table(*collection) else {
+            let Some(table) = shard.table(*collection) else {
                 continue;
             };
             let commit = Commit {
@@ -201,47 +154,61 @@ impl<'a> Replay<'a> {
                 schema: *schema,
             };
             for effect in effects {
-                self.state.indexes_ready(&table).await;
+                self.indexes_ready(&table).await;
+                self.free_id(&table, effect).await;
                 table.check_replayed(effect).await?;
+                self.apply_allowed().await;
                 let mut applied = table.paged(|t| t.try_apply(effect, commit)).await;
+                // A follower's readers may be using the indexes. It stops, and its next start rebuilds them.
                 if applied.is_err()
-                    && self
-                        .state
-                        .shard(header.shard)?
-                        .reset_damaged_indexes(&table)
-                        .await?
+                    && !self.recovered.get()
+                    && shard.reset_damaged_indexes(&table).await?
                 {
                     applied = table.paged(|t| t.try_apply(effect, commit)).await;
                 }
                 let units = applied??;
-                self.state.checkpoint.note_units(units);
-                self.state.spend_large(units).await;
+                self.checkpoint.note_units(units);
+                self.spend_large(units).await;
+            }
+            if self.recovered.get() {
+                self.note_followed(&table, header.commit_ts);
+                continue;
             }
             // Nobody reads what was before this start.
             let max = effects.len().max(1);
             while table.trim(CommitTs(u64::MAX), None, max).more {
-                self.state.spend(1).await;
+                self.spend(1).await;
             }
         }
         Ok(())
     }
 
-    /// The transactions that have no outcome in some shard here, each with its decision if there is
-    /// one.
-    pub fn finish(self) -> Result<Vec<(Rc<Transaction>, Option<CommitTs>)>> {
-        let state = &self.state;
-        let mut open: BTreeMap<TxnId, InDoubt> = BTreeMap::new();
-        for ((txn, shard), prepared) in self.prepared {
-            let entry = open.entry(txn).or_insert_with(|| InDoubt {
+    /// The leader may reuse an id whose deleted row a follower still keeps for a reader. That reader gets 72000.
+    async fn free_id(&self, table: &Table, effect: &RowEffect) {
+        while effect.op == EventOp::Insert
+            && table.has_tombstone(effect.surrogate)
+            && let Some(floor) = table.history_end_of(1)
+        {
+            table.trim(CommitTs(0), Some(floor), 1);
+            self.spend(1).await;
+        }
+    }
+
+    /// The transactions that have no outcome in some shard here, each with its decision if there is one.
+    pub(super) fn take_in_doubt(&self) -> Result<Vec<(Rc<Transaction>, Option<CommitTs>)>> {
+        let mut open: BTreeMap<TxnId, Unresolved> = BTreeMap::new();
+        for ((txn, shard), prepared) in self.in_doubt.borrow_mut().take_all() {
+            let entry = open.entry(txn).or_insert_with(|| Unresolved {
                 actor: prepared.actor,
                 parts: Vec::new(),
                 at: Vec::new(),
                 is_out: false,
+                decision: prepared.decision,
             });
             entry.at.extend(prepared.at);
             entry.is_out |= prepared.is_out;
             for (collection, schema, effects) in prepared.parts {
-                if let Some(table) = state.shard(shard)?.table(collection) {
+                if let Some(table) = self.shard(shard)?.table(collection) {
                     entry.parts.push(Part {
                         effects,
                         ..Part::new(table, schema)
@@ -249,16 +216,17 @@ impl<'a> Replay<'a> {
                 }
             }
         }
-        let outcome = |(txn, open): (TxnId, InDoubt)| {
+        let outcome = |(txn, open): (TxnId, Unresolved)| {
             let parts = (!open.is_out).then_some(open.parts);
             let transaction = Transaction::recovered(txn, open.actor, parts, open.at);
-            (transaction, self.decisions.get(&txn).copied())
+            (transaction, open.decision)
         };
         Ok(open.into_iter().map(outcome).collect())
     }
 }
 
-fn gap(header: &RecordHeader) -> Failure {
+/// The failure for a record whose LSN does not follow the one before it.
+pub fn gap(header: &RecordHeader) -> Failure {
     Failure::new(
         SqlState::DataCorrupted,
         format!(

@@ -65,6 +65,15 @@ impl Shard {
         }
     }
 
+    /// The last LSN given to a record.
+    pub fn last_lsn(&self) -> Lsn {
+        self.last_lsn.get()
+    }
+
+    pub fn applied_lsn(&self) -> Lsn {
+        self.applied_lsn.get()
+    }
+
     /// The LSN of the next record.
     pub fn take_lsn(&self) -> Lsn {
         let lsn = Lsn(self.last_lsn.get().0 + 1);

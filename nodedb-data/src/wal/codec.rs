@@ -177,7 +177,7 @@ pub struct RecordHeader {
 
 impl RecordHeader {
     /// A record of the log itself, of no shard.
-    pub(super) fn of_log(kind: RecordKind) -> RecordHeader {
+    pub fn of_log(kind: RecordKind) -> RecordHeader {
         RecordHeader {
             kind,
             shard: ShardId(0),
@@ -204,6 +204,13 @@ impl Record<'_> {
         RECORD_HEADER_BYTES + self.payload.len()
     }
 
+    /// Adds the record to others, as a frame or an entry of the Raft log holds them.
+    pub fn append_to(&self, out: &mut Vec<u8>) {
+        let at = out.len();
+        out.resize(at + self.encoded_bytes(), 0);
+        self.encode(&mut out[at..]);
+    }
+
     /// Writes it at the start of `out` and returns the bytes taken.
     pub(super) fn encode(&self, out: &mut [u8]) -> usize {
         let h = &self.header;
@@ -227,6 +234,26 @@ impl Record<'_> {
         );
         end
     }
+}
+
+/// The records, one after the other.
+pub fn encode_records<'a>(records: impl Iterator<Item = Record<'a>> + Clone) -> Vec<u8> {
+    let bytes = records.clone().map(|record| record.encoded_bytes()).sum();
+    let mut out = Vec::with_capacity(bytes);
+    records.for_each(|record| record.append_to(&mut out));
+    debug_assert_eq!(out.len(), bytes, "the size was known");
+    out
+}
+
+/// Reads back records that this process has encoded.
+pub fn records_of(mut bytes: &[u8]) -> impl Iterator<Item = Record<'_>> {
+    std::iter::from_fn(move || {
+        let decoded = decode_record(bytes);
+        assert!(decoded.is_some() || bytes.is_empty(), "whole records");
+        let (record, taken) = decoded?;
+        bytes = &bytes[taken..];
+        Some(record)
+    })
 }
 
 /// The first record of `bytes` and its length. None when they are not a record.

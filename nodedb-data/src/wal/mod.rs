@@ -42,7 +42,7 @@ pub use codec::{ChainEnd, ChainId, Position, Record, RecordHeader, RecordKind};
 pub use durable::Durable;
 pub use error::WalError;
 pub use reader::{ChainReader, Frame};
-pub use segment::{WalConfig, segment_name};
+pub use segment::{WalConfig, parse_segment_name, segment_name};
 pub use writer::{FlushFailed, Refused, Wal, WalStats};
 
 #[cfg(test)]

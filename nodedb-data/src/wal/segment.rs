@@ -224,7 +224,7 @@ pub fn segment_name(chain: ChainId, segment: u32) -> String {
 }
 
 /// The chain and segment that a file's name stands for; None for other files.
-pub(super) fn parse_segment_name(name: &str) -> Option<(ChainId, u32)> {
+pub fn parse_segment_name(name: &str) -> Option<(ChainId, u32)> {
     let mut parts = name.strip_prefix("wal-")?.strip_suffix(".log")?.split('-');
     let (epoch, core, segment) = (parts.next()?, parts.next()?, parts.next()?);
     let chain = ChainId {

@@ -1,6 +1,8 @@
 //! Accepts HTTP connections, plain or with TLS.
 //!
 //! Handshakes run concurrently, so a slow or silent client does not delay the next one. They end when the server stops.
+//!
+//! A follower relays a connection as a whole, unless its first request asks about this node.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -18,11 +20,13 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::login;
+use crate::relay::{self, Upstream};
 use crate::shared::Listening;
 use crate::stream::Stream;
 use nodedb_control::node::Node;
@@ -35,41 +39,67 @@ const HEAD_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub(super) struct Certified(pub Option<Arc<str>>);
 
+/// The resources that are about one node and not about the database.
+pub(super) const NODE_PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
+/// Bytes of a request that tell whether it is for one of them.
+const REQUEST_START_BYTES: usize = "HEAD /healthz ".len();
+/// Relayed connections that wait for the listener. More are closed.
+const RELAYED_MAX: usize = 1024;
+
+/// Which requests a connection may make here.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    All,
+    /// One request for [`NODE_PATHS`]: this node does not lead.
+    Node,
+    /// All others: the client has connected to the follower at this address.
+    Relayed(SocketAddr),
+}
+
+enum Opened {
+    Here(Stream, Scope),
+    Relayed(Stream, Box<Upstream>),
+}
+
 pub(super) struct Listener {
     socket: TcpListener,
     node: Arc<Node>,
+    relayed: mpsc::Receiver<Stream>,
     /// Connections whose client has not sent its first bytes or has not finished its handshake. `None`
     /// when that has failed.
-    opening: FuturesUnordered<BoxFuture<'static, Option<(Stream, SocketAddr)>>>,
+    opening: FuturesUnordered<BoxFuture<'static, Option<Opened>>>,
 }
 
 impl Listener {
     pub(super) fn new(socket: TcpListener, node: Arc<Node>) -> Listener {
+        let (sender, relayed) = mpsc::channel(RELAYED_MAX);
+        // A node has one HTTP listener.
+        let _ = node.shared().relayed_http.set(sender);
         Listener {
             socket,
             node,
+            relayed,
             opening: FuturesUnordered::new(),
         }
     }
-}
 
-impl Listener {
     /// The next connection whose client has sent something.
-    async fn accept(&mut self) -> (Stream, SocketAddr) {
+    async fn accept(&mut self) -> Opened {
         loop {
             tokio::select! {
                 (socket, client) = accept(&self.socket) => {
-                    // An event must not wait for the acknowledgement of the one before it.
-                    let _ = socket.set_nodelay(true);
                     let node = self.node.clone();
                     self.opening.push(Box::pin(async move {
                         let _opening = node.shared().logins.opening(Some(client)).ok()?;
-                        let mut stream = Stream::from(socket);
-                        let opened = stream.open(node.shared().tls.get(), Protocol::Http);
+                        let opened = open(&node, socket.into());
                         // reason: a client that says nothing holds a connection.
-                        tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, opened).await.ok()?.ok()?;
-                        Some((stream, client))
+                        tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, opened).await.ok()?
                     }));
+                }
+                Some(stream) = self.relayed.recv() => {
+                    if let Some(follower) = stream.server() {
+                        return Opened::Here(stream, Scope::Relayed(follower));
+                    }
                 }
                 Some(opened) = self.opening.next() => {
                     if let Some(opened) = opened {
@@ -79,6 +109,30 @@ impl Listener {
             }
         }
     }
+}
+
+async fn open(node: &Node, mut stream: Stream) -> Option<Opened> {
+    let tls = node.shared().tls.get();
+    stream.open(tls, Protocol::Http).await.ok()?;
+    if node.cluster().is_some_and(|cluster| !cluster.is_leading()) {
+        let mut start = vec![0; REQUEST_START_BYTES];
+        stream.read_exact(&mut start).await.ok()?;
+        let target = start.split(|byte| b" ?".contains(byte)).nth(1);
+        let is_about_node = NODE_PATHS
+            .iter()
+            .any(|path| target == Some(path.as_bytes()));
+        stream.unread(start.into());
+        if is_about_node {
+            return Some(Opened::Here(stream, Scope::Node));
+        }
+    }
+    Some(
+        match relay::route(node, &mut stream, Protocol::Http).await {
+            Ok(None) => Opened::Here(stream, Scope::All),
+            Ok(Some(upstream)) => Opened::Relayed(stream, Box::new(upstream)),
+            Err(_) => Opened::Here(stream, Scope::Node),
+        },
+    )
 }
 
 /// Serves connections until `stopped`, and then until each request has its answer.
@@ -92,14 +146,22 @@ pub(super) async fn serve(
     let (stop, stopping) = watch::channel(());
     let mut stopped = pin!(stopped);
     loop {
-        let (stream, client) = tokio::select! {
+        let opened = tokio::select! {
             () = &mut stopped => break,
             accepted = listener.accept() => accepted,
             Some(_) = connections.join_next() => continue,
         };
+        let (stream, scope) = match opened {
+            Opened::Here(stream, scope) => (stream, scope),
+            Opened::Relayed(mut stream, upstream) => {
+                let node = listener.node.clone();
+                connections.spawn(async move { upstream.carry(&node, &mut stream).await });
+                continue;
+            }
+        };
         let origin = Origin {
             protocol: Protocol::Http,
-            client: Some(client),
+            client: stream.client(),
             encryption: stream.encryption(),
         };
         let certified = Certified(stream.certified().map(Arc::from));
@@ -107,6 +169,7 @@ pub(super) async fn serve(
         let answer = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(ConnectInfo(origin));
             request.extensions_mut().insert(certified.clone());
+            request.extensions_mut().insert(scope);
             service.call(request)
         });
         let mut stopping = stopping.clone();
@@ -114,6 +177,7 @@ pub(super) async fn serve(
             let mut builder = http1::Builder::new();
             builder
                 .timer(TokioTimer::new())
+                .keep_alive(scope != Scope::Node)
                 .header_read_timeout(HEAD_MAX);
             let connection = builder.serve_connection(TokioIo::new(stream), answer);
             let mut connection = pin!(connection.with_upgrades());

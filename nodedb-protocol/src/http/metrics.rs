@@ -3,10 +3,12 @@
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
+use nodedb_bridge::replica::NodeInfo;
 use nodedb_bridge::request::{CoreReport, Op};
 use nodedb_types::Result;
 
 use nodedb_control::node::Worker;
+use nodedb_control::node::cluster::Cluster;
 use nodedb_control::node::consumers::Progress;
 use nodedb_control::node::live::Live;
 
@@ -105,13 +107,52 @@ pub async fn text(worker: &Worker) -> Result<String> {
         .dispatcher
         .broadcast(&statement, |_| Op::Report)
         .await;
-    let mut reports = Vec::new();
-    for reader in readers {
-        reports.push(worker.dispatcher.report(reader).await?);
-    }
-    cores(&mut out, &reports);
+    let reports = readers.into_iter().map(|r| worker.dispatcher.report(r));
+    cores(&mut out, &futures::future::try_join_all(reports).await?);
     consumers(&mut out, worker);
+    if let Some(cluster) = node.cluster() {
+        nodes(&mut out, cluster);
+    }
     Ok(out)
+}
+
+/// What `ndb_nodes` shows on this node.
+fn nodes(out: &mut String, cluster: &Cluster) {
+    type Metric = (&'static str, &'static str, fn(&NodeInfo) -> Option<f64>);
+    #[rustfmt::skip]
+    const METRICS: [Metric; 3] = [
+        ("ndb_node_healthy", "1 when a node of the cluster answers and could lead.", |n| Some(f64::from(n.problem.is_none()))),
+        ("ndb_node_lag_entries", "Committed entries of the Raft log that a node has not applied.", |n| n.lag_entries.map(|lag| lag as f64)),
+        ("ndb_node_lag_seconds", "The same in seconds of commit time.", |n| n.lag_seconds),
+    ];
+    let own = [
+        ("ndb_node_id", "The number of this node.", cluster.raft.id()),
+        (
+            "ndb_leader",
+            "1 while this node leads.",
+            u64::from(cluster.is_leading()),
+        ),
+        (
+            "ndb_raft_term",
+            "Raft's term. Each election raises it.",
+            cluster.raft.term(),
+        ),
+    ];
+    for (name, help, value) in own {
+        head(out, name, "gauge", help);
+        line(out, &format!("{name} {value}"));
+    }
+    let nodes = cluster.raft.nodes();
+    for (name, help, value) in METRICS {
+        head(out, name, "gauge", help);
+        for (node, value) in nodes.iter().filter_map(|node| Some((node, value(node)?))) {
+            let (id, role) = (node.id, node.role);
+            line(
+                out,
+                &format!("{name}{{node=\"{id}\",role=\"{role}\"}} {value}"),
+            );
+        }
+    }
 }
 
 /// One series per consumer. Its label is the id, because names are not for every reader of the metrics.

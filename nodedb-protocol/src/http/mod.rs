@@ -48,9 +48,11 @@ use crate::login::{self, Demand};
 use crate::shared::Listening;
 use answer::answer;
 use body::{Begun, Body as Reply, Refusal, Shape};
-use listener::{Certified, Listener};
+use listener::{Certified, Listener, NODE_PATHS, Scope};
 use nodedb_control::node::activity::Origin;
+use nodedb_control::node::cluster::{self, Cluster};
 use nodedb_control::node::{Node, Worker};
+use nodedb_control::persist::follower;
 use nodedb_control::session::Session;
 use nodedb_control::shutdown::{Stage, stopping};
 use nodedb_control::worker::pool::Pool;
@@ -158,27 +160,45 @@ fn not_found() -> Failure {
 async fn check_host(
     State(server): State<Server>,
     ConnectInfo(client): ConnectInfo<Origin>,
+    Extension(scope): Extension<Scope>,
     request: Request,
     next: Next,
 ) -> Response {
-    if server.node.shutdown.has_begun() {
-        let mut response = failed(&stopping());
+    let path = request.uri().path();
+    let refusal = match (scope, NODE_PATHS.contains(&path)) {
+        _ if server.node.shutdown.has_begun() => Some(failed(&stopping())),
+        (Scope::Node, false) => Some(failed(&crate::relay::no_leader())),
+        // The follower answers it on a new connection.
+        (Scope::Relayed(_), true) => {
+            Some(axum::response::Redirect::temporary(path).into_response())
+        }
+        _ => None,
+    };
+    if let Some(mut response) = refusal {
         let close = header::HeaderValue::from_static("close");
         response.headers_mut().insert(header::CONNECTION, close);
         return response;
     }
+    let address = match scope {
+        Scope::Relayed(follower) => follower,
+        Scope::All | Scope::Node => server.address,
+    };
     let host = request.headers().get(header::HOST);
     let host = host
         .and_then(|h| h.to_str().ok())
         .or(request.uri().authority().map(|a| a.as_str()));
     // On a network it has names that it does not know of, and asks everybody for a password.
-    let is_local = server.address.ip().is_loopback();
+    let is_local = address.ip().is_loopback()
+        && !server
+            .node
+            .is_on_network
+            .load(std::sync::atomic::Ordering::Relaxed);
     let origin = request.headers().get(header::ORIGIN);
     let origin = origin.filter(|origin| !server.origins.allow(origin));
     let foreign = origin.is_some_and(|origin| {
         let origin = origin.to_str().ok().and_then(|o| o.split_once("://"));
         !origin.is_some_and(|(scheme, from)| match is_local {
-            true => is_ours(scheme, from, server.address),
+            true => is_ours(scheme, from, address),
             false => Some(from) == host,
         })
     });
@@ -190,13 +210,13 @@ async fn check_host(
         None => "http",
     };
     match host {
-        Some(host) if !is_local || is_ours(scheme, host, server.address) => next.run(request).await,
+        Some(host) if !is_local || is_ours(scheme, host, address) => next.run(request).await,
         _ => {
             let failure = Failure::new(
                 SqlState::InvalidAuthorization,
                 "the Host header does not name this server",
             )
-            .with_hint(format!("use {scheme}://{}", server.address));
+            .with_hint(format!("use {scheme}://{address}"));
             problem(StatusCode::MISDIRECTED_REQUEST, &failure)
         }
     }
@@ -236,6 +256,12 @@ async fn authenticate(
 ) -> Response {
     if ["/healthz", "/readyz"].contains(&request.uri().path()) {
         return next.run(request).await;
+    }
+    if let Some(cluster) = server.node.cluster()
+        && cluster.role() != cluster::Role::Leading
+        && !follower::has_catalog(cluster).await
+    {
+        return failed(&crate::relay::no_leader());
     }
     if let Err(failure) = login::check_encrypted(origin) {
         // Without a challenge: nobody should send a password now.
@@ -351,11 +377,33 @@ async fn healthz(State(server): State<Server>) -> Response {
     }
 }
 
-/// 200 when writes are accepted, otherwise 503 with the reason.
+/// 200 when writes are accepted, otherwise 503 with the reason. A node of a cluster also names its role.
 async fn readyz(State(server): State<Server>) -> Response {
-    match server.node.counters.refuses_writes() {
-        None => (StatusCode::OK, "ready\n").into_response(),
-        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
+    let readiness = match (server.node.cluster(), server.node.counters.refuses_writes()) {
+        (Some(cluster), None) => readiness(cluster),
+        (None, None) => Ok("ready".to_owned()),
+        (_, Some(why)) => Err(why.to_owned()),
+    };
+    match readiness {
+        Ok(text) => (StatusCode::OK, text + "\n").into_response(),
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, why + "\n").into_response(),
+    }
+}
+
+fn readiness(cluster: &Cluster) -> Result<String, String> {
+    let nodes = cluster.raft.nodes();
+    let own = nodes.iter().find(|node| node.id == cluster.raft.id());
+    let role = own.map_or("learner", |own| own.role);
+    let has_leader = nodes.iter().any(|node| match node.role {
+        "leader" if Some(node) == own => cluster.is_leading(),
+        "leader" => node.lag_entries.is_some(),
+        _ => false,
+    });
+    match own.and_then(|own| own.problem.as_ref()) {
+        Some(problem) => Err(format!("{role}: {problem}")),
+        None if !has_leader => Err("the cluster has no leader".to_owned()),
+        None if role == "learner" => Err("learner: it is catching up".to_owned()),
+        None => Ok(format!("ready: {role}")),
     }
 }
 

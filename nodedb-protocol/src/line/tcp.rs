@@ -15,12 +15,12 @@ use std::time::Duration;
 use nodedb_types::role::{OWNER, Role};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 
 use super::{Precision, Target, complete};
 use crate::http::Credentials;
 use crate::line;
 use crate::login::{self, Demand};
+use crate::relay;
 use crate::shared::Listening;
 use crate::stream::Stream;
 use nodedb_control::node::activity::{Origin, Protocol};
@@ -37,10 +37,10 @@ const READ_BYTES: usize = 64 << 10;
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves one client until it goes or the node stops.
-pub async fn serve(socket: TcpStream, worker: Rc<Worker>) {
-    let client = socket.peer_addr().ok();
+pub async fn serve(stream: Stream, worker: Rc<Worker>) {
+    let client = stream.client();
     let idle = Cell::new(true);
-    let served = run(socket, &worker, &idle);
+    let served = run(stream, &worker, &idle);
     let served = worker.node.shutdown.unless_begun(served, || idle.get());
     if let Some(Err(failure)) = served.await {
         let client = client.map(|client| client.to_string());
@@ -84,32 +84,30 @@ impl Incoming {
     }
 }
 
-async fn run(socket: TcpStream, worker: &Rc<Worker>, idle: &Cell<bool>) -> Result<()> {
-    let client = socket.peer_addr().ok();
+async fn run(stream: Stream, worker: &Rc<Worker>, idle: &Cell<bool>) -> Result<()> {
+    let client = stream.client();
     let node = &worker.node;
     let mut incoming = Incoming {
-        stream: Stream::from(socket),
+        stream,
         bytes: Vec::new(),
     };
     let opening = node.shared().logins.opening(client)?;
-    let opened = async {
-        let tls = node.shared().tls.get();
-        // Why a handshake has failed is logged there.
-        if incoming.stream.open(tls, Protocol::Points).await.is_err() {
-            return Ok::<_, Failure>(None);
-        }
-        let origin = Origin {
-            protocol: Protocol::Points,
-            client,
-            encryption: incoming.stream.encryption(),
-        };
-        login::check_encrypted(origin)?;
-        let role = known(node, &mut incoming, origin).await?;
-        Ok(Some((role, origin)))
-    };
-    let Some((role, origin)) = opened.await? else {
+    let tls = node.shared().tls.get();
+    // Why a handshake has failed is logged there.
+    if incoming.stream.open(tls, Protocol::Points).await.is_err() {
+        return Ok(());
+    }
+    let served_here = relay::is_served_here(node, &mut incoming.stream, Protocol::Points, opening);
+    let Some(opening) = served_here.await else {
         return Ok(());
     };
+    let origin = Origin {
+        protocol: Protocol::Points,
+        client,
+        encryption: incoming.stream.encryption(),
+    };
+    login::check_encrypted(origin)?;
+    let role = known(node, &mut incoming, origin).await?;
     drop(opening);
     let mut session = Session::new(worker, origin, &role, [], Vec::new())?;
     let target = Target::new("", Precision::NANOSECONDS);

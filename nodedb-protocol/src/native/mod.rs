@@ -23,11 +23,11 @@ use nodedb_types::wire::{
 };
 use nodedb_types::{Collection, Failure, Result, SqlState, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf};
-use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
 use crate::buffers::{Buffers, Counted};
 use crate::login::{self, Demand};
+use crate::relay;
 use crate::shared::Listening;
 use crate::stream::Stream;
 use answer::{PIECE_BYTES, RowWriter};
@@ -51,11 +51,8 @@ const READ_BYTES: usize = 64 << 10;
 const AT_ONCE_BYTES: usize = 512 << 10;
 
 /// Serves one client until it goes or breaks the protocol.
-pub async fn serve(stream: TcpStream, worker: Rc<Worker>) {
-    // Small answers must not wait for one another.
-    let _ = stream.set_nodelay(true);
-    let client = stream.peer_addr().ok();
-    let mut stream = Stream::from(stream);
+pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
+    let client = stream.client();
     // Too many that say nothing are closed without a word.
     let Ok(opening) = worker.node.shared().logins.opening(client) else {
         return;
@@ -68,7 +65,14 @@ pub async fn serve(stream: TcpStream, worker: Rc<Worker>) {
     if !matches!(opened, None | Some(Ok(Ok(())))) {
         return;
     }
-    drop(opening);
+    // A client of a node that stops is told below.
+    if opened.is_some()
+        && relay::is_served_here(&worker.node, &mut stream, Protocol::Native, opening)
+            .await
+            .is_none()
+    {
+        return;
+    }
     let origin = Origin {
         protocol: Protocol::Native,
         client,

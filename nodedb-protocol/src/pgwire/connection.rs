@@ -9,11 +9,11 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::future::{Either, select};
 use nodedb_types::role::Role;
 use nodedb_types::scram::{BOUND_MECHANISM, MECHANISM};
 use nodedb_types::{Failure, Result, SqlState};
-use tokio::net::TcpStream;
 
 use super::copy::{copy, copy_to};
 use super::encryption;
@@ -25,10 +25,14 @@ use super::results::{Stop, show, watched};
 use super::socket::{End, Socket};
 use super::value;
 use crate::login::{self, Demand};
+use crate::relay::{self, Upstream};
 use crate::shared::Listening;
+use crate::stream::Stream;
 use nodedb_control::catalog::DATABASE;
 use nodedb_control::node::activity::{Origin, Protocol};
+use nodedb_control::node::cluster;
 use nodedb_control::node::{Counters, Worker};
+use nodedb_control::persist::follower;
 use nodedb_control::session::Session;
 use nodedb_control::session::transaction::idle_in_transaction;
 use nodedb_control::shutdown::{self, FAREWELL};
@@ -36,17 +40,27 @@ use nodedb_control::shutdown::{self, FAREWELL};
 /// The newest protocol version that is spoken: 3.2.
 const VERSION: u32 = 3 << 16 | 2;
 
-/// Serves one client until it goes, the stream breaks, or the node stops. `secret`: random bytes
-/// for its cancel key, 32 of them.
-pub async fn serve(stream: TcpStream, worker: Rc<Worker>, secret: [u8; 32]) {
-    // Small answers must not wait for one another.
-    let _ = stream.set_nodelay(true);
+/// How a start-up has ended.
+enum Started {
+    Session(Box<Session>),
+    /// The leader serves the client.
+    Relayed(Box<Upstream>),
+    /// The connection only carried a cancel request.
+    Done,
+}
+
+/// Serves one client until it goes, the stream breaks, or the node stops.
+pub async fn serve(stream: Stream, worker: Rc<Worker>) {
+    // For its cancel key.
+    let Ok(secret) = nodedb_control::random::random::<32>() else {
+        return;
+    };
     let origin = Origin {
         protocol: Protocol::Postgres,
-        client: stream.peer_addr().ok(),
+        client: stream.client(),
         encryption: None,
     };
-    let mut socket = Socket::new(stream.into(), worker.node.shared().buffers.clone());
+    let mut socket = Socket::new(stream, worker.node.shared().buffers.clone());
     let shutdown = &worker.node.shutdown;
     let started = in_time(
         &worker,
@@ -55,15 +69,16 @@ pub async fn serve(stream: TcpStream, worker: Rc<Worker>, secret: [u8; 32]) {
     );
     let started = shutdown.unless_begun(started, || true);
     let end = match started.await {
-        Some(Ok(Some(session))) => {
+        Some(Ok(Started::Session(session))) => {
             Counters::add(&worker.node.counters.connections, 1);
             let _connected = session.activity().connected();
             let idle = Cell::new(false);
             socket.notices = session.notices().clone();
             let mut connection = Connection {
                 extended: Extended::default(),
+                follower: session.settings.is_on_follower().then(|| worker.clone()),
                 socket,
-                session,
+                session: *session,
                 idle: &idle,
             };
             let sign = connection.session.cancel().clone();
@@ -79,7 +94,10 @@ pub async fn serve(stream: TcpStream, worker: Rc<Worker>, secret: [u8; 32]) {
             socket = connection.socket;
             end
         }
-        Some(Ok(None)) => Ok(()),
+        Some(Ok(Started::Relayed(upstream))) => {
+            return Box::pin(upstream.carry(&worker.node, &mut socket.stream)).await;
+        }
+        Some(Ok(Started::Done)) => Ok(()),
         Some(Err(end)) => Err(end),
         None => Err(End::Broken(Failure::new(
             SqlState::CannotConnectNow,
@@ -122,28 +140,40 @@ async fn in_time<T>(
     })
 }
 
-/// The start-up; `None` when the connection only carried a cancel request.
+/// The start-up.
 async fn start(
     socket: &mut Socket,
     worker: &Rc<Worker>,
     origin: Origin,
     secret: &[u8; 32],
-) -> Result<Option<Session>, End> {
+) -> Result<Started, End> {
     let tls = worker.node.shared().tls.get();
     encryption::direct(socket, tls).await?;
-    let (major, minor, parameters) = loop {
-        match socket.opening().await? {
+    let (major, minor, parameters, is_on_follower) = loop {
+        let (opening, bytes) = socket.opening().await?;
+        match opening {
             Opening::Tls => encryption::answer(socket, tls).await?,
             Opening::Gssapi => encryption::answer(socket, None).await?,
             Opening::Cancel { process, secret } => {
                 worker.node.sessions.cancel(process, &secret);
-                return Ok(None);
+                // The session may be this follower's, or the leader's.
+                let relayed = Box::pin(route(socket, worker, bytes)).await?;
+                return Ok(relayed.unwrap_or(Started::Done));
             }
             Opening::Startup {
                 major,
                 minor,
                 parameters,
-            } => break (major, minor, parameters),
+            } => {
+                let is_on_follower = Box::pin(reads_here(worker, &parameters)).await;
+                let is_on_follower = is_on_follower.map_err(End::Broken)?;
+                if !is_on_follower
+                    && let Some(relayed) = Box::pin(route(socket, worker, bytes)).await?
+                {
+                    return Ok(relayed);
+                }
+                break (major, minor, parameters, is_on_follower);
+            }
         }
     };
     let origin = Origin {
@@ -164,6 +194,11 @@ async fn start(
     let role = authenticate(socket, worker, origin, &parameters).await?;
     let session = open(worker, origin, &role, &parameters, secret.to_vec());
     let session = session.map_err(End::Broken)?;
+    // A follower that was promoted during the login has ended only the sessions that were open by then.
+    let is_promoted = |known: &Arc<cluster::Cluster>| known.role() != cluster::Role::Following;
+    if is_on_follower && worker.node.cluster().is_some_and(is_promoted) {
+        return Err(End::Broken(shutdown::terminated()));
+    }
     let out = &mut socket.out;
     let unknown: Vec<&str> = parameters
         .iter()
@@ -184,7 +219,30 @@ async fn start(
     }
     reply::backend_key(out, session.process(), secret);
     reply::ready(out, session.status());
-    Ok(Some(session))
+    Ok(Started::Session(Box::new(session)))
+}
+
+/// Gives the connection to the leader, unless that is this node. `read`: the start-up message and what followed it.
+async fn route(socket: &mut Socket, worker: &Worker, read: Bytes) -> Result<Option<Started>, End> {
+    let routed = relay::route(&worker.node, &mut socket.stream, Protocol::Postgres).await;
+    Ok(routed.map_err(End::Broken)?.map(|upstream| {
+        socket.stream.unread(read);
+        Started::Relayed(Box::new(upstream))
+    }))
+}
+
+/// Whether this node follows and the client has asked for that. Then its catalog is ready for the login.
+async fn reads_here(worker: &Worker, parameters: &[(String, String)]) -> Result<bool> {
+    let follows = |known: &&Arc<cluster::Cluster>| known.role() == cluster::Role::Following;
+    let Some(cluster) = worker.node.cluster().filter(follows) else {
+        return Ok(false);
+    };
+    let settings = settings(parameters)?;
+    match cluster::FollowerReads::among(settings.iter().map(|(n, v)| (n.as_str(), v.as_str())))? {
+        cluster::FollowerReads::Off => return Ok(false),
+        mode => follower::prepare_read(worker, cluster, mode).await?,
+    }
+    Ok(true)
 }
 
 fn parameter<'a>(parameters: &'a [(String, String)], wanted: &str) -> Option<&'a str> {
@@ -266,6 +324,13 @@ fn open(
     if of("replication").is_some_and(|r| !matches!(r, "false" | "off" | "no" | "0")) {
         return Err(Failure::unsupported("the replication protocol"));
     }
+    let settings = settings(parameters)?;
+    let settings = settings.iter().map(|(n, v)| (n.as_str(), v.as_str()));
+    Session::new(worker, origin, role, settings, secret)
+}
+
+/// The settings that a start-up message asks for.
+fn settings(parameters: &[(String, String)]) -> Result<Vec<(String, String)>> {
     let mut settings: Vec<(String, String)> = parameters
         .iter()
         .filter(|(name, _)| {
@@ -276,9 +341,10 @@ fn open(
         })
         .cloned()
         .collect();
-    settings.extend(options(of("options").unwrap_or_default())?);
-    let settings = settings.iter().map(|(n, v)| (n.as_str(), v.as_str()));
-    Session::new(worker, origin, role, settings, secret)
+    settings.extend(options(
+        parameter(parameters, "options").unwrap_or_default(),
+    )?);
+    Ok(settings)
 }
 
 /// `-c name=value` and `--name=value` of the start-up's options.
@@ -306,6 +372,8 @@ struct Connection<'a> {
     socket: Socket,
     session: Session,
     extended: Extended,
+    /// Set on a follower, which prepares for statements after each read from the socket.
+    follower: Option<Rc<Worker>>,
     /// Nothing is asked for that is not answered.
     idle: &'a Cell<bool>,
 }
@@ -332,6 +400,14 @@ impl Connection<'_> {
             };
             self.idle.set(false);
             let kind = frame.kind;
+            if let Some(worker) = &self.follower
+                && let Some(cluster) = worker.node.cluster()
+                && self.socket.stream.take_has_read()
+            {
+                let mode = self.session.settings.follower_reads();
+                let prepared = Box::pin(follower::prepare_read(worker, cluster, mode)).await;
+                prepared.map_err(End::Broken)?;
+            }
             match frame.decode() {
                 Ok(Message::Terminate) => return Ok(()),
                 Ok(Message::Query(text)) => {
@@ -348,7 +424,7 @@ impl Connection<'_> {
                         socket,
                         session,
                         extended,
-                        idle: _,
+                        ..
                     } = self;
                     match extended.at_once(message, socket, session) {
                         NextStep::Nothing => {}
@@ -378,7 +454,7 @@ impl Connection<'_> {
                         socket,
                         session,
                         extended,
-                        idle: _,
+                        ..
                     } = self;
                     extended.fail(&mut socket.out, &failure, session);
                 }

@@ -19,7 +19,7 @@ fn violation(message: &str) -> End {
 /// Does the TLS handshake if the client begins with it.
 pub async fn direct(socket: &mut Socket, tls: Option<&Tls>) -> Result<(), End> {
     socket.stream.open(tls, Protocol::Postgres).await?;
-    if socket.stream.encryption().is_some() && !socket.stream.has_named_protocol() {
+    if socket.stream.lacks_protocol_name() {
         return Err(violation(
             "received direct SSL connection request without ALPN protocol negotiation extension",
         ));

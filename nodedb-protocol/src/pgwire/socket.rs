@@ -130,11 +130,12 @@ impl Socket {
         }
     }
 
-    /// The connection's first message. Nothing is pending for output.
-    pub async fn opening(&mut self) -> Result<Opening, End> {
+    /// The connection's first message, and its bytes with all that has followed it. Nothing is pending for output.
+    pub async fn opening(&mut self) -> Result<(Opening, Bytes), End> {
         loop {
+            let bytes = Bytes::copy_from_slice(&self.input);
             if let Some(opening) = frame::opening(&mut self.input).map_err(End::Broken)? {
-                return Ok(opening);
+                return Ok((opening, bytes));
             }
             self.fill().await?;
         }

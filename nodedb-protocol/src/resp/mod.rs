@@ -59,13 +59,13 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use self::connection::Client;
 use self::reply::Reply;
 use self::request::{KNOWN, Parser, REQUEST_BYTES_MAX, UNKNOWN};
 use crate::buffers::{Buffers, Counted};
 use crate::login::{self, Opening};
+use crate::relay;
 use crate::shared::Listening;
 use crate::stream::Stream;
 use nodedb_control::node::activity::{Origin, Protocol};
@@ -80,11 +80,8 @@ const REPLIES_BYTES: usize = 64 << 10;
 const READ_BYTES: usize = 16 << 10;
 
 /// Serves one client until it goes or breaks the protocol.
-pub async fn serve(stream: TcpStream, worker: Rc<Worker>) {
-    // Small answers must not wait for one another.
-    let _ = stream.set_nodelay(true);
-    let client = stream.peer_addr().ok();
-    let mut stream = Stream::from(stream);
+pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
+    let client = stream.client();
     let Ok(opening) = worker.node.shared().logins.opening(client) else {
         return;
     };
@@ -95,6 +92,10 @@ pub async fn serve(stream: TcpStream, worker: Rc<Worker>) {
     if !matches!(opened, Some(Ok(Ok(())))) {
         return;
     }
+    let served_here = relay::is_served_here(&worker.node, &mut stream, Protocol::Resp, opening);
+    let Some(opening) = served_here.await else {
+        return;
+    };
     let origin = Origin {
         protocol: Protocol::Resp,
         client,

@@ -86,6 +86,7 @@ impl Binder<'_> {
                 return self.constant_for(arguments, Value::Null, DataType::Int8);
             }
             "current_schema" if arguments.is_empty() => return Ok(Some(self.current_schema())),
+            "pg_is_in_recovery" if arguments.is_empty() => return Ok(Some(self.is_in_recovery())),
             "current_schemas" => return self.current_schemas(arguments),
             "current_setting" => return self.current_setting(arguments),
             "nextval" | "currval" | "setval" => return self.sequence_call(name, arguments),
@@ -224,6 +225,15 @@ impl Binder<'_> {
         let arguments = vec![name, missing_ok, all];
         self.call("current_setting", arguments, Span::empty())
             .map(Some)
+    }
+
+    /// Whether the session runs on a follower.
+    fn is_in_recovery(&mut self) -> Expr {
+        self.reads_catalog = true;
+        let mut settings = self.context.catalog.settings().into_iter();
+        Expr::bool(
+            settings.any(|setting| setting.name == "in_hot_standby" && setting.value == "on"),
+        )
     }
 
     /// `pg_get_userbyid(oid)`.

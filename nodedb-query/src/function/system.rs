@@ -221,12 +221,13 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |_| text("UTF8"),
         "the encoding of the database",
     ),
+    // The binder answers it.
     row(
         "pg_is_in_recovery",
         &[],
         B,
         |_| Ok(Value::Bool(false)),
-        "the server is a standby",
+        "the session runs on a follower",
     ),
     row(
         "txid_current",

@@ -17,7 +17,7 @@ use crate::workload::mixed::{self, Entries};
 use crate::workload::model::{Known, Model, TABLES, Work, has_to_roll_back};
 use crate::workload::random::{Random, setting};
 
-const WRITERS: i64 = 8;
+pub const WRITERS: i64 = 8;
 
 /// Disk operations between two crashes, at most.
 const OPERATIONS_MAX: u64 = 400;
@@ -65,7 +65,7 @@ fn crowd(seed: u64, rounds: u64) -> (u64, u64) {
     (machine.trace(), acknowledged.get())
 }
 
-async fn write(
+pub async fn write(
     mut client: Client,
     number: i64,
     known: Shared,
@@ -86,6 +86,8 @@ async fn write(
                     SqlState::SerializationFailure | SqlState::DeadlockDetected => true,
                     // All row ids of a shard are in use for the moment.
                     SqlState::ProgramLimitExceeded => true,
+                    // Only in the cluster's simulation.
+                    SqlState::DiskFull => true,
                     _ => false,
                 };
                 assert!(is_refused, "{}: {failure:?}", step.sql);
@@ -113,7 +115,7 @@ async fn add_up(mut client: Client, sums: Rc<Cell<u64>>) {
     }
 }
 
-fn settle(server: &mut Server, writers: &[Shared], seed: u64, round: u64) {
+pub fn settle(server: &mut Server, writers: &[Shared], seed: u64, round: u64) {
     for (number, known) in (0..).zip(writers) {
         let found = found(server, number).expect("the power fails once a round");
         if let Err(problem) = known.borrow_mut().settle(found) {

@@ -18,7 +18,9 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use nodedb_bridge::clock::{Clock, Snapshots, TimeSource};
+use nodedb_bridge::event::WriteEvent;
 use nodedb_bridge::port::{EventLog, LogQuery};
+use nodedb_bridge::replica::{self, RaftEnds};
 use nodedb_bridge::reply::Pump;
 use nodedb_bridge::request::Op;
 use nodedb_bridge::upcall::Upcall;
@@ -50,7 +52,7 @@ use crate::workload::random::Random;
 const STEPS_MAX: u64 = 2_000_000;
 
 /// Time that one step takes.
-const STEP_NS: u64 = 20_000;
+pub const STEP_NS: u64 = 20_000;
 
 const SHARDS: u16 = 4;
 
@@ -69,7 +71,9 @@ pub struct Machine {
     pub space: IdSpace,
     /// Leaves are missing as often as possible.
     pub page_faults: bool,
-    time: Arc<Time>,
+    /// It is a node of a cluster, and starts as a follower.
+    pub is_replica: bool,
+    pub time: Arc<Time>,
     starts: u32,
     seed: u64,
     /// What has happened so far, as a hash.
@@ -87,6 +91,7 @@ impl Machine {
             },
             time: Arc::default(),
             page_faults: true,
+            is_replica: false,
             starts: 0,
             seed,
             trace: Rc::default(),
@@ -124,7 +129,9 @@ impl Machine {
         if let Some(failure) = server.broken.take() {
             return Ok(Err(failure));
         }
-        server.begin_events(self.starts);
+        if !self.is_replica {
+            server.begin_events();
+        }
         Ok(Ok(server))
     }
 
@@ -135,9 +142,13 @@ impl Machine {
             upcalls: 1,
             events: 4,
         };
-        let (core_ends, workers, events) = wire(cores, 1, depths).expect("rings");
+        let (mut core_ends, workers, events) = wire(cores, 1, depths).expect("rings");
+        let raft_ends = self
+            .is_replica
+            .then(|| replica::wire(&mut core_ends, self.time.clone()));
         let mut ends = workers.into_iter().next().expect("a worker");
         let clock = Arc::new(Clock::new(self.time.clone()));
+        clock.set_following(self.is_replica);
         let snapshots = Snapshots::new(1, clock.clone());
         let shared = Shared {
             clock: clock.clone(),
@@ -174,7 +185,8 @@ impl Machine {
         };
         let over = Arc::new(AtomicBool::new(false));
         let fatal = over.clone();
-        let fatal = Box::new(move |_: &Failure| fatal.store(true, Ordering::Relaxed));
+        let is_alone = !self.is_replica;
+        let fatal = Box::new(move |_: &Failure| fatal.store(is_alone, Ordering::Relaxed));
         let node = Node::new(facts, clock, None, fatal);
         let tasks = Tasks::new(self.time.clone());
         let upcalls = std::mem::take(&mut ends.upcalls);
@@ -195,9 +207,16 @@ impl Machine {
             tasks,
             over,
             broken: None,
+            log_config: EventLogConfig {
+                data_dir: PathBuf::from("/"),
+                database: 0,
+                epoch: self.starts,
+                log_ends: events.log_ends.clone(),
+            },
             event_ends: Some(events),
             events: None,
-            log_config: None,
+            raft_ends: raft_ends.map(|ends| ends.expect("rings")),
+            beside: None,
             disk: self.disk.clone(),
             time: self.time.clone(),
             random: Random::new(self.seed ^ u64::from(self.starts) << 32),
@@ -220,7 +239,7 @@ pub struct Server {
     cores: Vec<Core>,
     pump: Pump,
     upcalls: Vec<rtrb::Consumer<Upcall>>,
-    worker: Rc<Worker>,
+    pub worker: Rc<Worker>,
     tasks: Rc<Tasks>,
     /// The process must end: an outcome is unknown.
     over: Arc<AtomicBool>,
@@ -228,7 +247,11 @@ pub struct Server {
     broken: Option<Failure>,
     /// Takes a turn now and then, so the cores' rings are often full: writers must not care.
     events: Option<(Plane, LogServer)>,
-    log_config: Option<EventLogConfig>,
+    log_config: EventLogConfig,
+    /// For a link, on a node of a cluster.
+    pub raft_ends: Option<RaftEnds>,
+    /// Steps the rest of a cluster.
+    pub beside: Option<Box<dyn FnMut()>>,
     /// Until the plane begins.
     event_ends: Option<EventEnds>,
     disk: SimDisk,
@@ -262,34 +285,63 @@ impl Server {
 
     /// The actors of a table's events, as the WAL has them. The table needs a change stream.
     pub fn actors(&self, table: &str) -> Vec<ActorId> {
-        let node = &self.worker.node;
-        let catalog = node.catalog.load();
+        let events = self.events(self.collection(table), self.worker.node.clock.next());
+        events.iter().map(|event| event.actor).collect()
+    }
+
+    pub fn collection(&self, table: &str) -> CollectionId {
+        let catalog = self.worker.node.catalog.load();
+        catalog.collection(&table.into()).expect("the table").id
+    }
+
+    /// The events of a collection in the WAL.
+    pub fn events(&self, collection: CollectionId, before: CommitTs) -> Vec<WriteEvent> {
         let mut query = LogQuery {
-            collection: catalog.collection(&table.into()).expect("the table").id,
+            collection,
             from: None,
             since: CommitTs(0),
-            before: node.clock.next(),
+            before,
             until: CommitTs(u64::MAX),
             retention_bytes: 1 << 30,
             bytes_max: 1 << 20,
         };
-        let config = self.log_config.clone().expect("the plane has begun");
+        let config = self.log_config.clone();
         let mut log = LogReader::open(config, Box::new(self.disk.io())).expect("the WAL opens");
-        let mut actors = Vec::new();
+        let mut events = Vec::new();
         loop {
             let page = log.page(&query).expect("a page");
-            let events = page.batches.iter().flat_map(|batch| &batch.events);
-            actors.extend(events.map(|event| event.actor));
+            events.extend(page.batches.into_iter().flat_map(|batch| batch.events));
             match page.next {
                 _ if page.again => {}
-                None => return actors,
+                None => return events,
                 next => query.from = next,
             }
         }
     }
 
+    /// Asks all cores for checkpoints.
+    pub fn checkpoint(&self) {
+        self.cores.iter().for_each(Core::checkpoint);
+    }
+
+    /// Ends all sessions where they stand.
+    pub fn end_tasks(&self) {
+        self.tasks.clear();
+    }
+
+    /// Lets the cores stop in good order, for so many steps.
+    pub fn wind_down(&mut self, steps: u64) {
+        for step in 0..steps {
+            if step == steps / 4 {
+                self.cores.iter_mut().for_each(Core::stop_accepting);
+            }
+            self.step();
+        }
+    }
+
     /// One turn of some core or of some task.
-    fn step(&mut self) {
+    pub fn step(&mut self) {
+        self.beside.iter_mut().for_each(|step| step());
         self.time.0.fetch_add(STEP_NS, Ordering::Relaxed);
         let turn = self.random.below(self.cores.len() as u64 + 2) as usize;
         match self.cores.get_mut(turn) {
@@ -318,15 +370,9 @@ impl Server {
     }
 
     /// The plane begins behind what the recovery has concluded.
-    fn begin_events(&mut self, epoch: u32) {
+    pub fn begin_events(&mut self) {
         let ends = self.event_ends.take().expect("it begins once");
-        let config = EventLogConfig {
-            data_dir: PathBuf::from("/"),
-            database: 0,
-            epoch,
-            log_ends: ends.log_ends.clone(),
-        };
-        self.log_config = Some(config.clone());
+        let config = self.log_config.clone();
         let disk = self.disk.clone();
         let (client, log) = LogClient::beside(Box::new(move || {
             let log = LogReader::open(config.clone(), Box::new(disk.io()))?;

@@ -9,6 +9,7 @@
 //! | `transactions` | the same of transactions, constraints and changes of tables |
 //! | `models` | the same of transactions that write all data models |
 //! | `crowd` | eight sessions at once, cut at random |
+//! | `cluster` | that crowd on three nodes over a scripted log |
 //! | `streams` | change streams made and dropped, cut at every operation of the disk |
 //! | `disk` | the same script on a disk that fails or is full |
 //! | `churn` | rows that come and go until their ids return, with an index of each kind |
@@ -21,6 +22,7 @@
 //! the runs. The quick level runs a fifth of the crash points. A failure prints the command that replays it.
 
 mod churn;
+mod cluster;
 mod columnar;
 mod crowd;
 mod disk;

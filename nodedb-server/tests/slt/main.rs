@@ -47,6 +47,13 @@ fn run_files(files: &[PathBuf], cores: u16, protocol: Protocol, known: &Known) -
         let mut channel = channel::open(protocol, node.pg, node.http);
         channel.drop_all();
         run::file(file, &mut channel, cores, known, &mut report);
+        if node::is_follower() {
+            let differences = channel::open(protocol, node.pg, node.http).run("CHECK CLUSTER");
+            assert!(
+                differences.is_ok_and(|rows| rows.is_empty()),
+                "the replicas differ after {file:?}"
+            );
+        }
     }
     report
 }

@@ -1,16 +1,33 @@
 //! A node inside the test's own process, on free ports and a folder of its own.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use nodedb_server::{Config, Node};
+use nodedb_server::{Config, Node, cluster};
 
 pub struct Served {
     pub pg: SocketAddr,
     pub http: SocketAddr,
-    node: Option<Node>,
+    /// Clients connect to the last one.
+    nodes: Vec<Node>,
     folder: PathBuf,
+}
+
+fn open(data_dir: &Path, cores: u16, more: &[(&str, &str)]) -> Node {
+    let (data_dir, cores) = (data_dir.display().to_string(), cores.to_string());
+    let settings = [("data_dir", &*data_dir), ("shards", "4"), ("cores", &cores)];
+    let ports = ["pg_port", "http_port", "native_port", "cluster_port"].map(|port| (port, "0"));
+    let flags = settings.iter().chain(&ports).chain(more);
+    let flags = flags.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    let config = Config::load(None, std::iter::empty(), flags)
+        .unwrap_or_else(|e| panic!("the settings are right: {e}"));
+    Node::open(&config).unwrap_or_else(|e| panic!("a node opens: {e}"))
+}
+
+/// Whether the tests run through a follower of a cluster, as `NODEDB_TEST_FOLLOWER` asks.
+pub fn is_follower() -> bool {
+    std::env::var_os("NODEDB_TEST_FOLLOWER").is_some()
 }
 
 impl Served {
@@ -20,23 +37,18 @@ impl Served {
         let folder = std::env::temp_dir().join(format!("ndb-slt-{}-{number}", std::process::id()));
         // Left behind by a process of the same number, if at all.
         let _ = std::fs::remove_dir_all(&folder);
-        let settings = [
-            ("data_dir", folder.display().to_string()),
-            ("shards", "4".to_owned()),
-            ("cores", cores.to_string()),
-            ("pg_port", "0".to_owned()),
-            ("http_port", "0".to_owned()),
-            ("native_port", "0".to_owned()),
-        ];
-        let flags = settings.map(|(name, value)| (name.to_owned(), value));
-        let config = Config::load(None, std::iter::empty(), flags.into_iter())
-            .unwrap_or_else(|e| panic!("the settings are right: {e}"));
-        let node = Node::open(&config).unwrap_or_else(|e| panic!("a node opens: {e}"));
-        let addresses = node.addresses();
+        let first = folder.join("first");
+        let token = is_follower().then(|| cluster::init(&first, Some(4)).expect("a cluster"));
+        let mut nodes = vec![open(&first, cores, &[])];
+        if let (Some(token), Some((_, leader))) = (&token, nodes[0].membership()) {
+            let join = [("join", leader), ("join_token", token)];
+            nodes.push(open(&folder.join("second"), 3, &join));
+        }
+        let addresses = nodes[nodes.len() - 1].addresses();
         Served {
             pg: addresses.pg,
             http: addresses.http,
-            node: Some(node),
+            nodes,
             folder,
         }
     }
@@ -44,7 +56,7 @@ impl Served {
 
 impl Drop for Served {
     fn drop(&mut self) {
-        drop(self.node.take());
+        self.nodes.clear();
         let _ = std::fs::remove_dir_all(&self.folder);
     }
 }

@@ -20,6 +20,7 @@ pub enum Maintenance {
     /// `CHECK COLLECTION name`.
     Check(ObjectName),
     CheckAudit,
+    CheckCluster,
     Checkpoint,
     Describe(ObjectName),
     ShowJobs,
@@ -68,6 +69,9 @@ pub(super) fn check(parser: &mut Parser) -> ParseResult<Statement> {
     if parser.eat("check audit") {
         return Ok(Maintenance::CheckAudit.into());
     }
+    if parser.eat("check cluster") {
+        return Ok(Maintenance::CheckCluster.into());
+    }
     if !parser.eat("check table") {
         parser.need("check collection")?;
     }
@@ -106,6 +110,7 @@ impl Print for Maintenance {
             Maintenance::Check(table) => out.put(("CHECK COLLECTION ", table)),
             Maintenance::Checkpoint => out.put("CHECKPOINT"),
             Maintenance::CheckAudit => out.put("CHECK AUDIT"),
+            Maintenance::CheckCluster => out.put("CHECK CLUSTER"),
             Maintenance::Describe(table) => out.put(("DESCRIBE TABLE ", table)),
             Maintenance::ShowJobs => out.put("SHOW JOBS"),
             Maintenance::ShowCollections => out.put("SHOW COLLECTIONS"),

@@ -197,6 +197,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("backup", maintenance::backup, "BACKUP", Superuser, "Writes a backup to a directory of the server."),
     row("checkpoint", maintenance::checkpoint, "CHECKPOINT", Superuser, "Writes a checkpoint of every shard, so that the next start replays little."),
     row("check audit", maintenance::check, "CHECK AUDIT", Superuser, "Verifies the hash chain of the audit log."),
+    row("check cluster", maintenance::check, "CHECK CLUSTER", Superuser, "Compares the rows of all nodes of a cluster."),
     row("check", maintenance::check, "CHECK", Inspection, "Compares the indexes of a table with its rows."),
     row("describe", maintenance::describe, "DESCRIBE", Inspection, "Lists the columns of a table, or the fields of its documents."),
     row("desc", maintenance::describe, "DESCRIBE", Inspection, "The same as `DESCRIBE`."),

@@ -18,6 +18,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("nodedb-bridge", &["nodedb-types"]),
     ("nodedb-data", &["nodedb-types", "nodedb-bridge"]),
     ("nodedb-event", &["nodedb-types", "nodedb-bridge"]),
+    ("nodedb-cluster", &["nodedb-types", "nodedb-bridge"]),
     ("nodedb-sql", &["nodedb-types"]),
     (
         "nodedb-query",
@@ -50,6 +51,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "nodedb-bridge",
             "nodedb-data",
             "nodedb-event",
+            "nodedb-cluster",
             "nodedb-query",
             "nodedb-control",
             "nodedb-protocol",
@@ -71,6 +73,7 @@ const TESTING: &str = "nodedb-testing";
 /// Foreign crates (by prefix of the name) that only the listed crates may name.
 const NAMED_ONLY_BY: &[(&str, &[&str])] = &[
     ("datafusion", &["nodedb-query"]),
+    ("openraft", &["nodedb-cluster"]),
     ("anyhow", &["nodedb-cli", "xtask"]),
     ("parquet", &["nodedb-cli"]),
 ];

@@ -20,6 +20,7 @@ const PLACES: &[&str] = &[
     // Tokio watches that eventfd, and a test of threads polls it.
     "nodedb-control/src/worker/pump.rs",
     "nodedb-event/src/watch.rs",
+    "nodedb-cluster/src/watch.rs",
     "nodedb-data/src/core/tests/threads.rs",
 ];
 

@@ -84,6 +84,10 @@ impl State {
             let Err(failure) = result else {
                 return Ok(());
             };
+            // The tenure is over, and the next leader logs the outcome.
+            if self.replication.is_some() {
+                return Err(failure);
+            }
             // Without a record it is aborted as well.
             if outcome == Outcome::Aborted || failure.code() != SqlState::DiskFull {
                 return self.finish_unlogged(transaction, outcome).await;
@@ -91,6 +95,14 @@ impl State {
             self.timers
                 .until(Some(self.timers.now_ns() + RETRY_NS))
                 .await;
+        }
+    }
+
+    /// Logs the abort of a transaction that has not voted, if it has Prepare records.
+    pub(super) async fn abort_logged(&self, transaction: &Rc<Transaction>) {
+        if transaction.first_frame().is_some() {
+            // It fails only when the tenure is over.
+            let _ = self.log_outcome(transaction, Outcome::Aborted).await;
         }
     }
 

@@ -108,9 +108,7 @@ impl State {
     pub async fn read_back(&self, transaction: &Transaction) -> Result<Vec<Part>> {
         let dir = self.config.data_dir.join("wal");
         let prepared = transaction.prepared_at.borrow().clone();
-        let frames = prepared
-            .iter()
-            .flat_map(|p| p.frames.iter().map(|at| (p.chain, *at)));
+        let frames = prepared.iter().flat_map(|p| p.frames.iter().copied());
         let frames: BTreeSet<_> = frames.collect();
         let mut parts: BTreeMap<(ShardId, CollectionId), Part> = BTreeMap::new();
         for (id, at) in frames {

@@ -14,44 +14,47 @@ pub struct PreparedAt {
     pub shard: ShardId,
     /// Of the last Prepare record.
     pub lsn: Lsn,
-    pub chain: ChainId,
-    /// Of each frame with a Prepare record, in log order.
-    pub frames: Vec<Position>,
+    /// Each frame with a Prepare record, in log order. On a follower that was restarted they span several chains.
+    pub frames: Vec<(ChainId, Position)>,
 }
 
 impl PreparedAt {
-    /// The payload of an outcome: LSN (8), epoch (4) and core (2) of the chain, number of frames
-    /// (2), position of each (8).
+    /// The payload of an outcome. For each chain: the LSN (8), epoch (4) and core (2) of the chain, number of frames
+    /// (2), position of each (8). Without frames it is the LSN alone.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let count =
-            u16::try_from(self.frames.len()).expect("a statement takes some hundred frames");
-        out.extend_from_slice(&self.lsn.0.to_le_bytes());
-        out.extend_from_slice(&self.chain.epoch.to_le_bytes());
-        out.extend_from_slice(&self.chain.core.0.to_le_bytes());
-        out.extend_from_slice(&count.to_le_bytes());
-        for frame in &self.frames {
-            out.extend_from_slice(&frame.to_bits().to_le_bytes());
+        if self.frames.is_empty() {
+            out.extend_from_slice(&self.lsn.0.to_le_bytes());
+        }
+        for frames in self.frames.chunk_by(|a, b| a.0 == b.0) {
+            let count = u16::try_from(frames.len()).expect("a statement takes some hundred frames");
+            let (chain, _) = frames[0];
+            out.extend_from_slice(&self.lsn.0.to_le_bytes());
+            out.extend_from_slice(&chain.epoch.to_le_bytes());
+            out.extend_from_slice(&chain.core.0.to_le_bytes());
+            out.extend_from_slice(&count.to_le_bytes());
+            for (_, frame) in frames {
+                out.extend_from_slice(&frame.to_bits().to_le_bytes());
+            }
         }
     }
 
-    /// Reads the payload of an outcome in `shard`.
+    /// Reads the payload of a Decided record in `shard`.
     pub fn decode(shard: ShardId, payload: &[u8]) -> Result<PreparedAt> {
         let fields = &mut Fields::new(payload);
-        let lsn = Lsn(fields.u64()?);
-        let chain = ChainId {
-            epoch: fields.u32()?,
-            core: CoreId(fields.u16()?),
-        };
-        let count = fields.u16()?;
-        let frames = (0..count).map(|_| Ok(Position::from_bits(fields.u64()?)));
-        let frames = frames.collect::<Result<_>>()?;
-        fields.end()?;
-        Ok(PreparedAt {
-            shard,
-            lsn,
-            chain,
-            frames,
-        })
+        let mut frames = Vec::new();
+        loop {
+            let lsn = Lsn(fields.u64()?);
+            let chain = ChainId {
+                epoch: fields.u32()?,
+                core: CoreId(fields.u16()?),
+            };
+            for _ in 0..fields.u16()? {
+                frames.push((chain, Position::from_bits(fields.u64()?)));
+            }
+            if fields.end().is_ok() {
+                return Ok(PreparedAt { shard, lsn, frames });
+            }
+        }
     }
 
     /// Notes another Prepare record.
@@ -59,15 +62,14 @@ impl PreparedAt {
         match all.iter_mut().find(|p| p.shard == shard) {
             Some(known) => {
                 known.lsn = lsn;
-                if known.frames.last() != Some(&at) {
-                    known.frames.push(at);
+                if known.frames.last() != Some(&(chain, at)) {
+                    known.frames.push((chain, at));
                 }
             }
             None => all.push(PreparedAt {
                 shard,
                 lsn,
-                chain,
-                frames: vec![at],
+                frames: vec![(chain, at)],
             }),
         }
     }

@@ -1,0 +1,219 @@
+//! What crosses between the cores and the Raft thread of a cluster node.
+//!
+//! Each core has a ring to that thread and one from it. On the leader, a core sends the records of each append and
+//! hears when they are committed. On a follower, every core gets the records of each committed entry and picks those
+//! of its shards. Either way a core's WAL holds only committed records (R1).
+//!
+//! The rings live as long as the cores, and serve at most one *tenure*: the time for which this node leads.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bytes::Bytes;
+use nodedb_types::limits::REPLICA_RING;
+use nodedb_types::{CollectionId, CommitTs, Lsn, ShardId};
+
+use crate::clock::TimeSource;
+use crate::event::LowMark;
+use crate::wake::Wake;
+
+/// From the Raft thread to a core, in the order of the Raft log. `index` is the entry's.
+#[derive(Clone, Debug)]
+pub enum Delivery {
+    /// Committed WAL records of any shards, one after the other. After a restart, some are in the WAL already.
+    Records { index: u64, records: Bytes },
+    /// This node's tenure begins. All earlier entries were delivered.
+    Promote,
+    /// The core's oldest `appends` proposals are committed.
+    Committed { index: u64, appends: u32 },
+    /// Asks for the digests of all rows at this entry.
+    Check { index: u64 },
+}
+
+/// From a core to the Raft thread.
+#[derive(Debug)]
+pub enum FromCore {
+    /// The records of one append. They are committed together or not at all.
+    Proposal(Bytes),
+    /// The answer to [`Delivery::Check`].
+    Digests { index: u64, tables: Vec<Digest> },
+}
+
+/// Summarizes the rows of one collection in one shard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Digest {
+    pub shard: ShardId,
+    pub collection: CollectionId,
+    /// Of the shard's last record.
+    pub lsn: Lsn,
+    pub rows: u64,
+    /// The sum of a hash of each row's id, key and values.
+    pub hash: u64,
+}
+
+/// What one core publishes. Only that core writes it.
+#[derive(Debug)]
+pub struct CoreProgress {
+    /// The last delivered entry that is durable in the core's WAL and applied.
+    pub applied: AtomicU64,
+    /// The first entry that must be delivered again after a restart although it is applied, or `u64::MAX`. It has the
+    /// decision of a transaction whose outcome the core has not logged. It is stored before `applied`.
+    pub needed_from: AtomicU64,
+    /// When the flush in flight began, in monotonic nanoseconds; 0 without one.
+    pub flushing_since_ns: AtomicU64,
+    pub is_disk_full: AtomicBool,
+    /// The core has resolved what earlier tenures left open, and takes writes.
+    pub is_promoted: AtomicBool,
+}
+
+/// System collections whose changes a follower notes.
+const NOTED_COLLECTIONS: usize = 64;
+
+/// Shared by the cores, the listeners and the Raft thread.
+pub struct Replica {
+    pub cores: Box<[CoreProgress]>,
+    time: Arc<dyn TimeSource>,
+    /// No other node can lead before this time, in monotonic nanoseconds.
+    lease_until_ns: AtomicU64,
+    is_over: AtomicBool,
+    /// By system collection: the newest commit that a follower has applied to it.
+    changed: [AtomicU64; NOTED_COLLECTIONS],
+}
+
+impl Replica {
+    /// Whether this node leads now. A request may be served if this holds at any moment after it arrived (R4).
+    pub fn holds_lease(&self) -> bool {
+        self.time.monotonic_ns() < self.lease_until_ns.load(Ordering::SeqCst) && !self.is_over()
+    }
+
+    pub fn extend_lease(&self, until_ns: u64) {
+        self.lease_until_ns.fetch_max(until_ns, Ordering::SeqCst);
+    }
+
+    /// Whether the tenure has ended. The outcome of every proposal that was not reported as committed is unknown.
+    pub fn is_over(&self) -> bool {
+        self.is_over.load(Ordering::SeqCst)
+    }
+
+    /// Ends the tenure without waking the cores. [`RaftEnds::end_tenure`] must follow.
+    pub fn end(&self) {
+        self.is_over.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether all cores take writes.
+    pub fn is_promoted(&self) -> bool {
+        let is_promoted = |core: &CoreProgress| core.is_promoted.load(Ordering::SeqCst);
+        self.cores.iter().all(is_promoted)
+    }
+
+    /// A follower has applied a commit to a collection.
+    pub fn note_changed(&self, collection: CollectionId, commit_ts: CommitTs) {
+        if let Some(changed) = self.changed.get(collection.0 as usize) {
+            changed.fetch_max(commit_ts.0, Ordering::SeqCst);
+        }
+    }
+
+    /// The newest commit that this follower has applied to a system collection since its cores started.
+    pub fn changed(&self, collection: CollectionId) -> CommitTs {
+        CommitTs(self.changed[collection.0 as usize].load(Ordering::SeqCst))
+    }
+}
+
+/// What a core holds.
+pub struct ReplicaEnds {
+    pub deliveries: rtrb::Consumer<Delivery>,
+    pub proposals: rtrb::Producer<FromCore>,
+    /// Wakes the Raft thread.
+    pub wake: Arc<Wake>,
+    pub replica: Arc<Replica>,
+}
+
+/// What the Raft thread holds. The vectors are by core.
+pub struct RaftEnds {
+    pub deliveries: Vec<rtrb::Producer<Delivery>>,
+    pub proposals: Vec<rtrb::Consumer<FromCore>>,
+    pub core_wakes: Vec<Arc<Wake>>,
+    pub low: Vec<Arc<LowMark>>,
+    pub wake: Arc<Wake>,
+    pub replica: Arc<Replica>,
+}
+
+impl RaftEnds {
+    /// Ends the tenure for good. Listeners stop answering, and cores fail the writes that they have proposed.
+    pub fn end_tenure(&self) {
+        self.replica.end();
+        self.core_wakes.iter().for_each(|wake| wake.force());
+    }
+}
+
+/// Adds the rings of a cluster node to the ends of its cores. Fails when the process is out of file descriptors.
+pub fn wire(
+    cores: &mut [crate::wiring::CoreEnds],
+    time: Arc<dyn TimeSource>,
+) -> io::Result<RaftEnds> {
+    let progress = |_| CoreProgress {
+        applied: AtomicU64::new(0),
+        needed_from: AtomicU64::new(u64::MAX),
+        flushing_since_ns: AtomicU64::new(0),
+        is_disk_full: AtomicBool::new(false),
+        is_promoted: AtomicBool::new(false),
+    };
+    let mut ends = RaftEnds {
+        deliveries: Vec::new(),
+        proposals: Vec::new(),
+        core_wakes: cores.iter().map(|core| core.wake.clone()).collect(),
+        low: cores.iter().map(|core| core.low.clone()).collect(),
+        wake: Wake::new()?,
+        replica: Arc::new(Replica {
+            cores: (0..cores.len()).map(progress).collect(),
+            time,
+            lease_until_ns: AtomicU64::new(0),
+            is_over: AtomicBool::new(false),
+            changed: std::array::from_fn(|_| AtomicU64::new(0)),
+        }),
+    };
+    for core in cores {
+        let (to_core, deliveries) = rtrb::RingBuffer::new(REPLICA_RING);
+        let (proposals, from_core) = rtrb::RingBuffer::new(REPLICA_RING);
+        ends.deliveries.push(to_core);
+        ends.proposals.push(from_core);
+        core.replica = Some(ReplicaEnds {
+            deliveries,
+            proposals,
+            wake: ends.wake.clone(),
+            replica: ends.replica.clone(),
+        });
+    }
+    Ok(ends)
+}
+
+/// A node of a cluster, as this node knows it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct NodeInfo {
+    pub id: u64,
+    /// `leader`, `follower` or `learner`.
+    pub role: &'static str,
+    /// Where the other nodes reach it.
+    pub peer: String,
+    /// Where clients reach it. `None` until it has answered.
+    pub pg: Option<String>,
+    pub http: Option<String>,
+    pub native: Option<String>,
+    /// Committed entries of the Raft log that it had not applied when it last answered.
+    pub lag_entries: Option<u64>,
+    /// The same in seconds of the leader's clock.
+    pub lag_seconds: Option<f64>,
+    /// Why it cannot lead, or that it does not answer.
+    pub problem: Option<String>,
+    pub version: Option<String>,
+}
+
+/// A collection whose rows in one shard are not the same on a node as on the leader.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Difference {
+    pub node: u64,
+    /// `None` if the node could not be compared.
+    pub place: Option<(CollectionId, ShardId)>,
+    pub problem: String,
+}

@@ -1,0 +1,107 @@
+//! `ndb cluster`: creates a cluster, shows it, and changes its members.
+
+pub mod local;
+
+use std::io::Write;
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::{Args, Subcommand};
+use comfy_table::{Table, presets};
+use nodedb_server::cluster::{self, NodeInfo};
+use nodedb_server::log;
+
+#[derive(Args)]
+pub struct Cluster {
+    /// The data directory of a node. Reading it is the right to manage the cluster
+    #[arg(long, global = true, value_name = "DIR", default_value = crate::DATA_DIR, env = "NODEDB_DATA_DIR")]
+    data_dir: PathBuf,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Subcommand)]
+enum Action {
+    /// Run a cluster on this machine, one process per node
+    Local(local::Options),
+    /// Make a stopped or new data directory the first node of a cluster, and print the join token
+    Init {
+        /// Shards of a new data directory
+        #[arg(long)]
+        shards: Option<u16>,
+    },
+    /// Print the join token
+    Token,
+    /// Show the nodes, as the running node of this data directory knows them
+    Status,
+    /// Remove a node for good
+    Remove {
+        /// Its number
+        node: u64,
+    },
+    /// Let another node lead
+    Transfer {
+        /// Its number; without one, the most suitable
+        node: Option<u64>,
+    },
+    /// After a majority is lost for good: make this stopped node the only one of a new cluster
+    Recover {
+        /// Accept that commits which only the lost nodes had are lost
+        #[arg(long, required = true)]
+        accept_data_loss: bool,
+    },
+}
+
+pub fn run(arguments: Cluster) -> Result<()> {
+    log::start(&log::LogConfig {
+        level: log::LevelFilter::WARN,
+        ..log::LogConfig::default()
+    })?;
+    let (dir, mut out) = (&arguments.data_dir, std::io::stdout());
+    match arguments.action {
+        Action::Local(options) => local::run(&options)?,
+        Action::Init { shards } => print_token(&cluster::init(dir, shards)?)?,
+        Action::Token => writeln!(out, "{}", cluster::token(dir)?)?,
+        Action::Status => writeln!(out, "{}", table(cluster::status(dir)?).trim_fmt())?,
+        Action::Remove { node } => {
+            cluster::remove(dir, node)?;
+            writeln!(out, "node {node} is removed")?;
+        }
+        Action::Transfer { node } => writeln!(out, "node {} leads", cluster::transfer(dir, node)?)?,
+        Action::Recover { .. } => print_token(&cluster::recover(dir)?)?,
+    }
+    Ok(())
+}
+
+/// The standard output has only the token, for scripts.
+fn print_token(token: &str) -> Result<()> {
+    writeln!(std::io::stdout(), "{token}")?;
+    writeln!(
+        std::io::stderr(),
+        "This is the join token. Keep it secret: a node that joins gets all data.\n\
+         Start this node with ndb serve, and each new one with ndb serve --join ADDRESS:6434 --join-token TOKEN."
+    )?;
+    Ok(())
+}
+
+fn table(nodes: Vec<NodeInfo>) -> Table {
+    let mut table = Table::new();
+    table.load_preset(presets::NOTHING);
+    table.set_header([
+        "id", "role", "pg", "http", "native", "peer", "lag", "version", "problem",
+    ]);
+    for node in nodes {
+        table.add_row([
+            node.id.to_string(),
+            node.role.to_owned(),
+            node.pg.unwrap_or_default(),
+            node.http.unwrap_or_default(),
+            node.native.unwrap_or_default(),
+            node.peer,
+            (node.lag_seconds).map_or(String::new(), |lag| format!("{lag:.3} s")),
+            node.version.unwrap_or_default(),
+            node.problem.unwrap_or_default(),
+        ]);
+    }
+    table
+}

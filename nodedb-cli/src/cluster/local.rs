@@ -1,0 +1,199 @@
+//! `ndb cluster local`: a cluster on this machine, for trying and testing.
+//!
+//! Each node is a process of `ndb serve`, with the folder `nodeN` and the log `nodeN.log`.
+
+use std::fs::{self, OpenOptions};
+use std::io::{BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use nodedb_server::cluster;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// How long the nodes may take to elect a leader and to catch up with it.
+const START_MAX: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(50);
+
+#[derive(Args)]
+pub struct Options {
+    /// Nodes to run
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
+    pub nodes: u8,
+    /// Folder for their data and logs; a cluster that is there is started again
+    #[arg(long, value_name = "DIR", default_value = "ndb-cluster")]
+    pub dir: PathBuf,
+    /// More arguments of ndb serve for each node, after --
+    #[arg(last = true)]
+    pub serve: Vec<String>,
+}
+
+/// A node's process. Dropping it stops the node.
+pub struct Process {
+    pub data_dir: PathBuf,
+    /// The line in which it has named its addresses.
+    ready: String,
+    child: Child,
+}
+
+impl Process {
+    /// `join` has the address of another node and the token.
+    fn start(options: &Options, number: u8, join: Option<[&str; 2]>) -> Result<Process> {
+        let data_dir = folder(&options.dir, number);
+        let log = data_dir.with_extension("log");
+        let mut command = Command::new(std::env::current_exe()?);
+        command.arg("serve").arg("--data-dir").arg(&data_dir);
+        for port in [
+            "--pg-port",
+            "--http-port",
+            "--native-port",
+            "--cluster-port",
+        ] {
+            command.args([port, "0"]);
+        }
+        if let Some([address, token]) = join {
+            // Other users can read a process's arguments.
+            command
+                .args(["--join", address])
+                .env("NODEDB_JOIN_TOKEN", token);
+        }
+        let errors = OpenOptions::new().create(true).append(true).open(&log)?;
+        command
+            .args(&options.serve)
+            .stdin(Stdio::null())
+            .stderr(errors);
+        let mut child = command.stdout(Stdio::piped()).spawn()?;
+        let mut ready = String::new();
+        BufReader::new(child.stdout.take().context("no output")?).read_line(&mut ready)?;
+        if ready.is_empty() {
+            child.wait()?;
+            let said = fs::read_to_string(&log).unwrap_or_default();
+            let why = said.rsplit_once("ndb: ").map_or(&*said, |(_, why)| why);
+            bail!("node {number} has not started: {}", why.trim_end());
+        }
+        Ok(Process {
+            data_dir,
+            ready,
+            child,
+        })
+    }
+
+    /// A value of its first line, such as that of `pg`.
+    pub fn get(&self, name: &str) -> &str {
+        let mut pairs = self
+            .ready
+            .split_whitespace()
+            .filter_map(|pair| pair.split_once('='));
+        pairs
+            .find(|(known, _)| *known == name)
+            .map_or("", |(_, value)| value)
+    }
+
+    /// Ends it as a crash would.
+    pub fn kill(&mut self) -> Result<()> {
+        self.child.kill()?;
+        self.child.wait()?;
+        Ok(())
+    }
+
+    fn terminate(&mut self) {
+        if let Ok(None) = self.child.try_wait() {
+            nodedb_server::cluster::terminate(&self.child);
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.terminate();
+        // Its log says how it has ended.
+        let _ = self.child.wait();
+    }
+}
+
+fn folder(dir: &Path, number: u8) -> PathBuf {
+    dir.join(format!("node{number}"))
+}
+
+/// Starts the nodes, and waits until they have a leader and all of them vote.
+pub fn start(options: &Options) -> Result<Vec<Process>> {
+    fs::create_dir_all(&options.dir)
+        .with_context(|| format!("cannot create {}", options.dir.display()))?;
+    let first = folder(&options.dir, 1);
+    let is_member = |number: &u8| cluster::is_member(&folder(&options.dir, *number));
+    if !(1..=9).any(|number| is_member(&number)) {
+        cluster::init(&first, None)?;
+    }
+    // The nodes that exist come first, because a new one needs their majority.
+    let members = (1..=9).filter(is_member);
+    let mut nodes: Vec<Process> = members
+        .map(|n| Process::start(options, n, None))
+        .collect::<Result<_>>()?;
+    let (address, token) = (
+        nodes[0].get("peer").to_owned(),
+        cluster::token(&nodes[0].data_dir)?,
+    );
+    for number in (1..=options.nodes).filter(|number| !is_member(number)) {
+        nodes.push(Process::start(options, number, Some([&address, &token]))?);
+    }
+    let began = Instant::now();
+    for node in &nodes {
+        while !is_settled(&cluster::status(&node.data_dir)?, &nodes) {
+            if began.elapsed() > START_MAX {
+                bail!(
+                    "the cluster has no leader; see the logs in {}",
+                    options.dir.display()
+                );
+            }
+            // reason: an election takes a while.
+            std::thread::sleep(POLL);
+        }
+    }
+    Ok(nodes)
+}
+
+fn is_settled(known: &[cluster::NodeInfo], nodes: &[Process]) -> bool {
+    let is_voter = |node: &Process| {
+        let mut healthy = known
+            .iter()
+            .filter(|n| n.role != "learner" && n.problem.is_none());
+        healthy.any(|n| n.id.to_string() == node.get("node"))
+    };
+    known.iter().any(|node| node.role == "leader") && nodes.iter().all(is_voter)
+}
+
+/// Runs until SIGINT or SIGTERM, or until no node is left.
+pub fn run(options: &Options) -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(async {
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut exits = signal(SignalKind::child())?;
+        let mut nodes = start(options)?;
+        let mut out = std::io::stdout();
+        for node in &nodes {
+            let is_address = |pair: &&str| pair.contains('=') && !pair.starts_with("node=");
+            let addresses: Vec<&str> = node.ready.split_whitespace().filter(is_address).collect();
+            let (id, pid) = (node.get("node"), node.child.id());
+            writeln!(out, "ready node={id} pid={pid} {}", addresses.join(" "))?;
+        }
+        while !nodes.is_empty() {
+            tokio::select! {
+                _ = interrupt.recv() => break,
+                _ = terminate.recv() => break,
+                _ = exits.recv() => nodes.retain_mut(|node| {
+                    let Ok(Some(status)) = node.child.try_wait() else { return true };
+                    // The other nodes go on whether or not anybody reads this.
+                    let _ = writeln!(std::io::stderr(), "node {} has ended: {status}", node.get("node"));
+                    false
+                }),
+            }
+        }
+        nodes.iter_mut().for_each(Process::terminate);
+        Ok(())
+    })
+}

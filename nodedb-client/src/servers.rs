@@ -1,0 +1,61 @@
+//! The servers that a URL names: one, or the nodes of a cluster.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use nodedb_types::{Failure, Result, SqlState};
+
+use crate::address::Address;
+use crate::connection::Connection;
+use crate::target::Target;
+
+/// The time for one node of several. It is longer than a node waits for a leader.
+const ATTEMPT_MAX: Duration = Duration::from_secs(7);
+
+pub(crate) struct Servers {
+    targets: Vec<Target>,
+    /// The one that has answered last. It is tried first.
+    preferred: AtomicUsize,
+}
+
+impl Servers {
+    /// Fails with 22023 for what is not an address, and when the certificates cannot be read.
+    pub(crate) fn new(url: &str) -> Result<Servers> {
+        let targets = Address::parse_all(url)?.into_iter().map(Target::new);
+        Ok(Servers {
+            targets: targets.collect::<Result<_>>()?,
+            preferred: AtomicUsize::new(0),
+        })
+    }
+
+    pub(crate) fn is_cluster(&self) -> bool {
+        self.targets.len() > 1
+    }
+
+    /// Connects to the first server that answers. A refused login is final. Otherwise the last failure is returned.
+    pub(crate) async fn open(&self) -> Result<Connection> {
+        if let [only] = &self.targets[..] {
+            return Connection::open(only).await;
+        }
+        let first = self.preferred.load(Ordering::Relaxed);
+        let mut last = None;
+        for at in (first..self.targets.len()).chain(0..first) {
+            let target = &self.targets[at];
+            // reason: a machine that is gone does not refuse the connection.
+            let opened = tokio::time::timeout(ATTEMPT_MAX, Connection::open(target)).await;
+            let silent = |_| {
+                let message = format!("{} does not answer", target.address);
+                Err(Failure::new(SqlState::IoError, message))
+            };
+            match opened.unwrap_or_else(silent) {
+                Ok(connection) => {
+                    self.preferred.store(at, Ordering::Relaxed);
+                    return Ok(connection);
+                }
+                Err(failure) if failure.sqlstate().starts_with("28") => return Err(failure),
+                Err(failure) => last = Some(failure),
+            }
+        }
+        Err(last.expect("a URL names a server"))
+    }
+}

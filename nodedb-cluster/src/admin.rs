@@ -1,0 +1,271 @@
+//! Creating, joining and changing a cluster. These functions block.
+//!
+//! [`init`], [`join`] and [`recover`] change a data directory, whose lock the caller holds. The others ask the node
+//! that has the directory open, and prove their right with its certificate.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use nodedb_bridge::replica::NodeInfo;
+use nodedb_types::{Failure, Result, SqlState};
+use openraft::{BasicNode, EntryPayload, Membership};
+
+use crate::FOLDER;
+use crate::identity::{self, Identity, Token, read_file, server_name};
+use crate::log::{self, RaftLog};
+use crate::node::{describe, failure, open_log};
+use crate::types::{Entry, LeaderId, LogId, Members, NodeId, Position, Vote};
+use crate::wire::{self, GREETING_BYTES_MAX, Hello, Purpose, Request, Response, within};
+
+/// Where the running node listens for other nodes.
+pub(crate) const ADDRESS_FILE: &str = "address";
+/// How long a request waits for a leader.
+const PATIENCE: Duration = Duration::from_secs(15);
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Whether a data directory belongs to a cluster.
+pub fn is_member(data_dir: &Path) -> bool {
+    data_dir.join(FOLDER).join(identity::FILE).exists()
+}
+
+fn refused(message: impl Into<String>) -> Failure {
+    Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+}
+
+fn identity(data_dir: &Path) -> Result<Identity> {
+    if !is_member(data_dir) {
+        let message = format!("{} belongs to no cluster", data_dir.display());
+        return Err(refused(message).with_hint("Give the node's folder with --data-dir."));
+    }
+    Identity::read(&data_dir.join(FOLDER)).map_err(|error| failure(&error))
+}
+
+/// The token with which a node joins the cluster of this data directory.
+pub fn token(data_dir: &Path) -> Result<String> {
+    Ok(identity(data_dir)?.token())
+}
+
+/// The number of the node that this data directory is.
+pub fn node_id(data_dir: &Path) -> Result<NodeId> {
+    Ok(identity(data_dir)?.node)
+}
+
+/// The port at which the node last listened for other nodes.
+pub fn last_port(data_dir: &Path) -> Option<u16> {
+    let address: String = read_file(&data_dir.join(FOLDER).join(ADDRESS_FILE)).ok()?;
+    address.rsplit_once(':')?.1.parse().ok()
+}
+
+/// Replaces what an interrupted attempt has left. The identity is written last.
+fn new_folder(data_dir: &Path) -> io::Result<std::path::PathBuf> {
+    let dir = data_dir.join(FOLDER);
+    if dir.try_exists()? {
+        fs::remove_dir_all(&dir)?;
+    }
+    fs::create_dir(&dir)?;
+    File::open(data_dir)?.sync_all()?;
+    Ok(dir)
+}
+
+/// A cluster of one node. It logs its address when it leads.
+fn alone(node: NodeId) -> Membership<NodeId, BasicNode> {
+    let nodes = BTreeMap::from([(node, BasicNode::default())]);
+    Membership::new(vec![BTreeSet::from([node])], nodes).expect("the voter is a node")
+}
+
+/// Makes a data directory node 1 of a new cluster, and gives the join token. Fails with 55000 for a member.
+pub fn init(data_dir: &Path) -> Result<String> {
+    if is_member(data_dir) {
+        let message = format!("{} belongs to a cluster already", data_dir.display());
+        return Err(refused(message).with_hint("ndb cluster token prints its join token."));
+    }
+    let create = || {
+        let dir = new_folder(data_dir)?;
+        let log = RaftLog::open(&dir)?;
+        // The data is the snapshot at entry 1. That entry is in no log, so every other node begins with a snapshot.
+        let leader = LeaderId {
+            term: 1,
+            node_id: 1,
+        };
+        let log_id = Some(LogId::new(leader, 1));
+        let saved = Position {
+            log_id,
+            members: Arc::new(Members::new(log_id, alone(1))),
+            last_node: 1,
+            ..Position::default()
+        };
+        let (vote, purged) = (Some(Vote::new(1, 1)), log_id);
+        let first = log::Marks {
+            vote,
+            purged,
+            saved,
+        };
+        log.change_marks(|marks| *marks = first).block()?;
+        log.close();
+        let identity = Identity::create(1)?;
+        identity.write(&dir).map(|()| identity.token())
+    };
+    create().map_err(|error| failure(&error))
+}
+
+/// Makes a node whose cluster has lost its majority the only node of a new one, and gives the new join token. All
+/// entries of its log count as committed. The old nodes cannot reach it any more.
+pub fn recover(data_dir: &Path) -> Result<String> {
+    let node = identity(data_dir)?.node;
+    let log = open_log(data_dir).map_err(|error| failure(&error))?;
+    let marks = log.marks();
+    let Some(last) = log.last_log_id().max(marks.saved.log_id) else {
+        return Err(refused("this node has not received any data"));
+    };
+    let rewrite = || {
+        // The identity comes first. Else the old nodes could take the new entry from a node that was interrupted.
+        let identity = Identity::create(node)?;
+        identity.write(&data_dir.join(FOLDER))?;
+        let term = marks.vote.map_or(0, |vote| vote.leader_id.term);
+        let vote = Vote::new(term.max(last.leader_id.term) + 1, node);
+        let is_behind = log.last_log_id() < Some(last);
+        log.change_marks(|marks| {
+            marks.vote = Some(vote);
+            marks.purged = if is_behind { Some(last) } else { marks.purged };
+        });
+        let entry = Entry {
+            log_id: LogId::new(vote.leader_id, last.index + 1),
+            payload: EntryPayload::Membership(alone(node)),
+        };
+        let (done, durable) = log::durable();
+        log.add([entry], done);
+        durable.block()?;
+        log.close();
+        Ok(identity.token())
+    };
+    rewrite().map_err(|error| failure(&error))
+}
+
+/// Runs on a thread of its own, because the caller may be inside a runtime.
+fn block_on<T: Send>(work: impl Future<Output = Result<T>> + Send) -> Result<T> {
+    let run = || {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build().map_err(|e| failure(&e))?;
+        runtime.block_on(work)
+    };
+    let ended = std::thread::scope(|scope| scope.spawn(run).join());
+    ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// Asks `first`, and then whom the answers name, until one is final.
+async fn until_answered<F: Future<Output = io::Result<Response>>>(
+    first: (NodeId, String),
+    ask: impl Fn(NodeId, String) -> F,
+) -> Result<Response> {
+    let (began, mut target) = (Instant::now(), first.clone());
+    loop {
+        let (node, address) = std::mem::replace(&mut target, first.clone());
+        let why = match within(PATIENCE, ask(node, address.clone())).await {
+            Ok(Response::Retry(leader)) => {
+                target = leader.unwrap_or(target);
+                "the cluster has no leader".to_owned()
+            }
+            Ok(other @ (Response::Refused(_) | Response::Removed)) => {
+                return Err(refused(other.unexpected().to_string()));
+            }
+            Ok(response) => return Ok(response),
+            Err(error) => format!("cannot reach the node at {address}: {error}"),
+        };
+        if began.elapsed() > PATIENCE {
+            return Err(Failure::new(SqlState::CannotConnectNow, why));
+        }
+        // reason: an election takes a while.
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Makes an empty data directory a new node of the cluster that has a node at `address`. The others reach the new node
+/// at `own_address`. Its data arrives once it runs.
+pub fn join(data_dir: &Path, address: &str, token: &str, own_address: &str) -> Result<()> {
+    let token = Token::parse(token).ok_or_else(|| {
+        Failure::new(SqlState::InvalidParameterValue, "the join token is invalid")
+            .with_hint("ndb cluster token prints it on any node of the cluster.")
+    })?;
+    let token = &token;
+    let ask = |node, address: String| async move {
+        let fetch = async {
+            let mut socket = wire::dial(&address, Purpose::Authority).await?;
+            wire::receive(&mut socket, GREETING_BYTES_MAX).await
+        };
+        // The node that was named as the leader may be gone.
+        let authority: Vec<u8> = within(wire::CONNECT_MAX, fetch).await?;
+        let Some(connector) = token.connector(&authority) else {
+            let why = format!("the join token is not that of the cluster at {address}");
+            return Ok(Response::Refused(why));
+        };
+        let hello = Hello::Join {
+            secret: token.secret,
+            address: own_address.to_owned(),
+        };
+        let name = server_name(token.cluster, node);
+        let mut stream =
+            wire::connect(&connector, &address, name, Purpose::Requests, &hello).await?;
+        wire::receive(&mut stream, GREETING_BYTES_MAX).await
+    };
+    let dir = new_folder(data_dir).map_err(|error| failure(&error))?;
+    match block_on(until_answered((0, address.to_owned()), ask))? {
+        Response::Joined(identity) => identity.write(&dir).map_err(|error| failure(&error)),
+        other => Err(refused(other.unexpected().to_string())),
+    }
+}
+
+fn ask(data_dir: &Path, request: &Request) -> Result<Response> {
+    let identity = &identity(data_dir)?;
+    let connector = &identity.connector().map_err(|error| failure(&error))?;
+    let not_running = |_| refused(format!("the node of {} is not running", data_dir.display()));
+    let address: String =
+        read_file(&data_dir.join(FOLDER).join(ADDRESS_FILE)).map_err(not_running)?;
+    std::net::TcpStream::connect(&address).map_err(not_running)?;
+    let ask = |node, address: String| async move {
+        let hello = Hello::Member {
+            node: identity.node,
+            address: None,
+        };
+        let name = server_name(identity.cluster, node);
+        let mut stream =
+            wire::connect(connector, &address, name, Purpose::Requests, &hello).await?;
+        wire::ask(&mut stream, request).await
+    };
+    block_on(until_answered((identity.node, address), ask))
+}
+
+/// The members, as the node of this data directory knows them. It needs no leader.
+pub fn status(data_dir: &Path) -> Result<Vec<NodeInfo>> {
+    match ask(data_dir, &Request::Nodes)? {
+        Response::Nodes(members) => Ok(describe(members)),
+        other => Err(refused(other.unexpected().to_string())),
+    }
+}
+
+/// Removes a node for good. Fails with 55000 if no majority of the rest is reachable.
+pub fn remove(data_dir: &Path, node: NodeId) -> Result<()> {
+    ask(data_dir, &Request::Remove(node)).map(drop)
+}
+
+/// Moves the lead to a node, or to the most suitable other one. Gives the new leader.
+pub fn transfer(data_dir: &Path, to: Option<NodeId>) -> Result<NodeId> {
+    let leader = || {
+        let leader = status(data_dir)?.into_iter().find(|n| n.role == "leader");
+        Result::Ok(leader.map(|node| node.id))
+    };
+    let (before, began) = (leader()?, Instant::now());
+    ask(data_dir, &Request::Transfer(to))?;
+    while began.elapsed() < PATIENCE {
+        match leader()? {
+            Some(now) if Some(now) == to || to.is_none() && Some(now) != before => return Ok(now),
+            // reason: an election takes a while.
+            _ => std::thread::sleep(PAUSE),
+        }
+    }
+    let message = "the lead was not transferred";
+    Err(Failure::new(SqlState::CannotConnectNow, message))
+}

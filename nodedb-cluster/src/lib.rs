@@ -1,0 +1,38 @@
+//! Replicates a node's WAL records with Raft. Consensus, elections and membership are openraft's.
+//!
+//! One thread runs all of it, and another writes the Raft log. `docs/internals/cluster.md` describes the whole path.
+//!
+//! | module | role |
+//! |---|---|
+//! | [`link`] | turns the cores' records into entries, and committed entries into deliveries |
+//! | `driver` | connects a link to Raft; the lease |
+//! | `log`, `machine` | openraft's storage: the log on disk, and what is applied |
+//! | `identity`, `wire`, `transport`, `serve` | certificates, messages, and both sides of a connection between nodes |
+//! | `snapshot` | copies a data directory to a node that the log cannot bring up to date |
+//! | `monitor` | health, the truncation of the log, and changes of the members |
+//! | [`admin`] | what `ndb cluster` does |
+
+pub mod admin;
+mod check;
+mod driver;
+mod identity;
+pub mod link;
+mod log;
+mod machine;
+mod monitor;
+mod node;
+mod serve;
+mod shared;
+mod snapshot;
+mod transport;
+mod types;
+mod watch;
+mod wire;
+
+pub use node::{Cluster, ClusterConfig, Handle};
+pub use shared::{Event, Host};
+pub use snapshot::{Install, SnapshotFiles};
+pub use wire::ClientAddresses;
+
+/// The folder of a data directory that has the Raft log and the node's identity.
+pub const FOLDER: &str = "raft";

@@ -1,0 +1,454 @@
+//! Connects one set of cores to a replicated log. It has no I/O and no clock of its own, so a simulation can drive it.
+//!
+//! A **tenure** is the time for which one set of cores leads. It begins with an entry and numbers its entries. Raft may
+//! refuse one proposal and accept the next, whose records build on the refused ones. So every node ignores the entries
+//! of an older tenure and those after a gap (R3).
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use nodedb_bridge::clock::Clock;
+use nodedb_bridge::event::LowMark;
+use nodedb_bridge::replica::{Delivery, Digest, FromCore, RaftEnds};
+use nodedb_types::CommitTs;
+use serde::{Deserialize, Serialize};
+
+pub use crate::types::Blob;
+
+/// An entry takes proposals until it has so many bytes.
+const ENTRY_BYTES: usize = 1 << 20;
+/// While an entry is in flight, the next one waits unless it has so many bytes. This is group commit.
+const EAGER_BYTES: usize = 256 << 10;
+const IN_FLIGHT_MAX: usize = 4;
+/// Bytes of entries that a follower has delivered and its cores have not applied.
+const UNAPPLIED_BYTES_MAX: usize = 16 << 20;
+
+/// How far the ceiling of the commit clock is ahead of the wall clock, and when it is renewed, in milliseconds.
+const CEILING_LEAD_MS: u64 = 2_000;
+const CEILING_RENEWAL_MS: u64 = 1_000;
+/// Timestamps that a leader may take beyond its ceiling before an entry raises it.
+const CEILING_MARGIN: u64 = 1 << 23;
+
+/// What an entry of the Raft log says.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Command {
+    /// A tenure begins. Its id is random.
+    Begin { tenure: u64, ceiling: u64 },
+    Step {
+        tenure: u64,
+        /// Counts the tenure's steps from 1.
+        number: u64,
+        /// See [`Clock::set_ceiling`].
+        ceiling: u64,
+        /// Earlier entries have all commits up to this timestamp, with their outcomes.
+        closed: u64,
+        body: Body,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Body {
+    /// WAL records, one after the other. There may be none.
+    Records(Blob),
+    /// Every node computes the digests of its rows.
+    Check,
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}
+
+/// Which entry is expected next.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sequence {
+    tenure: u64,
+    /// Of the last step that counted.
+    number: u64,
+    ceiling: u64,
+}
+
+/// Faults that a link has on purpose, so that the simulation can show that it would notice them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Faults {
+    /// Cores hear of a commit when it is proposed.
+    pub answer_before_quorum: bool,
+    /// Steps count whatever their tenure and number.
+    pub ignore_numbers: bool,
+}
+
+/// The tenure of these cores.
+struct Tenure {
+    id: u64,
+    has_begun: bool,
+    /// Of the last step that was proposed.
+    number: u64,
+    ceiling: u64,
+    /// For each step that is not committed: how many proposals of each core it has.
+    in_flight: VecDeque<Vec<u32>>,
+    gathered: Vec<u8>,
+    gathered_counts: Vec<u32>,
+    wants_check: bool,
+}
+
+/// A delivered entry that some core may not have applied.
+struct Unapplied {
+    index: u64,
+    bytes: usize,
+    closed: CommitTs,
+}
+
+/// The digests of one check, as far as the cores have sent them.
+#[derive(Clone, Debug, Default)]
+pub struct Checked {
+    pub index: u64,
+    pub tables: Vec<Digest>,
+    cores: usize,
+}
+
+/// See the module.
+pub struct Link {
+    ends: RaftEnds,
+    clock: Arc<Clock>,
+    pub faults: Faults,
+    /// [`EAGER_BYTES`], unless a test wants more entries in flight.
+    pub eager_bytes: usize,
+    sequence: Sequence,
+    tenure: Option<Tenure>,
+    /// The last entry that was fed.
+    fed: u64,
+    /// By core: the last entry that was delivered to it.
+    delivered: Vec<u64>,
+    unapplied: VecDeque<Unapplied>,
+    unapplied_bytes: usize,
+    applied: u64,
+    resumable: u64,
+    closed: CommitTs,
+    checked: Checked,
+}
+
+/// The newest timestamp up to which the leader's cores have applied all commits.
+pub fn closed_timestamp(clock: &Clock, low: &[Arc<LowMark>]) -> CommitTs {
+    // The clock comes first: a core lowers its mark before it takes a timestamp.
+    let now = clock.now().0;
+    let below = low.iter().map(|mark| mark.low.load(Ordering::SeqCst));
+    CommitTs(below.fold(now, |closed, low| closed.min(low.saturating_sub(1))))
+}
+
+impl Link {
+    /// The cores' WALs have all entries up to `index`, after which the log expects `sequence`.
+    pub fn new(ends: RaftEnds, clock: Arc<Clock>, index: u64, sequence: Sequence) -> Link {
+        Link {
+            delivered: vec![0; ends.deliveries.len()],
+            ends,
+            clock,
+            faults: Faults::default(),
+            eager_bytes: EAGER_BYTES,
+            sequence,
+            tenure: None,
+            fed: index,
+            unapplied: VecDeque::new(),
+            unapplied_bytes: 0,
+            applied: index,
+            resumable: index,
+            closed: CommitTs(0),
+            checked: Checked::default(),
+        }
+    }
+
+    pub fn ends(&self) -> &RaftEnds {
+        &self.ends
+    }
+
+    pub fn sequence(&self) -> Sequence {
+        self.sequence
+    }
+
+    /// The last entry that was fed.
+    pub fn fed(&self) -> u64 {
+        self.fed
+    }
+
+    /// The last entry that all cores have logged and applied, as of [`Link::advance`].
+    pub fn applied(&self) -> u64 {
+        self.applied
+    }
+
+    /// After a restart, the entries after this one must be fed again.
+    pub fn resumable(&self) -> u64 {
+        self.resumable
+    }
+
+    /// A follower's cores have applied all commits up to this timestamp.
+    pub fn closed(&self) -> CommitTs {
+        self.closed
+    }
+
+    /// Whether a tenure was proposed.
+    pub fn has_tenure(&self) -> bool {
+        self.tenure.is_some()
+    }
+
+    /// Whether its first entry is committed and fed.
+    pub fn is_leading(&self) -> bool {
+        self.tenure.as_ref().is_some_and(|tenure| tenure.has_begun)
+    }
+
+    /// Whether a new proposal of a core would become an entry at once.
+    pub fn is_idle(&self) -> bool {
+        self.is_leading() && self.tenure.iter().all(|t| t.in_flight.is_empty())
+    }
+
+    /// Whether a core has sent something.
+    pub fn has_news(&self) -> bool {
+        self.ends.proposals.iter().any(|ring| !ring.is_empty())
+    }
+
+    /// Whether the cores can take another entry.
+    pub fn has_room(&self) -> bool {
+        self.unapplied_bytes < UNAPPLIED_BYTES_MAX
+            && self.ends.deliveries.iter().all(|ring| !ring.is_full())
+    }
+
+    /// Passes on the next committed entry; `None` for one of Raft's own. [`Link::has_room`] must hold.
+    pub fn feed(&mut self, index: u64, command: Option<&Command>) {
+        assert_eq!(index, self.fed + 1, "entries are fed in order");
+        self.fed = index;
+        let mut unapplied = Unapplied {
+            index,
+            bytes: 0,
+            closed: CommitTs(0),
+        };
+        match command {
+            Some(&Command::Begin { tenure, ceiling }) => self.feed_begin(tenure, ceiling),
+            Some(Command::Step {
+                tenure,
+                number,
+                ceiling,
+                closed,
+                body,
+            }) if self.is_expected(*tenure, *number) => {
+                self.sequence.number = *number;
+                self.sequence.ceiling = self.sequence.ceiling.max(*ceiling);
+                unapplied.closed = CommitTs(*closed);
+                unapplied.bytes = self.feed_step(index, body);
+            }
+            _ => {}
+        }
+        self.unapplied_bytes += unapplied.bytes;
+        self.unapplied.push_back(unapplied);
+    }
+
+    fn is_expected(&self, tenure: u64, number: u64) -> bool {
+        let expected = (self.sequence.tenure, self.sequence.number + 1);
+        (tenure, number) == expected || self.faults.ignore_numbers
+    }
+
+    fn feed_begin(&mut self, id: u64, ceiling: u64) {
+        let passed = self.sequence.ceiling;
+        self.sequence = Sequence {
+            tenure: id,
+            number: 0,
+            ceiling: ceiling.max(passed + 2 * CEILING_MARGIN),
+        };
+        match &mut self.tenure {
+            Some(own) if own.id == id => {
+                own.has_begun = true;
+                own.ceiling = self.sequence.ceiling;
+                self.clock.set_ceiling(CommitTs(own.ceiling));
+                self.clock.observe(CommitTs(passed + CEILING_MARGIN));
+                self.clock.set_following(false);
+                for core in 0..self.delivered.len() {
+                    self.deliver(core, None, Delivery::Promote);
+                }
+            }
+            Some(own) if own.has_begun => self.ends.end_tenure(),
+            _ => {}
+        }
+    }
+
+    /// Returns the bytes that the cores hold until they have applied it.
+    fn feed_step(&mut self, index: u64, body: &Body) -> usize {
+        if self.ends.replica.is_over() {
+            // The cores take nothing more, so it is never applied here.
+            self.delivered.fill(index);
+            return 0;
+        }
+        let own = self.tenure.as_mut().filter(|own| own.has_begun);
+        let counts = own.map(|own| own.in_flight.pop_front().unwrap_or_default());
+        match (body, counts) {
+            (Body::Check, _) => {
+                for core in 0..self.delivered.len() {
+                    self.deliver(core, Some(index), Delivery::Check { index });
+                }
+            }
+            (Body::Records(_), Some(counts)) => {
+                self.clock.set_ceiling(CommitTs(self.sequence.ceiling));
+                self.report_committed(index, &counts);
+            }
+            (Body::Records(Blob(records)), None) if !records.is_empty() => {
+                for core in 0..self.delivered.len() {
+                    let records = records.clone();
+                    self.deliver(core, Some(index), Delivery::Records { index, records });
+                }
+                return records.len();
+            }
+            (Body::Records(_), None) => {}
+        }
+        0
+    }
+
+    fn report_committed(&mut self, index: u64, counts: &[u32]) {
+        for (core, &appends) in counts.iter().enumerate().filter(|(_, n)| **n > 0) {
+            self.deliver(core, Some(index), Delivery::Committed { index, appends });
+        }
+    }
+
+    fn deliver(&mut self, core: usize, index: Option<u64>, delivery: Delivery) {
+        let pushed = self.ends.deliveries[core].push(delivery);
+        assert!(pushed.is_ok(), "the ring had room");
+        self.delivered[core] = index.unwrap_or(self.delivered[core]);
+    }
+
+    /// Wakes the cores that have deliveries.
+    pub fn ring(&self) {
+        for (ring, wake) in self.ends.deliveries.iter().zip(&self.ends.core_wakes) {
+            if ring.slots() < ring.buffer().capacity() {
+                wake.notify();
+            }
+        }
+    }
+
+    /// Notes what the cores have applied.
+    pub fn advance(&mut self) {
+        let (mut applied, mut resumable) = (self.fed, self.fed);
+        for (core, &delivered) in self.ends.replica.cores.iter().zip(&self.delivered) {
+            let own = core.applied.load(Ordering::SeqCst);
+            if own < delivered {
+                applied = applied.min(own);
+            }
+            resumable = resumable.min(core.needed_from.load(Ordering::SeqCst) - 1);
+        }
+        self.applied = self.applied.max(applied);
+        self.resumable = self.resumable.max(resumable.min(self.applied));
+        let applied = self.applied;
+        while let Some(entry) = self.unapplied.pop_front_if(|e| e.index <= applied) {
+            self.unapplied_bytes -= entry.bytes;
+            self.closed = self.closed.max(entry.closed);
+        }
+    }
+
+    /// The first entry of this link's only tenure. `id` is random, and `wall_ms` the time since 1970.
+    pub fn begin(&mut self, id: u64, wall_ms: u64) -> Command {
+        assert!(self.tenure.is_none(), "cores lead once");
+        self.tenure = Some(Tenure {
+            id,
+            has_begun: false,
+            number: 0,
+            ceiling: 0,
+            in_flight: VecDeque::new(),
+            gathered: Vec::new(),
+            gathered_counts: vec![0; self.delivered.len()],
+            wants_check: false,
+        });
+        let ceiling = self.ceiling(wall_ms);
+        Command::Begin {
+            tenure: id,
+            ceiling,
+        }
+    }
+
+    fn ceiling(&self, wall_ms: u64) -> u64 {
+        ((wall_ms + CEILING_LEAD_MS) << 16).max(self.clock.now().0 + CEILING_MARGIN)
+    }
+
+    /// Makes the next step a check. Does nothing without a tenure.
+    pub fn want_check(&mut self) {
+        self.tenure.iter_mut().for_each(|t| t.wants_check = true);
+    }
+
+    /// Takes what the cores have sent, up to the size of an entry. Returns the digests of a check that this completes.
+    pub fn gather(&mut self) -> Option<Checked> {
+        let mut complete = None;
+        let mut has_taken = true;
+        // One message of each core in turn, so that a load does not hold up the others.
+        while std::mem::take(&mut has_taken) {
+            for (core, ring) in self.ends.proposals.iter_mut().enumerate() {
+                if self.tenure.iter().any(|t| t.gathered.len() >= ENTRY_BYTES) {
+                    return complete;
+                }
+                let Ok(message) = ring.pop() else { continue };
+                has_taken = true;
+                match message {
+                    FromCore::Proposal(records) => {
+                        let tenure = self.tenure.as_mut().expect("only a leader proposes");
+                        tenure.gathered.extend_from_slice(&records);
+                        tenure.gathered_counts[core] += 1;
+                    }
+                    FromCore::Digests { index, tables } if index >= self.checked.index => {
+                        if index > self.checked.index {
+                            self.checked = Checked::default();
+                        }
+                        self.checked.index = index;
+                        self.checked.tables.extend(tables);
+                        self.checked.cores += 1;
+                        if self.checked.cores == self.delivered.len() {
+                            complete = Some(self.checked.clone());
+                        }
+                    }
+                    FromCore::Digests { .. } => {}
+                }
+            }
+        }
+        complete
+    }
+
+    /// The next entry to propose, if one is due. The tenure must end if Raft refuses it.
+    pub fn next_step(&mut self, wall_ms: u64) -> Option<Command> {
+        let ceiling = self.ceiling(wall_ms);
+        let tenure = self.tenure.as_mut().filter(|own| own.has_begun)?;
+        let is_due = match tenure.in_flight.len() {
+            0 => {
+                let is_low = (wall_ms + CEILING_RENEWAL_MS) << 16 >= tenure.ceiling
+                    || self.clock.now().0 >= tenure.ceiling;
+                is_low || tenure.wants_check || tenure.gathered_counts.iter().any(|n| *n > 0)
+            }
+            IN_FLIGHT_MAX.. => false,
+            _ => tenure.gathered.len() >= self.eager_bytes,
+        };
+        if !is_due || self.ends.replica.is_over() {
+            return None;
+        }
+        let mut counts = vec![0; self.delivered.len()];
+        let body = match std::mem::take(&mut tenure.wants_check) {
+            true => Body::Check,
+            false => {
+                std::mem::swap(&mut counts, &mut tenure.gathered_counts);
+                Body::Records(Blob(std::mem::take(&mut tenure.gathered).into()))
+            }
+        };
+        tenure.number += 1;
+        tenure.ceiling = tenure.ceiling.max(ceiling);
+        let step = Command::Step {
+            tenure: tenure.id,
+            number: tenure.number,
+            ceiling,
+            // Until then, committed transactions of earlier tenures may lack their outcomes.
+            closed: match self.ends.replica.is_promoted() {
+                true => closed_timestamp(&self.clock, &self.ends.low).0,
+                false => 0,
+            },
+            body,
+        };
+        if self.faults.answer_before_quorum {
+            tenure.in_flight.push_back(Vec::new());
+            self.report_committed(self.fed, &counts);
+        } else {
+            tenure.in_flight.push_back(counts);
+        }
+        Some(step)
+    }
+}

@@ -1,0 +1,139 @@
+//! The files of the Raft log and their records. `docs/format/raft.md` has the bytes.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::{Entry, LogId, Position, Vote, decode, encode, invalid};
+
+/// A segment is at least this long from its creation, so a shorter one is damaged. Its last record may go beyond.
+pub const SEGMENT_BYTES: u32 = 8 << 20;
+const MAGIC: [u8; 4] = *b"NDBR";
+const VERSION: u16 = 1;
+/// The Raft group. All shards belong to one.
+const GROUP: u16 = 0;
+const HEADER_BYTES: usize = 20;
+
+/// What the log holds besides entries.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Marks {
+    pub vote: Option<Vote>,
+    /// The last entry that was removed from the front.
+    pub purged: Option<LogId>,
+    /// The WALs hold all entries up to here.
+    pub saved: Position,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Record {
+    /// The first record of each segment. It says how many bytes of the segment before it count.
+    Start {
+        previous_bytes: u32,
+        marks: Marks,
+    },
+    Entry(Entry),
+    /// Removes all entries after this one.
+    Truncate(Option<LogId>),
+    Marks(Marks),
+}
+
+pub fn path(dir: &Path, segment: u32) -> PathBuf {
+    dir.join(format!("log-{segment:010}"))
+}
+
+/// The numbers of the segments in a folder, ascending.
+pub fn list(dir: &Path) -> io::Result<Vec<u32>> {
+    let mut segments = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        let number = name.to_str().and_then(|name| name.strip_prefix("log-"));
+        segments.extend(number.and_then(|number| number.parse::<u32>().ok()));
+    }
+    segments.sort_unstable();
+    Ok(segments)
+}
+
+/// Makes an empty segment durable.
+pub fn create(dir: &Path, segment: u32) -> io::Result<File> {
+    let aside = dir.join("log.new");
+    let file = File::create(&aside)?;
+    file.set_len(u64::from(SEGMENT_BYTES))?;
+    file.sync_all()?;
+    fs::rename(aside, path(dir, segment))?;
+    File::open(dir)?.sync_all()?;
+    Ok(file)
+}
+
+/// Appends a record. `synced` bytes of its segment are known to be durable.
+pub fn put(record: &Record, synced: u32, mut out: Vec<u8>) -> Vec<u8> {
+    let at = out.len();
+    out.extend_from_slice(&[0; HEADER_BYTES]);
+    let mut out = encode(record, out);
+    let bytes = &mut out[at..];
+    let length = u32::try_from(bytes.len()).expect("an entry has a few MiB");
+    bytes[0..4].copy_from_slice(&MAGIC);
+    bytes[8..10].copy_from_slice(&VERSION.to_le_bytes());
+    bytes[10..12].copy_from_slice(&GROUP.to_le_bytes());
+    bytes[12..16].copy_from_slice(&length.to_le_bytes());
+    bytes[16..20].copy_from_slice(&synced.to_le_bytes());
+    let crc = crc32c::crc32c(&bytes[8..]);
+    bytes[4..8].copy_from_slice(&crc.to_le_bytes());
+    out
+}
+
+fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
+}
+
+/// The record at the start of `bytes` with its header, if its checksum holds.
+fn whole(bytes: &[u8]) -> Option<&[u8]> {
+    let header = bytes.get(..HEADER_BYTES).filter(|h| h[..4] == MAGIC)?;
+    let record = bytes.get(..u32_at(header, 12) as usize)?;
+    let is_right = record.len() > HEADER_BYTES && u32_at(header, 4) == crc32c::crc32c(&record[8..]);
+    is_right.then_some(record)
+}
+
+/// Reads the record at the start of `bytes` and gives its length; `None` if there is no whole one.
+pub fn get(bytes: &[u8]) -> io::Result<Option<(Record, u32)>> {
+    let Some(record) = whole(bytes) else {
+        return Ok(None);
+    };
+    let version = u16::from_le_bytes([record[8], record[9]]);
+    if version != VERSION {
+        let message = format!("the Raft log has version {version}; this program reads {VERSION}");
+        return Err(io::Error::new(io::ErrorKind::Unsupported, message));
+    }
+    let decoded = decode(&record[HEADER_BYTES..])?;
+    Ok(Some((decoded, record.len() as u32)))
+}
+
+/// Calls `each` with the offset and length of every record of a segment, and gives where they end. A torn write ends
+/// them. It is damage instead if a later record was written after those bytes were synced.
+pub fn read(
+    file: &Path,
+    mut each: impl FnMut(Record, u32, u32) -> io::Result<()>,
+) -> io::Result<u32> {
+    let bytes = fs::read(file)?;
+    let damaged = |what: String| invalid(format!("{}: {what}", file.display()));
+    if bytes.len() < SEGMENT_BYTES as usize {
+        return Err(damaged("the file was cut short".to_owned()));
+    }
+    let mut end = 0;
+    while let Some((record, length)) = get(&bytes[end as usize..])? {
+        each(record, end, length)?;
+        end += length;
+    }
+    let rest = &bytes[end as usize..];
+    let mut starts = memchr::memmem::find_iter(rest, &MAGIC);
+    // Rows may contain anything, so a record counts only if its segment was shorter than its own offset.
+    let proves = |at: usize| {
+        let synced = whole(&rest[at..]).map(|record| u32_at(record, 16));
+        synced.is_some_and(|synced| synced > end && synced as usize <= end as usize + at)
+    };
+    match starts.any(proves) {
+        true => Err(damaged(format!("the record at byte {end} is damaged"))),
+        false => Ok(end),
+    }
+}

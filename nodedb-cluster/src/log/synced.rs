@@ -1,0 +1,33 @@
+//! The file that names the durable end of the log, so that damage to its last records does not pass for a torn write.
+//!
+//! It is written after each sync and before the acknowledgement, and is never synced itself. After a power loss it may
+//! name an earlier end, or none.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+pub const NAME: &str = "synced";
+
+pub fn open(dir: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    options.create(true).truncate(false).write(true);
+    options.open(dir.join(NAME))
+}
+
+/// `end` has the segment in its high 32 bits and the offset in the low ones.
+pub fn write(file: &File, end: u64) -> io::Result<()> {
+    let end = end.to_le_bytes();
+    let crc = crc32c::crc32c(&end).to_le_bytes();
+    file.write_all_at(&[&end[..], &crc].concat(), 0)
+}
+
+/// The segment and the offset, unless the file is missing or invalid.
+pub fn read(dir: &Path) -> Option<(u32, u32)> {
+    let bytes = fs::read(dir.join(NAME)).ok()?;
+    let (end, crc) = bytes.split_first_chunk()?;
+    let is_valid = crc == crc32c::crc32c(end).to_le_bytes();
+    let end = u64::from_le_bytes(*end);
+    is_valid.then_some(((end >> 32) as u32, end as u32))
+}

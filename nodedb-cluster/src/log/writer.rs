@@ -1,0 +1,124 @@
+//! The thread that writes and syncs the Raft log, so that a slow disk does not delay heartbeats.
+//!
+//! It does its jobs in order, with one sync for all that are waiting. A full disk stalls it until there is space.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::Receiver;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use super::{segment, synced};
+use crate::types::lock;
+
+/// Pause between two attempts on a full disk.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// Called when a job is durable or has failed.
+pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+
+/// Bytes for a segment. Offset 0 creates it.
+pub struct Write {
+    pub segment: u32,
+    pub offset: u32,
+    pub bytes: Vec<u8>,
+}
+
+pub struct Job {
+    pub writes: Vec<Write>,
+    /// Segments to remove afterwards, oldest first.
+    pub remove: Vec<u32>,
+    pub done: Done,
+}
+
+/// What the thread publishes.
+#[derive(Default)]
+pub struct Progress {
+    /// The durable end: the segment in the high 32 bits, the offset in the low ones.
+    synced: AtomicU64,
+    pub busy_since: Mutex<Option<Instant>>,
+    pub is_disk_full: AtomicBool,
+    /// The log is closed, so a full disk is no longer waited for.
+    pub is_closed: AtomicBool,
+}
+
+impl Progress {
+    /// The segment and the offset up to which the log is durable.
+    pub fn synced(&self) -> (u32, u32) {
+        let synced = self.synced.load(Ordering::Acquire);
+        ((synced >> 32) as u32, synced as u32)
+    }
+}
+
+pub struct Writer {
+    pub dir: PathBuf,
+    pub progress: Arc<Progress>,
+    pub file: Option<File>,
+    /// See [`synced`].
+    pub synced: File,
+}
+
+impl Writer {
+    /// Runs until the log is dropped. After one failure every job fails: a failed sync may have dropped pages.
+    pub fn run(mut self, jobs: &Receiver<Job>) {
+        nodedb_bridge::schedule::prompt();
+        let mut failure: Option<String> = None;
+        while let Ok(first) = jobs.recv() {
+            let batch: Vec<Job> = std::iter::once(first).chain(jobs.try_iter()).collect();
+            *lock(&self.progress.busy_since) = Some(Instant::now());
+            if failure.is_none() {
+                failure = self.write(&batch).err().map(|error| error.to_string());
+            }
+            *lock(&self.progress.busy_since) = None;
+            for job in batch {
+                (job.done)(failure.clone().map_or(Ok(()), |f| Err(io::Error::other(f))));
+            }
+        }
+    }
+
+    fn write(&mut self, batch: &[Job]) -> io::Result<()> {
+        let mut end = None;
+        for write in batch.iter().flat_map(|job| &job.writes) {
+            if write.offset == 0 {
+                // The new segment says where this one ends.
+                self.sync()?;
+                self.file = Some(self.with_space(|| segment::create(&self.dir, write.segment))?);
+            }
+            let file = self.file.as_ref().expect("a segment begins at offset 0");
+            self.with_space(|| file.write_all_at(&write.bytes, u64::from(write.offset)))?;
+            let offset = u64::from(write.offset) + write.bytes.len() as u64;
+            end = Some(u64::from(write.segment) << 32 | offset);
+        }
+        if let Some(end) = end {
+            self.sync()?;
+            // On a full disk it keeps an earlier end.
+            let _ = synced::write(&self.synced, end);
+            self.progress.synced.store(end, Ordering::Release);
+        }
+        for &segment in batch.iter().flat_map(|job| &job.remove) {
+            fs::remove_file(segment::path(&self.dir, segment))?;
+            File::open(&self.dir)?.sync_all()?;
+        }
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.file.as_ref().map_or(Ok(()), File::sync_data)
+    }
+
+    fn with_space<T>(&self, attempt: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        loop {
+            let result = attempt();
+            let is_full = matches!(&result, Err(e) if e.kind() == io::ErrorKind::StorageFull);
+            self.progress.is_disk_full.store(is_full, Ordering::Relaxed);
+            if !is_full || self.progress.is_closed.load(Ordering::Relaxed) {
+                return result;
+            }
+            // reason: nothing tells when there is space again.
+            std::thread::sleep(RETRY);
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! The periodic work of a node: asking the others for their status, truncating the log, and completing changes of the
+//! members.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use nodedb_types::{Failure, SqlState};
+use openraft::async_runtime::WatchReceiver;
+use openraft::{BasicNode, ChangeMembers};
+use tokio::task::AbortHandle;
+
+use crate::driver::LEASE;
+use crate::shared::{Event, Shared};
+use crate::transport::Client;
+use crate::types::{NodeId, lock};
+use crate::wire::{Member, Request, Response};
+
+const STATUS_EVERY: Duration = Duration::from_secs(1);
+/// The same while a node is a learner or has a problem, and the pause of the monitor then.
+const STATUS_SOON: Duration = Duration::from_millis(200);
+/// The position that the WALs hold is saved this often. A start reads the entries after it again.
+const SAVE_EVERY: Duration = Duration::from_secs(2);
+/// While a snapshot is sent, the log may be so many times its usual limit.
+const SNAPSHOT_LOG_FACTOR: u64 = 4;
+/// A learner whose cores are at most so far behind becomes a voter.
+const CAUGHT_UP_MS: u64 = 1_000;
+
+/// `log_bytes_max`: how much log is kept for nodes that are behind.
+pub async fn run(shared: Arc<Shared>, log_bytes_max: u64) {
+    let mut polls: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
+    let mut roles = shared.raft().server_metrics();
+    let (mut saved, mut may_elect) = (Instant::now(), false);
+    loop {
+        if let Err(error) = shared.metrics(|metrics| metrics.running_state.clone()) {
+            let failure = Failure::new(SqlState::IoError, format!("Raft has stopped: {error}"));
+            return shared.host.tell(Event::Failed(failure));
+        }
+        let members = shared.members();
+        poll_members(&shared, &members, &mut polls);
+        shared.refresh_view();
+        let is_alone = members
+            .iter()
+            .filter(|m| m.is_voter)
+            .map(|m| m.id)
+            .eq([shared.id()]);
+        // A node votes for itself too, so it waits as `serve` does.
+        if !may_elect && (is_alone || shared.started.elapsed() >= LEASE) {
+            may_elect = true;
+            shared.raft().runtime_config().elect(true);
+            if is_alone {
+                // A Raft that has stopped is noticed above.
+                let _ = shared.raft().trigger().elect(false).await;
+            }
+        }
+        shared.hand_over_if_loading().await;
+        if saved.elapsed() >= SAVE_EVERY {
+            saved = Instant::now();
+            truncate_log(&shared, &members, log_bytes_max).await;
+        }
+        if shared.leading().is_some() && shared.changing.try_lock().is_ok() {
+            // A change waits for a majority, which must not stop this loop.
+            tokio::spawn(change_members(shared.clone()));
+        }
+        let is_settled = may_elect && members.iter().all(|m| m.is_voter && m.is_healthy());
+        // reason: it is periodic work.
+        let pause = if is_settled {
+            STATUS_EVERY
+        } else {
+            STATUS_SOON
+        };
+        let _ = tokio::time::timeout(pause, roles.changed()).await;
+    }
+}
+
+fn poll_members(
+    shared: &Arc<Shared>,
+    members: &[Member],
+    polls: &mut BTreeMap<NodeId, AbortHandle>,
+) {
+    polls.retain(|id, poll| {
+        let is_member = members.iter().any(|member| member.id == *id);
+        if !is_member {
+            poll.abort();
+            lock(&shared.peers).remove(id);
+        }
+        is_member
+    });
+    for member in members.iter().filter(|member| member.id != shared.id()) {
+        let start = || tokio::spawn(poll(shared.clone(), member.id)).abort_handle();
+        polls.entry(member.id).or_insert_with(start);
+    }
+}
+
+/// Polls a node's status. The connection also tells it this node's address.
+async fn poll(shared: Arc<Shared>, node: NodeId) {
+    let client = Client::new(&shared, node);
+    let mut failure = None;
+    loop {
+        let mut pause = STATUS_SOON;
+        match client.ask(Request::Status).await {
+            Ok(Response::Status(status)) => {
+                if status.problem.is_none() {
+                    pause = STATUS_EVERY;
+                }
+                lock(&shared.peers).entry(node).or_default().status =
+                    Some((status, Instant::now()));
+                shared.refresh_view();
+                if failure.take().is_some() {
+                    tracing::info!(node, "a node answers again");
+                }
+            }
+            Ok(Response::Removed) => {
+                let message = format!("node {} was removed from its cluster", shared.id());
+                let failure = Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+                    .with_hint("To join again, start with an empty data directory and --join.");
+                return shared.host.tell(Event::Failed(failure));
+            }
+            other => {
+                let error = other.map_or_else(|error| error, Response::unexpected);
+                if failure.replace(error.kind()) != Some(error.kind()) {
+                    match error.kind() {
+                        ErrorKind::UnexpectedEof => {
+                            tracing::warn!(node, "a node has closed its connection")
+                        }
+                        _ => tracing::warn!(node, "a node does not answer: {error}"),
+                    }
+                }
+            }
+        }
+        // reason: it is periodic work.
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Removes the entries that all nodes have, and beyond the limit those that only an absent node needs.
+async fn truncate_log(shared: &Shared, members: &[Member], bytes_max: u64) {
+    let trigger = shared.raft().trigger();
+    let saved = shared.log.marks().saved.index();
+    let committed = members
+        .iter()
+        .map(|m| m.status.as_ref().map_or(0, |s| s.committed));
+    let factor = match shared.snapshots.is_sending() {
+        true => SNAPSHOT_LOG_FACTOR,
+        false => 1,
+    };
+    let excess = shared.log.excess(bytes_max.saturating_mul(factor));
+    let unneeded = committed.min().unwrap_or(0).max(excess).min(saved);
+    // A Raft that has stopped is noticed by the caller.
+    if let Some(last) = shared.log.segment_end(unneeded) {
+        let _ = trigger.purge_log(last).await;
+    }
+    if lock(&shared.resumable).index() > saved {
+        let _ = trigger.snapshot().await;
+    }
+}
+
+async fn change(shared: &Shared, change: ChangeMembers<NodeId, BasicNode>) -> bool {
+    shared.raft().change_membership(change, false).await.is_ok()
+}
+
+/// Removes a voter or a learner. False if this node has lost the lead meanwhile.
+pub async fn remove(shared: &Shared, node: NodeId) -> bool {
+    let nodes = BTreeSet::from([node]);
+    let is_voter = shared.members().iter().any(|m| m.id == node && m.is_voter);
+    let removal = match is_voter {
+        true => ChangeMembers::RemoveVoters(nodes),
+        false => ChangeMembers::RemoveNodes(nodes),
+    };
+    let is_done = change(shared, removal).await;
+    if is_done {
+        tracing::info!(node, "a node was removed");
+    }
+    is_done
+}
+
+/// Makes one change that is due. What fails is tried again in the next round.
+async fn change_members(shared: Arc<Shared>) {
+    let Ok(_alone) = shared.changing.try_lock() else {
+        return;
+    };
+    let logged = shared.metrics(|metrics| metrics.membership_config.clone());
+    if let [_, wanted] = &logged.get_joint_config()[..] {
+        // An earlier leader was interrupted between the two steps of a change.
+        change(&shared, ChangeMembers::ReplaceAllVoters(wanted.clone())).await;
+        return;
+    }
+    let members = shared.members();
+    let has_moved = |m: &&Member| logged.get_node(&m.id).is_some_and(|n| n.addr != m.address);
+    let moved = members.iter().filter(has_moved);
+    let moved: BTreeMap<_, _> = moved.map(|m| (m.id, BasicNode::new(&m.address))).collect();
+    if !moved.is_empty() {
+        change(&shared, ChangeMembers::SetNodes(moved)).await;
+        return;
+    }
+    let committed = shared.committed.borrow().index();
+    let matched = |id| shared.metrics(|m| Some((*m.replication.as_ref()?.get(&id)?)?.index));
+    let has_caught_up = |m: &&Member| {
+        let is_applied = m.status.iter().all(|status| status.lag_ms <= CAUGHT_UP_MS);
+        let missing = matched(m.id).map(|index| committed.saturating_sub(index));
+        !m.is_voter && m.is_healthy() && is_applied && missing.is_some_and(|missing| missing <= 16)
+    };
+    if let Some(learner) = members.iter().find(has_caught_up)
+        && change(&shared, ChangeMembers::AddVoterIds([learner.id].into())).await
+    {
+        tracing::info!(node = learner.id, "a node has caught up and votes");
+    }
+}

@@ -1,0 +1,441 @@
+//! The Raft thread of a node, and what the server does with it.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use nodedb_bridge::clock::{Clock, TimeSource};
+use nodedb_bridge::replica::{Difference, NodeInfo, RaftEnds};
+use nodedb_types::{CommitTs, Failure, Result, SqlState};
+use openraft::{SnapshotPolicy, StepDownPolicy};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::driver::{Driver, LEASE, Order};
+use crate::identity::{Identity, write_file};
+use crate::link::Link;
+use crate::log::RaftLog;
+use crate::machine::Machine;
+use crate::shared::{Cores, Event, Host, Raft, Shared};
+use crate::transport::{Client, Network};
+use crate::types::{NodeId, lock};
+use crate::wire::{self, ClientAddresses, Hello, Member, Purpose, Request, Response, Stream};
+use crate::{admin, check, monitor, serve, snapshot};
+
+const HEARTBEAT_MS: u64 = 100;
+/// How long a node that stops waits for its successor to take over.
+const HANDOVER_MAX: Duration = Duration::from_secs(1);
+/// How long a read on a follower waits for a leader and for the follower to catch up.
+const READ_POINT_MAX: Duration = Duration::from_secs(5);
+
+pub struct ClusterConfig {
+    pub data_dir: PathBuf,
+    /// For the other nodes, and the address at which they reach it.
+    pub listener: std::net::TcpListener,
+    pub address: String,
+    pub clients: ClientAddresses,
+    /// Bytes of the Raft log that are kept for nodes that are behind.
+    pub log_bytes_max: u64,
+    pub time: Arc<dyn TimeSource>,
+}
+
+/// The running Raft thread. Its methods block, and are called by the thread that opens and closes the cores.
+pub struct Cluster {
+    handle: Handle,
+    driver: Option<tokio::task::JoinHandle<()>>,
+    stop: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+}
+
+/// What listeners and sessions use, from any runtime.
+#[derive(Clone)]
+pub struct Handle {
+    shared: Arc<Shared>,
+    runtime: runtime::Handle,
+    orders: Arc<Mutex<Option<mpsc::Sender<Order>>>>,
+    /// The connection for read points, and the last one with the time at which it was asked for.
+    reads: Arc<tokio::sync::Mutex<Reads>>,
+    checking: Arc<tokio::sync::Mutex<()>>,
+}
+
+#[derive(Default)]
+struct Reads {
+    client: Option<Client>,
+    last: Option<(Instant, CommitTs, u64)>,
+}
+
+/// The failure for an error of the files in [`crate::FOLDER`].
+pub fn failure(error: &io::Error) -> Failure {
+    let code = match error.kind() {
+        io::ErrorKind::InvalidData => SqlState::DataCorrupted,
+        io::ErrorKind::Unsupported => SqlState::FormatVersion,
+        io::ErrorKind::StorageFull => SqlState::DiskFull,
+        _ => SqlState::IoError,
+    };
+    let failure = Failure::new(code, format!("cannot use the Raft log: {error}"));
+    match code {
+        SqlState::DataCorrupted => failure.with_hint(
+            "Remove this node from its cluster, and join again with an empty data directory.",
+        ),
+        _ => failure,
+    }
+}
+
+/// Opens the log, and completes the installation of a snapshot that a crash has interrupted.
+pub fn open_log(data_dir: &Path) -> io::Result<RaftLog> {
+    let log = RaftLog::open(&data_dir.join(crate::FOLDER))?;
+    snapshot::complete(data_dir, &log)?;
+    Ok(log)
+}
+
+fn raft_config() -> openraft::Config {
+    let lease_ms = LEASE.as_millis() as u64;
+    openraft::Config {
+        cluster_name: "nodedb".to_owned(),
+        heartbeat_interval: HEARTBEAT_MS,
+        heartbeat_min_interval: Some(HEARTBEAT_MS / 2),
+        election_timeout_min: lease_ms / 2,
+        election_timeout_max: lease_ms,
+        quorum_loss_probe_interval: Some(2 * lease_ms),
+        enable_pre_vote: Some(true),
+        // The monitor turns elections on, saves snapshots and truncates the log.
+        enable_elect: false,
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX / 2,
+        // Only the driver transfers the lead, after it has ended the lease.
+        removed_leader_step_down: StepDownPolicy::Never,
+        enable_leader_restore: Some(false),
+        // Else a follower that has lost the end of its log would make the leader panic.
+        allow_log_reversion: Some(true),
+        backoff: "50ms 100ms 200ms".to_owned(),
+        ..openraft::Config::default()
+    }
+}
+
+fn open(config: &ClusterConfig, host: Box<dyn Host>) -> io::Result<Shared> {
+    let dir = config.data_dir.join(crate::FOLDER);
+    let identity = Identity::read(&dir)?;
+    let log = open_log(&config.data_dir)?;
+    let saved = log.marks().saved;
+    if saved.log_id.is_none() && config.data_dir.join("manifest").try_exists()? {
+        return Err(crate::types::invalid("its files are missing"));
+    }
+    // A full disk must not prevent a start. Only `ndb cluster` reads this.
+    let _ = write_file(&dir.join(admin::ADDRESS_FILE), &config.address);
+    Ok(Shared {
+        view: Default::default(),
+        tls: (identity.connector()?, identity.acceptor()?),
+        identity,
+        address: config.address.clone(),
+        clients: config.clients.clone(),
+        data_dir: config.data_dir.clone(),
+        time: config.time.clone(),
+        host,
+        started: Instant::now(),
+        log,
+        raft: OnceLock::new(),
+        committed: watch::Sender::new(saved.clone()),
+        resumable: Mutex::new(saved),
+        cores: Mutex::default(),
+        progress: Default::default(),
+        peers: Mutex::default(),
+        snapshots: Default::default(),
+        handed_over: Mutex::default(),
+        changing: Default::default(),
+    })
+}
+
+async fn start_tasks(shared: &Arc<Shared>, config: ClusterConfig) -> io::Result<()> {
+    let settings = Arc::new(raft_config().validate().map_err(io::Error::other)?);
+    let (network, machine) = (Network(shared.clone()), Machine(shared.clone()));
+    let raft = Raft::new(shared.id(), settings, network, shared.log.clone(), machine);
+    let raft = raft.await.map_err(io::Error::other)?;
+    shared.raft.get_or_init(|| raft);
+    config.listener.set_nonblocking(true)?;
+    let listener = TcpListener::from_std(config.listener)?;
+    tokio::spawn(serve::accept(shared.clone(), listener));
+    tokio::spawn(monitor::run(shared.clone(), config.log_bytes_max));
+    Ok(())
+}
+
+impl Cluster {
+    /// Starts Raft for a data directory that [`admin::init`] or [`admin::join`] has prepared. Fails with XX001 if its
+    /// log is damaged.
+    pub fn start(config: ClusterConfig, host: Box<dyn Host>) -> Result<Cluster> {
+        let start = || {
+            let shared = Arc::new(open(&config, host)?);
+            let mut builder = runtime::Builder::new_current_thread();
+            let runtime = builder.enable_all().thread_name("ndb-raft-files").build()?;
+            runtime.block_on(start_tasks(&shared, config))?;
+            let handle = Handle {
+                shared: shared.clone(),
+                runtime: runtime.handle().clone(),
+                orders: Arc::default(),
+                reads: Arc::default(),
+                checking: Arc::default(),
+            };
+            let (stop, stopped) = oneshot::channel();
+            let thread = std::thread::Builder::new().name("ndb-raft".to_owned());
+            let thread = thread.spawn(move || {
+                nodedb_bridge::schedule::prompt();
+                // The sender says it by being dropped. Raft's tasks end with the runtime, as in a crash.
+                let _ = runtime.block_on(stopped);
+                runtime.shutdown_timeout(HANDOVER_MAX);
+                shared.log.close();
+            })?;
+            Ok(Cluster {
+                handle,
+                driver: None,
+                stop: Some((stop, thread)),
+            })
+        };
+        start().map_err(|error| failure(&error))
+    }
+
+    pub fn handle(&self) -> &Handle {
+        &self.handle
+    }
+
+    /// False on a node that has joined and waits for its first snapshot.
+    pub fn has_data(&self) -> bool {
+        lock(&self.handle.shared.resumable).log_id.is_some()
+    }
+
+    /// Connects cores that have replayed their WALs. They follow until [`Cluster::begin_tenure`].
+    pub fn attach(&mut self, ends: RaftEnds, clock: Arc<Clock>) {
+        assert!(self.driver.is_none(), "the last cores were detached");
+        let shared = self.handle.shared.clone();
+        let position = lock(&shared.resumable).clone();
+        shared.progress.applied.send_replace(position.index());
+        shared.progress.closed.store(0, Ordering::SeqCst);
+        *lock(&shared.cores) = Some(Arc::new(Cores {
+            replica: ends.replica.clone(),
+            clock: clock.clone(),
+            low: ends.low.clone(),
+        }));
+        let link = Link::new(ends, clock, position.index(), position.sequence);
+        let (sender, orders) = mpsc::channel(4);
+        *lock(&self.handle.orders) = Some(sender);
+        self.driver = Some(self.handle.runtime.spawn(async move {
+            let driver = Driver::new(shared.clone(), link, position);
+            if let Err(error) = driver.run(orders).await {
+                shared.host.tell(Event::Failed(failure(&error)));
+            }
+        }));
+    }
+
+    fn order(&self, order: Order) {
+        let orders = lock(&self.handle.orders).clone();
+        // A driver that has failed has said so.
+        let _ = orders.map(|orders| orders.blocking_send(order));
+    }
+
+    /// Proposes the first entry of a tenure. Either all cores are promoted then, or the tenure is over.
+    pub fn begin_tenure(&self) {
+        self.order(Order::BeginTenure);
+    }
+
+    /// Ends the tenure and asks another node to lead: this one, or the most suitable.
+    pub fn hand_over(&self, to: Option<NodeId>) {
+        let (done, over) = oneshot::channel();
+        self.order(Order::HandOver(to, done));
+        // As in `order`.
+        let _ = over.blocking_recv();
+    }
+
+    /// Disconnects the cores, and ends their tenure if they have one.
+    pub fn detach(&mut self) {
+        *lock(&self.handle.shared.cores) = None;
+        *lock(&self.handle.orders) = None;
+        if let Some(driver) = self.driver.take() {
+            // A panic was reported where it happened.
+            let _ = futures::executor::block_on(driver);
+        }
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.detach();
+        // The successor may need this node's vote, and its last entries.
+        let (shared, began) = (&self.handle.shared, Instant::now());
+        while lock(&shared.handed_over).is_some_and(|(_, at)| at.elapsed() < 3 * HANDOVER_MAX)
+            && shared.other_leader().is_none()
+            && began.elapsed() < HANDOVER_MAX
+        {
+            // reason: the node stops, and this thread has nothing else to do.
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        if let Some((stop, thread)) = self.stop.take() {
+            drop(stop);
+            // As above.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Counts a task that waits for the cores.
+struct Waiting<'a>(&'a Shared);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.progress.waiters.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+fn unavailable(why: impl std::fmt::Display) -> Failure {
+    Failure::new(SqlState::CannotConnectNow, why.to_string())
+}
+
+impl Handle {
+    pub fn id(&self) -> NodeId {
+        self.shared.id()
+    }
+
+    /// The members, as this node knows them.
+    pub fn nodes(&self) -> Vec<NodeInfo> {
+        describe(self.shared.members())
+    }
+
+    /// The leader, if it is another node and answers.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.shared.view.borrow().leader
+    }
+
+    /// Ends when [`Handle::leader`] no longer gives this node.
+    pub async fn leader_lost(&self, leader: NodeId) {
+        let mut view = self.shared.view.subscribe();
+        // The sender lives as long as `self`.
+        let _ = view.wait_for(|view| view.leader != Some(leader)).await;
+    }
+
+    /// Ends when a node does not answer, or was removed.
+    pub async fn node_lost(&self, node: NodeId) {
+        let mut view = self.shared.view.subscribe();
+        // As above.
+        let _ = view.wait_for(|view| !view.reachable.contains(&node)).await;
+    }
+
+    /// Raft's term. Each election raises it.
+    pub fn term(&self) -> u64 {
+        self.shared.metrics(|metrics| metrics.current_term)
+    }
+
+    /// The newest timestamp up to which this follower has applied all commits.
+    pub fn closed(&self) -> CommitTs {
+        CommitTs(self.shared.progress.closed.load(Ordering::SeqCst))
+    }
+
+    /// Opens a connection that carries a client's bytes to a leader.
+    pub async fn dial_relay(&self, leader: NodeId) -> io::Result<Stream> {
+        self.shared.connect(leader, Purpose::Relay).await
+    }
+
+    /// The other end of [`Handle::dial_relay`]. Fails unless the other side is a member that answers. Gives its number.
+    pub async fn accept_relay(&self, socket: TcpStream) -> io::Result<(Stream, NodeId)> {
+        match wire::within(wire::CONNECT_MAX, serve::greet(&self.shared, socket)).await? {
+            (stream, Hello::Member { node, .. })
+                if self.shared.view.borrow().reachable.contains(&node) =>
+            {
+                Ok((stream, node))
+            }
+            _ => Err(io::ErrorKind::PermissionDenied.into()),
+        }
+    }
+
+    /// Waits until this follower has applied every commit that was acknowledged before the call, and gives a timestamp
+    /// that covers them. Fails with 57P03 if that takes 5 s.
+    pub async fn read_point(&self) -> Result<CommitTs> {
+        let (own, asked) = (self.clone(), Instant::now());
+        let wait = async move {
+            let (timestamp, index) = own.ask_read_point(asked).await;
+            let progress = &own.shared.progress;
+            progress.waiters.fetch_add(1, Ordering::Relaxed);
+            let _waiting = Waiting(&own.shared);
+            progress.wanted.notify_one();
+            let mut applied = progress.applied.subscribe();
+            let reached = applied.wait_for(|applied| *applied >= index).await;
+            reached.map(|_| timestamp).map_err(io::Error::other)
+        };
+        let task = self.runtime.spawn(wire::within(READ_POINT_MAX, wait));
+        let late = || unavailable("this follower cannot reach a leader, or is too far behind it");
+        task.await.ok().and_then(Result::ok).ok_or_else(late)
+    }
+
+    /// One request serves all callers that were waiting when it was sent.
+    async fn ask_read_point(&self, asked: Instant) -> (CommitTs, u64) {
+        let reads = &mut *self.reads.lock().await;
+        loop {
+            if let Some((_, timestamp, index)) = reads.last.filter(|(sent, ..)| *sent > asked) {
+                return (timestamp, index);
+            }
+            if let Some((leader, _)) = self.shared.other_leader() {
+                reads.client.take_if(|client| client.target != leader);
+                let client =
+                    (reads.client).get_or_insert_with(|| Client::new(&self.shared, leader));
+                let sent = Instant::now();
+                if let Ok(Response::ReadPoint { timestamp, index }) =
+                    client.ask(Request::ReadPoint).await
+                {
+                    reads.last = Some((sent, CommitTs(timestamp), index));
+                    continue;
+                }
+            }
+            // reason: there is no leader yet.
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Compares the rows of all nodes with those of this leader. Commits wait while it hashes its own.
+    pub async fn check(&self) -> Result<Vec<Difference>> {
+        let own = self.clone();
+        let check = async move {
+            let _alone = own.checking.lock().await;
+            let mut index = own.shared.progress.check_index.subscribe();
+            let orders = lock(&own.orders).clone();
+            let orders = orders.ok_or(io::ErrorKind::NotConnected)?;
+            orders
+                .send(Order::Check)
+                .await
+                .map_err(|_| io::ErrorKind::NotConnected)?;
+            drop(orders);
+            let logged = async { index.changed().await.map_err(io::Error::other) };
+            wire::within(READ_POINT_MAX, logged).await?;
+            let index = *index.borrow();
+            check::compare(&own.shared, index).await
+        };
+        let checked = self.runtime.spawn(check).await.map_err(unavailable)?;
+        checked.map_err(|error| unavailable(format!("the cluster was not checked: {error}")))
+    }
+}
+
+/// The members as users see them.
+pub fn describe(members: Vec<Member>) -> Vec<NodeInfo> {
+    let node = |member: Member| {
+        let status = member.status.as_ref();
+        let recent = status.filter(|_| member.is_reachable);
+        NodeInfo {
+            id: member.id,
+            role: match (member.is_leader, member.is_voter) {
+                (true, _) => "leader",
+                (false, true) => "follower",
+                (false, false) => "learner",
+            },
+            pg: status.map(|status| status.clients.pg.clone()),
+            http: status.map(|status| status.clients.http.clone()),
+            native: status.map(|status| status.clients.native.clone()),
+            lag_entries: recent.map(|status| status.committed.saturating_sub(status.applied)),
+            lag_seconds: recent.map(|status| status.lag_ms as f64 / 1000.0),
+            problem: match recent {
+                Some(status) => status.problem.clone(),
+                None => Some("it does not answer".to_owned()),
+            },
+            version: status.map(|status| status.version.clone()),
+            peer: member.address,
+        }
+    };
+    members.into_iter().map(node).collect()
+}

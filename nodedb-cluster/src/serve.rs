@@ -1,0 +1,241 @@
+//! The side of a connection that answers.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use openraft::BasicNode;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+
+use crate::driver::LEASE;
+use crate::link::closed_timestamp;
+use crate::shared::{Event, Shared};
+use crate::types::{NodeId, invalid, lock};
+use crate::wire::{
+    self, CONNECT_MAX, GREETING_BYTES_MAX, Hello, MESSAGE_BYTES_MAX, Purpose, Request, Response,
+    Stream, within,
+};
+use crate::{check, monitor, snapshot};
+
+/// Connections that have not yet shown who they are. More are closed.
+const OPENING_MAX: usize = 1024;
+/// A connection without a request for so long is closed. Its other end may be gone.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+const NODES_MAX: usize = 16;
+
+pub async fn accept(shared: Arc<Shared>, listener: TcpListener) {
+    let opening = Arc::new(Semaphore::new(OPENING_MAX));
+    loop {
+        let Ok((socket, from)) = listener.accept().await else {
+            // reason: out of file descriptors; nothing tells when one is free again.
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            continue;
+        };
+        let Ok(permit) = opening.clone().try_acquire_owned() else {
+            continue;
+        };
+        let shared = shared.clone();
+        tokio::spawn(async move {
+            let opened = within(CONNECT_MAX, open(&shared, socket)).await;
+            drop(permit);
+            let served = match opened {
+                Ok(Some((stream, hello))) => serve(&shared, stream, hello).await,
+                other => other.map(drop),
+            };
+            if let Err(error) = served {
+                tracing::debug!(%from, "a connection of another node has ended: {error}");
+            }
+        });
+    }
+}
+
+/// `None` if the connection needs nothing more from this thread.
+async fn open(shared: &Shared, mut socket: TcpStream) -> io::Result<Option<(Stream, Hello)>> {
+    socket.set_nodelay(true)?;
+    match wire::read_purpose(&mut socket).await? {
+        Purpose::Authority => wire::send(&mut socket, &shared.identity.authority).await?,
+        Purpose::Relay => shared.host.relay(socket.into_std()?),
+        Purpose::Requests => return greet(shared, socket).await.map(Some),
+    }
+    Ok(None)
+}
+
+/// Does the handshake. A [`Hello::Member`] that it returns is proven by a certificate.
+pub async fn greet(shared: &Shared, socket: TcpStream) -> io::Result<(Stream, Hello)> {
+    let mut stream = shared.tls.1.accept(socket).await?;
+    let hello = wire::receive(&mut stream, GREETING_BYTES_MAX).await?;
+    if let Hello::Member { node, .. } = hello {
+        let certificate = stream
+            .get_ref()
+            .1
+            .peer_certificates()
+            .and_then(<[_]>::first);
+        if node == 0 || !certificate.is_some_and(|shown| shared.identity.is_of(shown, node)) {
+            return Err(invalid(format!(
+                "its certificate is not that of node {node}"
+            )));
+        }
+    }
+    Ok((stream.into(), hello))
+}
+
+async fn serve(shared: &Arc<Shared>, mut stream: Stream, hello: Hello) -> io::Result<()> {
+    let (node, address) = match hello {
+        Hello::Member { node, address } => (node, address),
+        Hello::Join { secret, address } => {
+            let response = match shared.identity.admits(&secret) {
+                true => admit(shared, address).await?,
+                false => Response::Refused("the join token is wrong".to_owned()),
+            };
+            return wire::send(&mut stream, &response).await;
+        }
+    };
+    if address.is_some() && node != shared.id() && !shared.committed.borrow().is_removed(node) {
+        lock(&shared.peers).entry(node).or_default().address = address;
+    }
+    loop {
+        let request = within(IDLE_MAX, wire::receive(&mut stream, MESSAGE_BYTES_MAX)).await?;
+        let is_removed = shared.committed.borrow().is_removed(node);
+        let response = match is_removed {
+            true => Response::Removed,
+            false => answer(shared, &mut stream, request).await?,
+        };
+        within(IDLE_MAX, wire::send(&mut stream, &response)).await?;
+    }
+}
+
+async fn answer(
+    shared: &Arc<Shared>,
+    stream: &mut Stream,
+    request: Request,
+) -> io::Result<Response> {
+    use io::Error as E;
+    let raft = shared.raft();
+    Ok(match request {
+        Request::Append(r) => Response::Append(raft.append_entries(r).await.map_err(E::other)?),
+        // Before its restart this node may have extended a leader's lease, which openraft has forgotten.
+        Request::Vote(r) | Request::PreVote(r)
+            if shared.started.elapsed() < LEASE && !r.leadership_transfer =>
+        {
+            Response::Refused("the node has just started".to_owned())
+        }
+        Request::Vote(r) => Response::Vote(raft.vote(r).await.map_err(E::other)?),
+        Request::PreVote(r) => Response::Vote(raft.pre_vote(r).await.map_err(E::other)?),
+        Request::TransferLeader(r) => {
+            Response::TransferLeader(raft.handle_transfer_leader(r).await.map_err(E::other)?)
+        }
+        Request::Snapshot {
+            vote,
+            position,
+            bytes,
+        } => {
+            let received = snapshot::receive(shared, stream, (vote, position, bytes)).await;
+            received.inspect_err(|error| tracing::warn!("a snapshot was not copied: {error}"))?
+        }
+        Request::Status => Response::Status(shared.status()),
+        Request::ReadPoint => read_point(shared).await,
+        Request::Digests(index) => check::digests(shared, index).await,
+        Request::Nodes => Response::Nodes(shared.members()),
+        Request::Remove(node) => remove(shared, node).await,
+        Request::Transfer(node) => transfer(shared, node),
+    })
+}
+
+fn ask_leader(shared: &Shared) -> Response {
+    Response::Retry(shared.other_leader())
+}
+
+/// Waits until all commits up to now are applied here, which puts them in entries that were fed.
+async fn read_point(shared: &Shared) -> Response {
+    let Some(cores) = shared.leading() else {
+        return ask_leader(shared);
+    };
+    let timestamp = cores.clock.now();
+    while closed_timestamp(&cores.clock, &cores.low) < timestamp && !cores.replica.is_over() {
+        // reason: cores publish their marks without a wake-up.
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    // At the end of a tenure the marks also pass commits whose outcome is unknown.
+    if cores.replica.is_over() {
+        return ask_leader(shared);
+    }
+    Response::ReadPoint {
+        timestamp: timestamp.0,
+        index: shared.progress.fed.load(Ordering::SeqCst),
+    }
+}
+
+/// Makes a new node a learner. The monitor makes it a voter when it has caught up.
+async fn admit(shared: &Shared, address: String) -> io::Result<Response> {
+    let _alone = shared.changing.lock().await;
+    let members = shared.members();
+    if shared.leading().is_none() {
+        return Ok(ask_leader(shared));
+    }
+    if members.len() >= NODES_MAX {
+        let why = format!("a cluster has at most {NODES_MAX} nodes");
+        return Ok(Response::Refused(why));
+    }
+    let last = shared.committed.borrow().last_node;
+    let node = members.iter().fold(last, |last, m| last.max(m.id)) + 1;
+    let added = shared
+        .raft()
+        .add_learner(node, BasicNode::new(&address), false);
+    if added.await.is_err() {
+        return Ok(ask_leader(shared));
+    }
+    tracing::info!(node, address, "a node has joined as a learner");
+    Ok(Response::Joined(Box::new(shared.identity.issue(node)?)))
+}
+
+async fn remove(shared: &Shared, node: NodeId) -> Response {
+    let _alone = shared.changing.lock().await;
+    let members = shared.members();
+    if shared.leading().is_none() {
+        return ask_leader(shared);
+    }
+    if shared.committed.borrow().is_removed(node) && node != 0 {
+        return Response::Done;
+    }
+    if members.iter().all(|member| member.id != node) {
+        return Response::Refused(format!("there is no node {node}"));
+    }
+    let left = || members.iter().filter(|m| m.is_voter && m.id != node);
+    if left().filter(|member| member.is_reachable).count() * 2 <= left().count() {
+        let why = format!("without node {node}, no majority of the voters would be reachable");
+        return Response::Refused(why);
+    }
+    if node == shared.id() {
+        return match transfer(shared, None) {
+            Response::Done => ask_leader(shared),
+            other => other,
+        };
+    }
+    match monitor::remove(shared, node).await {
+        true => Response::Done,
+        false => ask_leader(shared),
+    }
+}
+
+/// Begins a handover. The client watches for its end.
+fn transfer(shared: &Shared, to: Option<NodeId>) -> Response {
+    if shared.leading().is_none() {
+        return ask_leader(shared);
+    }
+    let Some(to) = to.or_else(|| shared.successor()) else {
+        return Response::Refused("no other voter is healthy".to_owned());
+    };
+    match shared.members().iter().find(|member| member.id == to) {
+        None => Response::Refused(format!("there is no node {to}")),
+        Some(_) if to == shared.id() => Response::Done,
+        Some(member) if !member.is_voter || !member.is_healthy() => {
+            Response::Refused(format!("node {to} is not a healthy voter"))
+        }
+        Some(_) => {
+            shared.host.tell(Event::HandOver(to));
+            Response::Done
+        }
+    }
+}

@@ -1,0 +1,286 @@
+//! What the tasks of the Raft thread share, and what they need from the server.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use nodedb_bridge::clock::{Clock, TimeSource};
+use nodedb_bridge::event::LowMark;
+use nodedb_bridge::replica::Replica;
+use nodedb_types::Failure;
+use openraft::async_runtime::WatchReceiver;
+use openraft::{RaftMetrics, ServerState};
+use tokio::sync::{Notify, watch};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use crate::identity::{Identity, server_name};
+use crate::link::Checked;
+use crate::log::RaftLog;
+use crate::machine::Machine;
+use crate::snapshot::{Install, SnapshotFiles};
+use crate::types::{NodeId, Position, Types, lock};
+use crate::wire::{self, ClientAddresses, Hello, Member, Purpose, Status, Stream};
+
+/// A node that has not answered for so long counts as unreachable.
+const STATUS_AGE_MAX: Duration = Duration::from_secs(3);
+/// A node whose wall clock differs more from the others' does not lead.
+const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
+/// A node whose disk takes longer for one write does not lead.
+const STALL_MAX: Duration = Duration::from_secs(3);
+
+pub type Raft = openraft::Raft<Types, Machine>;
+
+/// What the server must act on.
+pub enum Event {
+    /// This node has won an election, and may [begin a tenure](crate::Cluster::begin_tenure).
+    Elected,
+    /// The tenure has ended. The server must open new cores.
+    TenureOver,
+    /// An operator wants another node to lead. The server ends its sessions, and then the tenure.
+    HandOver(NodeId),
+    /// A snapshot has arrived. The server closes its cores and runs this.
+    Install(Install),
+    /// The node cannot go on: it was removed, or its Raft log has failed.
+    Failed(Failure),
+}
+
+/// The server, as the Raft thread sees it. No call may block.
+pub trait Host: Send + Sync {
+    fn tell(&self, event: Event);
+    /// Takes a connection for [`crate::Handle::accept_relay`].
+    fn relay(&self, socket: std::net::TcpStream);
+    /// The files of the open cores, if there are any.
+    fn files(&self) -> Option<Box<dyn SnapshotFiles>>;
+}
+
+/// The cores that are open.
+pub struct Cores {
+    pub replica: Arc<Replica>,
+    pub clock: Arc<Clock>,
+    pub low: Vec<Arc<LowMark>>,
+}
+
+/// How far the open cores are. See [`crate::link::Link`].
+#[derive(Default)]
+pub struct Progress {
+    pub fed: AtomicU64,
+    pub applied: watch::Sender<u64>,
+    pub closed: AtomicU64,
+    /// The closed timestamp of the last committed entry.
+    pub newest_closed: AtomicU64,
+    /// Tasks that wait for `applied`. The driver polls the cores often for them.
+    pub waiters: AtomicUsize,
+    pub wanted: Notify,
+    /// The entry of the last check that was fed, and the last digests that are complete.
+    pub check_index: watch::Sender<u64>,
+    pub checked: watch::Sender<Checked>,
+}
+
+/// What is known of another node.
+#[derive(Default)]
+pub struct Peer {
+    /// The address that it gave when it last connected. The members in the log may have an older one.
+    pub address: Option<String>,
+    pub status: Option<(Status, Instant)>,
+}
+
+/// What relayed connections depend on.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct View {
+    /// The leader, if it is another node and answers.
+    pub leader: Option<NodeId>,
+    /// The members that answer.
+    pub reachable: Vec<NodeId>,
+}
+
+pub struct Shared {
+    pub view: watch::Sender<View>,
+    pub identity: Identity,
+    pub tls: (TlsConnector, TlsAcceptor),
+    /// Where the other nodes reach this one.
+    pub address: String,
+    pub clients: ClientAddresses,
+    pub data_dir: PathBuf,
+    pub time: Arc<dyn TimeSource>,
+    pub host: Box<dyn Host>,
+    pub started: Instant,
+    pub log: RaftLog,
+    pub raft: OnceLock<Raft>,
+    /// The last committed entry. Its `sequence` is not kept up to date.
+    pub committed: watch::Sender<Position>,
+    /// New cores must be fed the entries after this one.
+    pub resumable: Mutex<Position>,
+    pub cores: Mutex<Option<Arc<Cores>>>,
+    pub progress: Progress,
+    pub peers: Mutex<BTreeMap<NodeId, Peer>>,
+    pub snapshots: crate::snapshot::Transfers,
+    /// The term in which this node last asked another to lead, and when.
+    pub handed_over: Mutex<Option<(u64, Instant)>>,
+    /// Held while the members change.
+    pub changing: tokio::sync::Mutex<()>,
+}
+
+impl Shared {
+    pub fn id(&self) -> NodeId {
+        self.identity.node
+    }
+
+    pub fn raft(&self) -> &Raft {
+        self.raft.get().expect("Raft starts before all tasks")
+    }
+
+    pub fn metrics<T>(&self, look: impl FnOnce(&RaftMetrics<Types>) -> T) -> T {
+        look(&self.raft().metrics().borrow_watched())
+    }
+
+    /// Whether Raft has elected this node. Its tenure may not have begun.
+    pub fn is_elected(&self) -> bool {
+        self.metrics(|metrics| metrics.state == ServerState::Leader)
+    }
+
+    pub fn cores(&self) -> Option<Arc<Cores>> {
+        lock(&self.cores).clone()
+    }
+
+    /// The cores, if they lead now.
+    pub fn leading(&self) -> Option<Arc<Cores>> {
+        let cores = self.cores()?;
+        (cores.replica.is_promoted() && cores.replica.holds_lease()).then_some(cores)
+    }
+
+    pub fn address_of(&self, node: NodeId) -> Option<String> {
+        if node == self.id() {
+            return Some(self.address.clone());
+        }
+        let given = lock(&self.peers).get(&node).and_then(|p| p.address.clone());
+        given.or_else(|| self.metrics(|m| Some(m.membership_config.get_node(&node)?.addr.clone())))
+    }
+
+    /// The leader with its address, if it is known and is another node.
+    pub fn other_leader(&self) -> Option<(NodeId, String)> {
+        let leader = self.metrics(|metrics| metrics.current_leader);
+        let leader = leader.filter(|leader| *leader != self.id())?;
+        Some((leader, self.address_of(leader)?))
+    }
+
+    pub async fn connect(&self, node: NodeId, purpose: Purpose) -> io::Result<Stream> {
+        let address = self.address_of(node).ok_or(io::ErrorKind::NotFound)?;
+        let hello = Hello::Member {
+            node: self.id(),
+            address: Some(self.address.clone()),
+        };
+        let name = server_name(self.identity.cluster, node);
+        wire::connect(&self.tls.0, &address, name, purpose, &hello).await
+    }
+
+    /// The median of the wall clocks of all reachable nodes, in milliseconds since 1970. Of two it is the earlier.
+    pub fn cluster_time_ms(&self) -> u64 {
+        let peers = lock(&self.peers);
+        let answers = peers.values().filter_map(|peer| peer.status.as_ref());
+        let recent = answers.filter(|(_, at)| at.elapsed() < STATUS_AGE_MAX);
+        let others = recent.map(|(status, at)| status.wall_ms + at.elapsed().as_millis() as u64);
+        let mut all: Vec<u64> = others.chain([self.time.unix_ms()]).collect();
+        all.sort_unstable();
+        all[(all.len() - 1) / 2]
+    }
+
+    /// Why this node should not lead (R6).
+    pub fn problem(&self) -> Option<&'static str> {
+        let Some(cores) = self.cores() else {
+            return Some("it is loading its data");
+        };
+        let now_ns = self.time.monotonic_ns();
+        let (mut is_full, mut busy_for) = (self.log.is_disk_full(), self.log.busy_for());
+        for core in &cores.replica.cores {
+            is_full |= core.is_disk_full.load(Ordering::Relaxed);
+            if let since_ns @ 1.. = core.flushing_since_ns.load(Ordering::Relaxed) {
+                busy_for = busy_for.max(Duration::from_nanos(now_ns.saturating_sub(since_ns)));
+            }
+        }
+        if is_full {
+            Some("its disk is full")
+        } else if busy_for > STALL_MAX {
+            Some("its disk is stalled")
+        } else if self.time.unix_ms().abs_diff(self.cluster_time_ms()) > CLOCK_OFFSET_MS_MAX {
+            Some("its clock differs from those of the other nodes")
+        } else {
+            None
+        }
+    }
+
+    pub fn status(&self) -> Status {
+        let closed = |closed: &AtomicU64| closed.load(Ordering::Relaxed) >> 16;
+        let (newest, applied) = (&self.progress.newest_closed, &self.progress.closed);
+        Status {
+            clients: self.clients.clone(),
+            problem: self.problem().map(str::to_owned),
+            committed: self.committed.borrow().index(),
+            applied: *self.progress.applied.borrow(),
+            lag_ms: match closed(applied) {
+                0 => 0,
+                applied => closed(newest).saturating_sub(applied),
+            },
+            wall_ms: self.time.unix_ms(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+        }
+    }
+
+    /// All members, by number.
+    pub fn members(&self) -> Vec<Member> {
+        let (members, leader) = self.metrics(|m| (m.membership_config.clone(), m.current_leader));
+        let member = |(&id, _)| {
+            let answer = match id == self.id() {
+                true => Some((self.status(), Instant::now())),
+                false => lock(&self.peers).get(&id).and_then(|p| p.status.clone()),
+            };
+            Member {
+                id,
+                address: self.address_of(id).unwrap_or_default(),
+                is_voter: members.voter_ids().any(|voter| voter == id),
+                is_leader: leader == Some(id),
+                is_reachable: answer.iter().any(|(_, at)| at.elapsed() < STATUS_AGE_MAX),
+                status: answer.map(|(status, _)| status),
+            }
+        };
+        members.nodes().map(member).collect()
+    }
+
+    /// Brings [`Shared::view`] up to date.
+    pub fn refresh_view(&self) {
+        let members = self
+            .members()
+            .into_iter()
+            .filter(|member| member.is_reachable);
+        let mut view = View::default();
+        for member in members {
+            view.reachable.push(member.id);
+            if member.is_leader && member.id != self.id() {
+                view.leader = Some(member.id);
+            }
+        }
+        let change = |known: &mut View| std::mem::replace(known, view.clone()) != view;
+        self.view.send_if_modified(change);
+    }
+
+    /// The other voter that could take the lead soonest.
+    pub fn successor(&self) -> Option<NodeId> {
+        let members = self.members().into_iter();
+        let fit = members.filter(|m| m.id != self.id() && m.is_voter && m.is_healthy());
+        // A node that has stopped in the last second still counts as reachable, but has missed heartbeats.
+        let is_recent = |id: NodeId| {
+            let acked = self.metrics(|m| *m.heartbeat.as_ref()?.get(&id)?);
+            acked.is_some_and(|at| openraft::Instant::elapsed(&*at) < Duration::from_millis(400))
+        };
+        let best = fit.max_by_key(|m| (is_recent(m.id), m.status.as_ref().map(|s| s.applied)));
+        best.map(|member| member.id)
+    }
+}
+
+impl Member {
+    pub fn is_healthy(&self) -> bool {
+        self.is_reachable && self.status.iter().all(|status| status.problem.is_none())
+    }
+}

@@ -1,0 +1,163 @@
+//! The side of a connection that asks: openraft's network, and requests of our own.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::RPCOption;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::machine::Snapshot;
+use crate::shared::Shared;
+use crate::snapshot;
+use crate::types::{NodeId, Position, Types, Vote};
+use crate::wire::{self, Purpose, Request, Response, Stream, within};
+
+/// The time for an answer. After that the connection is given up: TCP would take long to recover from a partition.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// The same for entries, which the other node must sync.
+const APPEND_MAX: Duration = Duration::from_secs(5);
+
+type Call = (Request, oneshot::Sender<io::Result<Response>>);
+
+/// A connection to one node, which is opened when it is needed. A task owns the socket, so a caller that stops waiting
+/// does not break it.
+pub struct Client {
+    shared: Arc<Shared>,
+    pub target: NodeId,
+    calls: mpsc::Sender<Call>,
+}
+
+impl Client {
+    pub fn new(shared: &Arc<Shared>, target: NodeId) -> Client {
+        let (calls, mut queue) = mpsc::channel::<Call>(1);
+        let own = shared.clone();
+        tokio::spawn(async move {
+            let mut stream = None;
+            while let Some((request, answer)) = queue.recv().await {
+                if !answer.is_closed() {
+                    // The caller may have stopped waiting meanwhile.
+                    let _ = answer.send(call(&own, target, &mut stream, &request).await);
+                }
+            }
+        });
+        Client {
+            shared: shared.clone(),
+            target,
+            calls,
+        }
+    }
+
+    pub async fn ask(&self, request: Request) -> io::Result<Response> {
+        let (answer, answered) = oneshot::channel();
+        let sent = self.calls.send((request, answer)).await;
+        sent.map_err(|_| io::ErrorKind::BrokenPipe)?;
+        answered.await.map_err(io::Error::other)?
+    }
+
+    async fn ask_vote(&self, request: Request) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        match self.ask(request).await.map_err(unreachable)? {
+            Response::Vote(response) => Ok(response),
+            other => Err(unreachable(other.unexpected()).into()),
+        }
+    }
+}
+
+/// Keeps the connection only if the request was answered.
+async fn call(
+    shared: &Shared,
+    target: NodeId,
+    kept: &mut Option<Stream>,
+    request: &Request,
+) -> io::Result<Response> {
+    let mut stream = match kept.take() {
+        Some(stream) => stream,
+        None => shared.connect(target, Purpose::Requests).await?,
+    };
+    let most = match request {
+        Request::Append(append) if !append.entries.is_empty() => APPEND_MAX,
+        _ => ANSWER_MAX,
+    };
+    let response = within(most, wire::ask(&mut stream, request)).await?;
+    *kept = Some(stream);
+    Ok(response)
+}
+
+fn unreachable(error: io::Error) -> Unreachable<Types> {
+    Unreachable::new(&error)
+}
+
+pub struct Network(pub Arc<Shared>);
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Client;
+
+    async fn new_client(&mut self, target: NodeId, _: &BasicNode) -> Client {
+        Client::new(&self.0, target)
+    }
+}
+
+impl RaftNetworkV2<Types> for Client {
+    type SnapshotData = Position;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        let response = self.ask(Request::Append(request)).await;
+        match response.map_err(unreachable)? {
+            Response::Append(response) => Ok(response),
+            other => Err(unreachable(other.unexpected()).into()),
+        }
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.ask_vote(Request::Vote(request)).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.ask_vote(Request::PreVote(request)).await
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        _: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        let response = self.ask(Request::TransferLeader(request)).await;
+        match response.map_err(unreachable)? {
+            Response::TransferLeader(response) => Ok(response),
+            other => Err(unreachable(other.unexpected()).into()),
+        }
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        tokio::select! {
+            closed = cancel => Err(closed.into()),
+            sent = snapshot::send(&self.shared, self.target, vote, snapshot.snapshot) => {
+                sent.map_err(|error| unreachable(error).into())
+            }
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! openraft's types as this crate uses them.
+
+use std::io;
+use std::sync::Arc;
+
+use openraft::type_config::alias::{
+    EntryOf, LeaderIdOf, LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf,
+};
+use openraft::{BasicNode, EntryPayload};
+use serde::{Deserialize, Serialize};
+
+use crate::link::{Command, Sequence};
+
+openraft::declare_raft_types!(
+    /// A node is a number, and has the address at which the others reach it.
+    pub Types: D = Command, R = (), NodeId = NodeId, Node = BasicNode
+);
+
+/// Numbers begin at 1 and are never used again.
+pub type NodeId = u64;
+pub type Entry = EntryOf<Types>;
+pub type LeaderId = LeaderIdOf<Types>;
+pub type LogId = LogIdOf<Types>;
+pub type Members = StoredMembershipOf<Types>;
+pub type Vote = VoteOf<Types>;
+
+/// The state after an entry, apart from the rows.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Position {
+    /// `None` on a node that has joined and has no data yet.
+    pub log_id: Option<LogId>,
+    pub members: Arc<Members>,
+    /// The highest number that a node ever had.
+    pub last_node: NodeId,
+    pub sequence: Sequence,
+}
+
+impl Position {
+    /// The entry's index, or 0.
+    pub fn index(&self) -> u64 {
+        self.log_id.map_or(0, |id| id.index)
+    }
+
+    /// Moves to the next entry. The caller moves `sequence`.
+    pub fn advance(&mut self, entry: &Entry) {
+        self.log_id = Some(entry.log_id);
+        if let EntryPayload::Membership(members) = &entry.payload {
+            let ids = members.nodes().map(|(id, _)| *id);
+            self.last_node = ids.fold(self.last_node, NodeId::max);
+            self.members = Arc::new(Members::new(self.log_id, members.clone()));
+        }
+    }
+
+    /// Whether the node was a member and is none now.
+    pub fn is_removed(&self, node: NodeId) -> bool {
+        node <= self.last_node && self.members.get_node(&node).is_none()
+    }
+
+    pub fn meta(&self) -> SnapshotMetaOf<Types> {
+        SnapshotMetaOf::<Types> {
+            last_log_id: self.log_id,
+            last_membership: (*self.members).clone(),
+        }
+    }
+}
+
+/// Appends a value in postcard's encoding.
+pub fn encode<T: Serialize>(value: &T, out: Vec<u8>) -> Vec<u8> {
+    postcard::to_extend(value, out).expect("all sequences have a length")
+}
+
+pub fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    postcard::from_bytes(bytes).map_err(invalid)
+}
+
+/// The error for bytes that are damaged, or that another program has sent.
+pub fn invalid(what: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what.to_string())
+}
+
+/// Bytes that serde copies as a whole, and that clones share.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Blob(pub bytes::Bytes);
+
+impl std::fmt::Debug for Blob {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}
+
+impl Serialize for Blob {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Blob {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Blob, D::Error> {
+        let bytes = <&[u8]>::deserialize(deserializer)?;
+        Ok(Blob(bytes::Bytes::copy_from_slice(bytes)))
+    }
+}
+
+/// Locks a mutex whose holders cannot leave it half changed.
+pub fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex
+        .lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner)
+}

@@ -1,0 +1,240 @@
+//! The messages between nodes, and the connection that carries them. `docs/format/raft.md` has the bytes.
+
+use std::io;
+use std::time::Duration;
+
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::{TlsConnector, TlsStream};
+
+use crate::identity::Identity;
+use crate::types::{Blob, NodeId, Position, Types, Vote, decode, encode, invalid};
+
+const MAGIC: [u8; 4] = *b"NDBC";
+/// Nodes with the same version understand each other's messages and WAL records.
+const VERSION: u16 = 1;
+/// The Raft group. All shards belong to one.
+const GROUP: u16 = 0;
+
+/// The longest message of a member, and of a client that has shown no certificate.
+pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
+pub const GREETING_BYTES_MAX: usize = 4 << 10;
+/// The time for opening a connection, with its handshake.
+pub const CONNECT_MAX: Duration = Duration::from_secs(2);
+
+pub type Stream = TlsStream<TcpStream>;
+
+/// What a connection is for. It is said before TLS begins.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u8)]
+pub enum Purpose {
+    /// A joining node fetches the certificate of the cluster's authority, without TLS.
+    Authority = 1,
+    Requests = 2,
+    /// It carries the bytes of a client.
+    Relay = 3,
+}
+
+/// The first message over TLS.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum Hello {
+    /// `address` is where the node listens. `ndb cluster` gives none.
+    Member {
+        node: NodeId,
+        address: Option<String>,
+    },
+    Join {
+        secret: [u8; 16],
+        address: String,
+    },
+}
+
+/// Where clients reach a node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ClientAddresses {
+    pub pg: String,
+    pub http: String,
+    pub native: String,
+}
+
+/// What a node says about itself, once a second.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Status {
+    pub clients: ClientAddresses,
+    /// Why it should not lead.
+    pub problem: Option<String>,
+    /// The last entry of its log that is committed, and the last that its cores have applied.
+    pub committed: u64,
+    pub applied: u64,
+    /// The closed timestamps of these entries differ by so many milliseconds.
+    pub lag_ms: u64,
+    pub wall_ms: u64,
+    pub version: String,
+}
+
+/// A table in a shard: the shard, the collection, the shard's LSN, the rows and their hash.
+pub type TableDigest = (u16, u32, u64, u64, u64);
+
+#[derive(Serialize, Deserialize)]
+pub enum Request {
+    Append(AppendEntriesRequest<Types>),
+    Vote(VoteRequest<Types>),
+    PreVote(VoteRequest<Types>),
+    TransferLeader(TransferLeaderRequest<Types>),
+    /// [`Piece`]s follow.
+    Snapshot {
+        vote: Vote,
+        position: Position,
+        bytes: u64,
+    },
+    Status,
+    /// Asks the leader for a timestamp that covers all acknowledged commits, and for the entry that closes it.
+    ReadPoint,
+    /// Asks for the digests at this entry.
+    Digests(u64),
+    Nodes,
+    Remove(NodeId),
+    Transfer(Option<NodeId>),
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum Response {
+    Append(AppendEntriesResponse<Types>),
+    Vote(VoteResponse<Types>),
+    TransferLeader(TransferLeaderResponse<Types>),
+    Snapshot(SnapshotResponse<Types>),
+    Status(Status),
+    ReadPoint {
+        timestamp: u64,
+        index: u64,
+    },
+    Digests(Vec<TableDigest>),
+    Nodes(Vec<Member>),
+    Joined(Box<Identity>),
+    Done,
+    /// Ask again: this node, if it is given, or else the same one.
+    Retry(Option<(NodeId, String)>),
+    Refused(String),
+    /// The sender is no longer a member.
+    Removed,
+}
+
+/// A node as another one knows it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Member {
+    pub id: NodeId,
+    pub address: String,
+    pub is_voter: bool,
+    pub is_leader: bool,
+    /// Its last answer, and whether that is recent.
+    pub status: Option<Status>,
+    pub is_reachable: bool,
+}
+
+/// A part of a snapshot.
+#[derive(Serialize, Deserialize)]
+pub enum Piece {
+    /// The next bytes of a file, whose name is relative to the data directory.
+    File {
+        name: String,
+        bytes: Blob,
+    },
+    End,
+}
+
+/// Fails with `TimedOut` if the work takes too long.
+pub async fn within<T>(most: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    // reason: a partition drops packets without a word.
+    tokio::time::timeout(most, work).await?
+}
+
+/// Opens a connection and says what it is for.
+pub async fn dial(address: &str, purpose: Purpose) -> io::Result<TcpStream> {
+    let mut socket = TcpStream::connect(address).await?;
+    socket.set_nodelay(true)?;
+    let (version, group) = (VERSION.to_le_bytes(), GROUP.to_le_bytes());
+    let preamble = [&MAGIC[..], &version, &group, &[purpose as u8]].concat();
+    socket.write_all(&preamble).await?;
+    Ok(socket)
+}
+
+pub async fn read_purpose(socket: &mut TcpStream) -> io::Result<Purpose> {
+    let mut preamble = [0; 9];
+    socket.read_exact(&mut preamble).await?;
+    let number = |at: usize| u16::from_le_bytes([preamble[at], preamble[at + 1]]);
+    if preamble[..4] != MAGIC {
+        return Err(invalid("it is no node of a cluster"));
+    }
+    if (number(4), number(6)) != (VERSION, GROUP) {
+        return Err(invalid(format!("it speaks version {}", number(4))));
+    }
+    let purposes = [Purpose::Authority, Purpose::Requests, Purpose::Relay];
+    let purpose = purposes.into_iter().find(|p| *p as u8 == preamble[8]);
+    purpose.ok_or_else(|| invalid("it asks for something unknown"))
+}
+
+/// Opens a connection to the node with this name, and greets it.
+pub async fn connect(
+    connector: &TlsConnector,
+    address: &str,
+    name: ServerName<'static>,
+    purpose: Purpose,
+    hello: &Hello,
+) -> io::Result<Stream> {
+    let open = async {
+        let socket = dial(address, purpose).await?;
+        let mut stream = Stream::from(connector.connect(name, socket).await?);
+        send(&mut stream, hello).await?;
+        Ok(stream)
+    };
+    within(CONNECT_MAX, open).await
+}
+
+pub async fn send<T: Serialize>(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message: &T,
+) -> io::Result<()> {
+    let mut bytes = encode(message, vec![0; 4]);
+    let length = u32::try_from(bytes.len() - 4).map_err(invalid)?;
+    bytes[..4].copy_from_slice(&length.to_le_bytes());
+    stream.write_all(&bytes).await?;
+    stream.flush().await
+}
+
+pub async fn receive<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin),
+    bytes_max: usize,
+) -> io::Result<T> {
+    let length = stream.read_u32_le().await? as usize;
+    if length > bytes_max {
+        return Err(invalid(format!("a message of {length} bytes is too long")));
+    }
+    let mut bytes = vec![0; length];
+    stream.read_exact(&mut bytes).await?;
+    decode(&bytes)
+}
+
+/// Sends a request and reads its response.
+pub async fn ask(stream: &mut Stream, request: &Request) -> io::Result<Response> {
+    send(stream, request).await?;
+    receive(stream, MESSAGE_BYTES_MAX).await
+}
+
+impl Response {
+    /// The error for a response that is not the one expected.
+    pub fn unexpected(self) -> io::Error {
+        io::Error::other(match self {
+            Response::Refused(why) => why,
+            Response::Removed => "this node was removed from the cluster".to_owned(),
+            Response::Retry(_) => "the node does not lead".to_owned(),
+            _ => "the node has answered another request".to_owned(),
+        })
+    }
+}

@@ -1,0 +1,68 @@
+//! `CHECK CLUSTER`: hashes all rows at one entry of the Raft log. No later entry is applied meanwhile.
+
+use nodedb_bridge::replica::{Digest, FromCore};
+use nodedb_types::Result;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::Replication;
+use crate::core::state::State;
+use crate::shard::Shard;
+use crate::shard::table::Table;
+
+/// Rows that are listed at a time.
+const PIECE: usize = 128;
+/// Units for a row, and the bytes of it that cost one more.
+const ROW_UNITS: u32 = 10;
+const HASH_BYTES_PER_UNIT: usize = 512;
+
+impl State {
+    pub(super) async fn send_digests(&self, replication: &Replication, index: u64) -> Result<()> {
+        self.until_applied(replication).await;
+        let mut tables = Vec::new();
+        for shard in self.shards.values() {
+            for table in shard.tables() {
+                tables.push(self.digest(shard, &table).await);
+            }
+        }
+        let mut message = FromCore::Digests { index, tables };
+        while let Err(back) = replication.send(message) {
+            message = back;
+            self.pause().await;
+        }
+        self.end_entry(replication, index, Vec::new());
+        Ok(())
+    }
+
+    /// A row that cannot be read is left out, so the digest differs from those of other nodes.
+    async fn digest(&self, shard: &Shard, table: &Table) -> Digest {
+        let mut digest = Digest {
+            shard: shard.id,
+            collection: table.id,
+            lsn: shard.applied_lsn(),
+            rows: 0,
+            hash: 0,
+        };
+        let mut from = Some(0);
+        while let Some(first) = from {
+            let rows = table.alive_from(first, PIECE);
+            from = rows.last().and_then(|last| last.get().checked_add(1));
+            for surrogate in rows {
+                let read = table.paged(|table| {
+                    table.latest(surrogate, |version| {
+                        // Not the commit timestamp: a columnar row forgets it.
+                        let seed = xxh3_64_with_seed(version.key, surrogate.get().into());
+                        (xxh3_64_with_seed(version.row, seed), version.row.len())
+                    })
+                });
+                let Ok(Some((hash, bytes))) = read.await else {
+                    continue;
+                };
+                digest.rows += 1;
+                digest.hash = digest.hash.wrapping_add(hash);
+                self.spend_large(ROW_UNITS + (bytes / HASH_BYTES_PER_UNIT) as u32)
+                    .await;
+            }
+        }
+        digest
+    }
+}

@@ -1,0 +1,378 @@
+//! A core of a cluster node: its records go through the Raft log before they reach the WAL (R1).
+//!
+//! A core begins as a **follower**: it logs and applies the committed records of its shards ([`follow`]). When its
+//! node's tenure begins, it resolves what is in doubt as a start does, and then **leads**: an append becomes a
+//! proposal, and goes to the WAL once it is committed. A core never follows again after that. Its node opens new
+//! cores from disk instead, so pending rows and locks need no undoing.
+//!
+//! Committed records are never given up (R6). After a flush that found the disk full they are appended again, and any
+//! other failed write stops the core.
+
+mod digest;
+mod follow;
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use nodedb_bridge::replica::{CoreProgress, Delivery, FromCore, Replica, ReplicaEnds};
+use nodedb_bridge::wake::Wake;
+use nodedb_types::limits::REPLICA_UNAPPLIED_BYTES_MAX;
+use nodedb_types::{CommitTs, CoreId, Failure, Result, SqlState, TxnId};
+
+use super::commit::{Work, WorkKind};
+use super::executor::Signal;
+use super::state::State;
+use crate::wal::codec::{encode_records, records_of};
+use crate::wal::{Record, RecordKind};
+
+/// The bytes at the start of an outcome's payload that mean the same on every node: the LSN of the last Prepare.
+const OUTCOME_LSN_BYTES: usize = 8;
+
+/// A delivered entry that is not applied yet.
+struct Unapplied {
+    index: u64,
+    /// It is applied when so many works are.
+    works: u64,
+    /// The transactions that it decides, on a follower.
+    decisions: Vec<(TxnId, CommitTs)>,
+}
+
+/// The state of a core that belongs to a cluster node.
+pub struct Replication {
+    core: CoreId,
+    shared: Arc<Replica>,
+    deliveries: RefCell<rtrb::Consumer<Delivery>>,
+    proposals: RefCell<rtrb::Producer<FromCore>>,
+    raft_wake: Arc<Wake>,
+    /// The Raft thread has not been woken for the last messages.
+    has_sent: Cell<bool>,
+    /// A task waits for this while the ring is empty.
+    delivered: Signal,
+    is_leading: Cell<bool>,
+    /// No more deliveries are taken: the tenure is over, or a follower stops.
+    is_closed: Cell<bool>,
+    proposed: RefCell<VecDeque<Work>>,
+    /// Committed, and waiting for room in the WAL.
+    committed: RefCell<VecDeque<Work>>,
+    unapplied: RefCell<VecDeque<Unapplied>>,
+    works_committed: Cell<u64>,
+    works_applied: Cell<u64>,
+    /// Bytes of records from their proposal or delivery until they are applied.
+    unapplied_bytes: Cell<usize>,
+    /// A work was applied, or the tenure is over.
+    advanced: Signal,
+    /// A transaction is in doubt whose Prepare is in the chain of an earlier start. A checkpoint cannot name that.
+    has_inherited: Cell<bool>,
+    /// The newest timestamp in the records that this core has seen.
+    newest: Cell<CommitTs>,
+}
+
+impl Replication {
+    pub fn new(core: CoreId, ends: ReplicaEnds) -> Replication {
+        Replication {
+            core,
+            shared: ends.replica,
+            deliveries: RefCell::new(ends.deliveries),
+            proposals: RefCell::new(ends.proposals),
+            raft_wake: ends.wake,
+            has_sent: Cell::new(false),
+            delivered: Signal::default(),
+            is_leading: Cell::new(false),
+            is_closed: Cell::new(false),
+            proposed: RefCell::default(),
+            committed: RefCell::default(),
+            unapplied: RefCell::default(),
+            works_committed: Cell::new(0),
+            works_applied: Cell::new(0),
+            unapplied_bytes: Cell::new(0),
+            advanced: Signal::default(),
+            has_inherited: Cell::new(false),
+            newest: Cell::default(),
+        }
+    }
+
+    pub fn progress(&self) -> &CoreProgress {
+        &self.shared.cores[usize::from(self.core.0)]
+    }
+
+    pub fn newest(&self) -> CommitTs {
+        self.newest.get()
+    }
+
+    pub fn has_inherited(&self) -> bool {
+        self.has_inherited.get()
+    }
+
+    /// Whether the next turn has something to take from the Raft thread.
+    pub fn has_news(&self) -> bool {
+        let has_delivery = self.delivered.is_awaited() && !self.deliveries.borrow().is_empty();
+        !self.is_closed.get() && (has_delivery || self.shared.is_over())
+    }
+
+    /// Wakes the Raft thread if this turn has sent it something.
+    pub fn ring(&self) {
+        if self.has_sent.replace(false) {
+            self.raft_wake.notify();
+        }
+    }
+
+    /// A follower that stops takes no more entries. A leader finishes what it has proposed.
+    pub fn stop(&self) {
+        self.is_closed.update(|is| is || !self.is_leading.get());
+    }
+
+    /// Fails with 25006 unless this node leads.
+    fn check_leading(&self) -> Result<()> {
+        match self.is_leading.get() && !self.is_closed.get() {
+            true => Ok(()),
+            false => Err(not_leading()),
+        }
+    }
+
+    fn has_room(&self, bytes: usize) -> bool {
+        self.unapplied_bytes.get() + bytes <= REPLICA_UNAPPLIED_BYTES_MAX
+            && !self.proposals.borrow().is_full()
+    }
+
+    /// Waits until records of `bytes` may be proposed; the caller does that in the same turn.
+    pub async fn reserve(&self, bytes: usize) -> Result<()> {
+        loop {
+            self.check_leading()?;
+            if self.has_room(bytes) {
+                return Ok(());
+            }
+            self.advanced.wait().await;
+        }
+    }
+
+    /// Sends the records of an append, for which room was reserved in this turn.
+    pub fn propose(&self, records: &[Record<'_>], mut work: Work) {
+        work.records = encode_records(records.iter().copied()).into();
+        let portable = match work.what {
+            WorkKind::Finished(..) => {
+                let without_positions = records.iter().map(|record| Record {
+                    header: record.header,
+                    payload: &record.payload[..OUTCOME_LSN_BYTES],
+                });
+                encode_records(without_positions).into()
+            }
+            _ => work.records.clone(),
+        };
+        self.unapplied_bytes.update(|all| all + work.records.len());
+        self.proposed.borrow_mut().push_back(work);
+        let sent = self.send(FromCore::Proposal(portable));
+        assert!(sent.is_ok(), "room was reserved");
+    }
+
+    fn send(&self, message: FromCore) -> Result<(), FromCore> {
+        self.has_sent.set(true);
+        let sent = self.proposals.borrow_mut().push(message);
+        sent.map_err(|rtrb::PushError::Full(back)| back)
+    }
+
+    async fn next_delivery(&self) -> Delivery {
+        loop {
+            if !self.is_closed.get()
+                && let Ok(delivery) = self.deliveries.borrow_mut().pop()
+            {
+                return delivery;
+            }
+            self.delivered.wait().await;
+        }
+    }
+
+    fn push_committed(&self, work: Work) {
+        self.works_committed.update(|works| works + 1);
+        self.committed.borrow_mut().push_back(work);
+    }
+
+    /// Puts work back that a full disk has abandoned, in its order.
+    pub fn retry(&self, abandoned: Vec<Work>) {
+        let mut committed = self.committed.borrow_mut();
+        for work in abandoned.into_iter().rev() {
+            committed.push_front(work);
+        }
+    }
+}
+
+fn not_leading() -> Failure {
+    Failure::new(SqlState::ReadOnly, "this node is not the leader")
+}
+
+impl State {
+    /// Looks at what the Raft thread has sent. Called in each turn.
+    pub fn poll_replication(&self, replication: &Replication) {
+        if !replication.has_news() {
+            return;
+        }
+        if !replication.shared.is_over() {
+            return replication.delivered.notify();
+        }
+        replication.is_closed.set(true);
+        let proposed = replication.proposed.borrow();
+        // Transactions that fail from now on are forgotten without a record, so no checkpoint may follow.
+        if !proposed.is_empty() || !self.transactions.borrow().is_empty() {
+            self.read_only.set(not_leading());
+        }
+        // Their write intents stay, so that nobody reads past them.
+        for work in proposed.iter() {
+            work.ticket.finish(Err(Failure::new(
+                SqlState::StatementCompletionUnknown,
+                "the node has lost the lead; the write may or may not be committed",
+            )));
+        }
+        replication.advanced.notify();
+    }
+
+    /// Takes what the Raft thread delivers; one task of the core. It ends with a failure only.
+    pub async fn replicate(self: Rc<State>) {
+        let replication = self.replication.as_ref().expect("a cluster node");
+        loop {
+            let done = match replication.next_delivery().await {
+                Delivery::Records { index, records } => {
+                    self.follow(replication, index, records).await
+                }
+                Delivery::Committed { index, appends } => {
+                    self.commit(replication, index, appends);
+                    self.spend(appends).await;
+                    Ok(())
+                }
+                Delivery::Promote => {
+                    self.until_applied(replication).await;
+                    self.clock.observe(replication.newest.get());
+                    replication.is_leading.set(true);
+                    self.spawner.spawn(self.clone().promote());
+                    Ok(())
+                }
+                Delivery::Check { index } => self.send_digests(replication, index).await,
+            };
+            if let Err(failure) = done {
+                return self.break_with(failure);
+            }
+        }
+    }
+
+    /// Ends the start. Its records are proposals, so this runs beside [`State::replicate`].
+    async fn promote(self: Rc<State>) {
+        let replication = self.replication.as_ref().expect("a cluster node");
+        match crate::recover::resolve(&self).await {
+            // The next leader does it again.
+            _ if replication.is_closed.get() => {}
+            Ok(()) => {
+                replication.has_inherited.set(false);
+                let progress = replication.progress();
+                progress.needed_from.store(u64::MAX, Ordering::SeqCst);
+                progress.is_promoted.store(true, Ordering::SeqCst);
+            }
+            Err(failure) => self.break_with(failure),
+        }
+    }
+
+    fn commit(&self, replication: &Replication, index: u64, appends: u32) {
+        for _ in 0..appends {
+            let work = replication.proposed.borrow_mut().pop_front();
+            let mut work = work.expect("only proposals are committed");
+            // A majority has it, so the client need not wait for this WAL. Readers of these rows do.
+            if matches!(work.what, WorkKind::Rows { .. } | WorkKind::Decision(_)) {
+                work.ticket.finish(Ok(()));
+                work.is_urgent = false;
+            }
+            replication.push_committed(work);
+        }
+        self.end_entry(replication, index, Vec::new());
+    }
+
+    /// All work of an entry is among the committed.
+    fn end_entry(&self, replication: &Replication, index: u64, decisions: Vec<(TxnId, CommitTs)>) {
+        replication.unapplied.borrow_mut().push_back(Unapplied {
+            index,
+            works: replication.works_committed.get(),
+            decisions,
+        });
+        self.log_committed(replication);
+        self.publish_applied(replication);
+    }
+
+    /// Appends committed work to the WAL, as far as it has room.
+    pub fn log_committed(&self, replication: &Replication) {
+        let wal = self.wal();
+        let mut committed = replication.committed.borrow_mut();
+        while let Some(work) = committed.pop_front_if(|work| wal.has_room(work.records.len())) {
+            let is_urgent = work.is_urgent || self.is_awaited(&work.what);
+            let bytes = work.records.clone();
+            let records: Vec<Record<'_>> = records_of(&bytes).collect();
+            if let Err(refused) = wal.append_outcome(&records, work) {
+                return self.break_with(refused.error.into());
+            }
+            if is_urgent {
+                wal.hurry();
+            }
+        }
+    }
+
+    /// The apply task has applied a work with so many bytes of records.
+    pub fn note_work_applied(&self, replication: &Replication, bytes: usize) {
+        replication.unapplied_bytes.update(|all| all - bytes);
+        replication.works_applied.update(|works| works + 1);
+        self.publish_applied(replication);
+        replication.advanced.notify();
+    }
+
+    fn publish_applied(&self, replication: &Replication) {
+        let works = replication.works_applied.get();
+        let mut unapplied = replication.unapplied.borrow_mut();
+        let mut last = None;
+        while let Some(entry) = unapplied.pop_front_if(|entry| entry.works <= works) {
+            for (txn, commit_ts) in entry.decisions {
+                let mut in_doubt = self.in_doubt.borrow_mut();
+                in_doubt.note_decision(txn, commit_ts, entry.index);
+            }
+            last = Some(entry.index);
+        }
+        let Some(index) = last else { return };
+        let progress = replication.progress();
+        if !replication.is_leading.get() {
+            let in_doubt = self.in_doubt.borrow();
+            let needed_from = match self.config.faults.release_decisions_early {
+                true => u64::MAX,
+                false => in_doubt.first_decision_entry(),
+            };
+            progress.needed_from.store(needed_from, Ordering::SeqCst);
+            let has_inherited = |had| had && in_doubt.is_prepared_before(self.chain());
+            replication.has_inherited.update(has_inherited);
+        }
+        progress.applied.store(index, Ordering::SeqCst);
+    }
+
+    /// Waits until all committed work is applied.
+    async fn until_applied(&self, replication: &Replication) {
+        while replication.works_applied.get() < replication.works_committed.get() {
+            self.until_advanced(replication).await;
+        }
+    }
+
+    async fn until_advanced(&self, replication: &Replication) {
+        self.wal().hurry();
+        replication.advanced.wait().await;
+    }
+}
+
+/// Whether a record says what became of a prepared transaction.
+fn is_outcome(kind: RecordKind) -> bool {
+    matches!(kind, RecordKind::Decided | RecordKind::Abort)
+}
+
+/// Work of a follower: records that are applied as a replay would.
+fn followed(records: Vec<u8>) -> Work {
+    let records = Bytes::from(records);
+    let numbered = records_of(&records).filter(|record| record.header.kind != RecordKind::Seal);
+    let lsns = numbered.map(|record| (record.header.shard, record.header.lsn));
+    Work {
+        records: records.clone(),
+        ..Work::new(WorkKind::Followed, lsns.collect())
+    }
+}

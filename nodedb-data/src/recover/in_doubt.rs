@@ -1,0 +1,134 @@
+//! The prepared transactions that a replay has seen no outcome of.
+
+use std::collections::BTreeMap;
+
+use nodedb_types::limits::CORE_BUFFER_BYTES;
+use nodedb_types::{ActorId, CollectionId, CommitTs, Lsn, Result, SchemaVersion, ShardId, TxnId};
+
+use crate::core::transaction::{PreparedAt, participants};
+use crate::shard::effect::{self, RowEffect};
+use crate::shard::fields::Fields;
+use crate::wal::{ChainId, Position, Record, RecordHeader};
+
+/// Bytes of rows that are held until their outcome is found.
+const HELD_BYTES_MAX: usize = CORE_BUFFER_BYTES / 4;
+
+/// Rows of a transaction that are prepared in one shard.
+pub(super) struct Prepared {
+    pub actor: ActorId,
+    pub parts: Vec<(CollectionId, SchemaVersion, Vec<RowEffect>)>,
+    /// One entry, for the one shard.
+    pub at: Vec<PreparedAt>,
+    /// Bytes of the rows, as the log has them.
+    bytes: usize,
+    /// There are too many rows to be held. They are read again when their outcome is found.
+    pub is_out: bool,
+    pub decision: Option<CommitTs>,
+    /// The entry of the Raft log that has the decision, or `u64::MAX` if it came from a WAL.
+    decision_entry: u64,
+}
+
+/// See the module. It is empty after a start, except on a follower.
+#[derive(Default)]
+pub struct InDoubt {
+    prepared: BTreeMap<(TxnId, ShardId), Prepared>,
+    /// Bytes of rows that these hold.
+    held_bytes: usize,
+}
+
+impl InDoubt {
+    /// Notes a Prepare record in the frame at `at`. `may_hold`: its rows may stay in memory.
+    pub(super) fn add(
+        &mut self,
+        record: &Record<'_>,
+        chain: ChainId,
+        at: Position,
+        may_hold: bool,
+    ) -> Result<()> {
+        let (header, payload) = (&record.header, record.payload);
+        let place = (header.txn, header.shard);
+        let prepared = self.prepared.entry(place).or_insert_with(|| Prepared {
+            actor: header.actor,
+            parts: Vec::new(),
+            at: Vec::new(),
+            bytes: 0,
+            is_out: false,
+            decision: None,
+            decision_entry: u64::MAX,
+        });
+        PreparedAt::note(&mut prepared.at, header.shard, header.lsn, chain, at);
+        if prepared.is_out || !may_hold || self.held_bytes + payload.len() > HELD_BYTES_MAX {
+            prepared.is_out = true;
+            prepared.parts.clear();
+            self.held_bytes -= std::mem::take(&mut prepared.bytes);
+            return Ok(());
+        }
+        prepared.bytes += payload.len();
+        self.held_bytes += payload.len();
+        let mut fields = Fields::new(payload);
+        participants(&mut fields)?;
+        let effects = effect::decode(&mut fields)?;
+        fields.end()?;
+        prepared
+            .parts
+            .push((header.collection, header.schema_version, effects));
+        Ok(())
+    }
+
+    /// Removes what was prepared for this outcome.
+    pub(super) fn take(&mut self, outcome: &RecordHeader) -> Option<Prepared> {
+        let open = self.prepared.remove(&(outcome.txn, outcome.shard))?;
+        self.held_bytes -= open.bytes;
+        Some(open)
+    }
+
+    pub(super) fn take_all(&mut self) -> BTreeMap<(TxnId, ShardId), Prepared> {
+        std::mem::take(self).prepared
+    }
+
+    /// A transaction is committed, says this entry of the Raft log or, with `u64::MAX`, a WAL.
+    pub fn note_decision(&mut self, txn: TxnId, commit_ts: CommitTs, entry: u64) {
+        let shards = (txn, ShardId(0))..=(txn, ShardId(u16::MAX));
+        for (_, prepared) in self.prepared.range_mut(shards) {
+            prepared.decision = Some(commit_ts);
+            prepared.decision_entry = entry;
+        }
+    }
+
+    /// The first entry of the Raft log that decides one of them, or `u64::MAX`.
+    pub fn first_decision_entry(&self) -> u64 {
+        let entries = self.prepared.values().map(|p| p.decision_entry);
+        entries.min().unwrap_or(u64::MAX)
+    }
+
+    /// The first frame of each, with its chain.
+    pub fn first_frames(&self) -> impl Iterator<Item = (ChainId, Position)> {
+        let all = self.prepared.values().flat_map(|prepared| &prepared.at);
+        all.filter_map(|at| at.frames.first().copied())
+    }
+
+    /// Whether one of them has records in an older chain than this.
+    pub fn is_prepared_before(&self, chain: ChainId) -> bool {
+        self.first_frames().any(|(of, _)| of != chain)
+    }
+
+    /// Those with rows in a shard.
+    pub fn of_shard(&self, shard: ShardId) -> impl Iterator<Item = TxnId> {
+        let places = self.prepared.keys().filter(move |(_, of)| *of == shard);
+        places.map(|(txn, _)| *txn)
+    }
+
+    /// The payload of an outcome in this node's log. `lsn` is that of its last Prepare.
+    pub fn outcome_payload(&self, outcome: &RecordHeader, lsn: Lsn) -> Vec<u8> {
+        // An abort may follow a Prepare that an earlier abort has ended.
+        let none = PreparedAt {
+            shard: outcome.shard,
+            lsn,
+            frames: Vec::new(),
+        };
+        let prepared = self.prepared.get(&(outcome.txn, outcome.shard));
+        let mut payload = Vec::new();
+        prepared.map_or(&none, |p| &p.at[0]).encode(&mut payload);
+        payload
+    }
+}

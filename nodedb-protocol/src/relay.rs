@@ -1,0 +1,261 @@
+//! Brings a follower's clients to the leader.
+//!
+//! The follower ends the client's TLS, and carries its bytes over a connection between the nodes. That begins with an
+//! [`Introduction`]: who the client is, and how it has connected. The leader then serves it like a client of its own.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::future::{BoxFuture, Either, select};
+use nodedb_control::node::activity::Protocol;
+use nodedb_control::node::{Node, Worker};
+use nodedb_types::{Failure, Result, SqlState};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::shared::Listening;
+use crate::stream::Stream;
+use crate::{line, native, pgwire, resp};
+
+/// How long a new connection waits for a leader, and the pause between two looks.
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
+const LEADER_POLL: Duration = Duration::from_millis(20);
+/// How long a follower may take for its introduction.
+const INTRODUCTION_MAX: Duration = Duration::from_secs(5);
+const BUFFER_BYTES: usize = 16 << 10;
+/// The leader's answer to an introduction. A node that does not lead closes the connection instead.
+const ACCEPTED: u8 = 1;
+
+const PROTOCOLS: [Protocol; 5] = [
+    Protocol::Postgres,
+    Protocol::Native,
+    Protocol::Http,
+    Protocol::Resp,
+    Protocol::Points,
+];
+
+/// A connection between two nodes, with mutual TLS.
+pub type Tunnel = tokio_rustls::TlsStream<TcpStream>;
+
+/// The other nodes of the cluster, as the server offers them to the listeners.
+pub trait Peers: Send + Sync {
+    /// The leader, if it is another node and answers.
+    fn leader(&self) -> Option<u64>;
+    /// Ends when that is no longer this node.
+    fn leader_lost(&self, leader: u64) -> BoxFuture<'_, ()>;
+    /// Ends when a node does not answer or was removed.
+    fn node_lost(&self, node: u64) -> BoxFuture<'_, ()>;
+    fn dial(&self, node: u64) -> BoxFuture<'_, io::Result<Tunnel>>;
+    /// The other end of `dial`, with the number of the node that has dialed.
+    fn accept(&self, socket: TcpStream) -> BoxFuture<'_, io::Result<(Tunnel, u64)>>;
+}
+
+/// What a follower knows of its client.
+#[derive(Serialize, Deserialize)]
+pub struct Introduction {
+    protocol: String,
+    pub(crate) client: Option<SocketAddr>,
+    /// The follower's socket that the client has connected to.
+    pub(crate) server: Option<SocketAddr>,
+    /// The numbers of the TLS version and of the cipher suite.
+    pub(crate) encryption: Option<(u16, u16)>,
+    pub(crate) certified: Option<String>,
+    pub(crate) certificate_hash: Option<Vec<u8>>,
+}
+
+/// A connection to the leader that waits for a client's bytes.
+pub struct Upstream {
+    tunnel: Tunnel,
+    leader: u64,
+}
+
+/// Finds out who serves a client whose TLS handshake is done. `None`: this node does. Fails with 57P03 if the cluster
+/// has had no leader for 5 s.
+pub async fn route(
+    node: &Node,
+    stream: &mut Stream,
+    protocol: Protocol,
+) -> Result<Option<Upstream>> {
+    let Some((cluster, peers)) = node.cluster().zip(node.shared().peers.get()) else {
+        return Ok(None);
+    };
+    let deadline = Instant::now() + LEADER_WAIT_MAX;
+    while !stream.is_relayed() {
+        if cluster.is_leading() {
+            stream.require_lease(cluster.replica.clone());
+            break;
+        }
+        if let Some(leader) = peers.leader() {
+            // reason: a leader that is stopped or cut off does not answer.
+            let introduced = pin!(timeout_at(
+                deadline,
+                introduce(&**peers, leader, stream, protocol)
+            ));
+            if let Either::Left((Ok(Ok(tunnel)), _)) =
+                select(introduced, peers.leader_lost(leader)).await
+            {
+                return Ok(Some(Upstream { tunnel, leader }));
+            }
+        }
+        if Instant::now() >= deadline {
+            return Err(no_leader());
+        }
+        // reason: an elected node takes clients a moment later, and does not tell the others.
+        sleep(LEADER_POLL).await;
+    }
+    Ok(None)
+}
+
+pub fn no_leader() -> Failure {
+    Failure::new(SqlState::CannotConnectNow, "the cluster has no leader")
+        .with_hint("A majority of its nodes must run and reach each other.")
+}
+
+async fn introduce(
+    peers: &dyn Peers,
+    leader: u64,
+    stream: &Stream,
+    protocol: Protocol,
+) -> io::Result<Tunnel> {
+    let introduction = serde_json::to_vec(&Introduction {
+        protocol: protocol.name().to_owned(),
+        client: stream.client(),
+        server: stream.server(),
+        encryption: stream.encryption_numbers(),
+        certified: stream.certified(),
+        certificate_hash: stream.certificate_hash().map(<[u8]>::to_vec),
+    })?;
+    let length = u16::try_from(introduction.len()).map_err(io::Error::other)?;
+    let mut tunnel = peers.dial(leader).await?;
+    tunnel
+        .write_all(&[&length.to_le_bytes(), &introduction[..]].concat())
+        .await?;
+    tunnel.flush().await?;
+    match tunnel.read_u8().await? {
+        ACCEPTED => Ok(tunnel),
+        _ => Err(io::ErrorKind::InvalidData.into()),
+    }
+}
+
+impl Upstream {
+    /// Carries bytes both ways until the leader closes, or is lost. When this node stops, it waits for the answer to
+    /// what the client has sent.
+    pub async fn carry(self, node: &Node, stream: &mut Stream) {
+        let peers = node.shared().peers.get().expect("it has a cluster");
+        let (mut from_client, mut to_client) = tokio::io::split(stream);
+        let (mut from_leader, mut to_leader) = tokio::io::split(self.tunnel);
+        let is_answered = AtomicBool::new(true);
+        let requests = async {
+            let sent = copy(&mut from_client, &mut to_leader, &is_answered, false).await;
+            // A client may close its half and still read.
+            if sent.is_ok() {
+                std::future::pending::<()>().await;
+            }
+        };
+        let carried = async {
+            tokio::select! {
+                biased;
+                _ = copy(&mut from_leader, &mut to_client, &is_answered, true) => {}
+                () = requests => {}
+                () = peers.leader_lost(self.leader) => {}
+            }
+        };
+        let is_idle = || is_answered.load(Ordering::Relaxed);
+        node.shutdown.unless_begun(carried, is_idle).await;
+    }
+}
+
+/// Copies until the end of `from`, and then closes `to`. After each piece it stores `is_answer`.
+async fn copy(
+    from: &mut (impl AsyncRead + Unpin),
+    to: &mut (impl AsyncWrite + Unpin),
+    is_answered: &AtomicBool,
+    is_answer: bool,
+) -> io::Result<()> {
+    let mut buffer = Vec::with_capacity(BUFFER_BYTES);
+    while from.read_buf(&mut buffer).await? > 0 {
+        is_answered.store(false, Ordering::Relaxed);
+        to.write_all(&buffer).await?;
+        to.flush().await?;
+        is_answered.store(is_answer, Ordering::Relaxed);
+        buffer.clear();
+    }
+    to.shutdown().await
+}
+
+/// For the protocols that cannot say why they close: whether this node serves the client. Otherwise it has relayed the
+/// whole connection, or found no leader. `opening` is dropped before that.
+pub async fn is_served_here<T>(
+    node: &Node,
+    stream: &mut Stream,
+    protocol: Protocol,
+    opening: T,
+) -> Option<T> {
+    if node.cluster().is_none() {
+        return Some(opening);
+    }
+    let routed = Box::pin(route(node, stream, protocol));
+    let routed = node.shutdown.unless_begun(routed, || true).await;
+    let Some(upstream) = routed?.ok()? else {
+        return Some(opening);
+    };
+    drop(opening);
+    Box::pin(upstream.carry(node, stream)).await;
+    None
+}
+
+/// Serves a client that another node relays.
+pub async fn serve(socket: TcpStream, worker: Rc<Worker>) {
+    let node = worker.node.clone();
+    let peers = node.shared().peers.get().expect("it has a cluster");
+    // reason: the other node may be gone.
+    let accepted = timeout(INTRODUCTION_MAX, accept(&node, &**peers, socket));
+    let Some(Ok(Ok((stream, protocol, follower)))) =
+        node.shutdown.unless_begun(accepted, || true).await
+    else {
+        return;
+    };
+    let served = pin!(async {
+        match protocol {
+            Protocol::Postgres => Box::pin(pgwire::connection::serve(stream, worker)).await,
+            Protocol::Native => Box::pin(native::serve(stream, worker)).await,
+            Protocol::Resp => Box::pin(resp::serve(stream, worker)).await,
+            Protocol::Points => Box::pin(line::tcp::serve(stream, worker)).await,
+            Protocol::Http => {
+                let requests = node.shared().relayed_http.get();
+                // A full queue closes the connection.
+                let _ = requests.map(|requests| requests.try_send(stream));
+            }
+        }
+    });
+    // The session of a follower that is cut off must not keep its locks.
+    select(served, peers.node_lost(follower)).await;
+}
+
+async fn accept(
+    node: &Node,
+    peers: &dyn Peers,
+    socket: TcpStream,
+) -> io::Result<(Stream, Protocol, u64)> {
+    let cluster = node.cluster().filter(|cluster| cluster.is_leading());
+    let cluster = cluster.ok_or(io::ErrorKind::ConnectionRefused)?;
+    let (mut tunnel, follower) = peers.accept(socket).await?;
+    let mut bytes = vec![0; usize::from(tunnel.read_u16_le().await?)];
+    tunnel.read_exact(&mut bytes).await?;
+    let introduction: Introduction = serde_json::from_slice(&bytes)?;
+    let protocol = PROTOCOLS
+        .into_iter()
+        .find(|p| p.name() == introduction.protocol);
+    let protocol = protocol.ok_or(io::ErrorKind::InvalidData)?;
+    tunnel.write_u8(ACCEPTED).await?;
+    tunnel.flush().await?;
+    let mut stream = Stream::relayed(tunnel, introduction);
+    stream.require_lease(cluster.replica.clone());
+    Ok((stream, protocol, follower))
+}

@@ -1,0 +1,346 @@
+//! The thread that opens, promotes and closes the planes of a node in a cluster.
+//!
+//! The planes open as a follower. After an election they are promoted in place. When their tenure is over, they are
+//! closed and opened again from disk, so nothing that was pending needs undoing. Raft and the sockets outlive them.
+
+use std::fs::File;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use nodedb_cluster::{
+    ClientAddresses, Cluster, ClusterConfig, Event, Host, Install, SnapshotFiles,
+};
+use nodedb_control::node::cluster::{self, Role};
+use nodedb_control::persist::follower;
+use nodedb_control::shutdown::Stage;
+use nodedb_control::worker::pool::Pool;
+use nodedb_data::backup::make::Source;
+use nodedb_data::backup::mark::MARK;
+use nodedb_protocol::relay;
+use nodedb_protocol::shared::Listening;
+use nodedb_types::{Failure, Result};
+use tokio::sync::watch;
+
+use super::files::Files;
+use super::ports::Port;
+use super::{PeerSocket, advertised};
+use crate::data_dir::DataDir;
+use crate::data_dir::convert::convert;
+use crate::planes::{self, Planes, Setup, cannot};
+use crate::sockets::Sockets;
+
+/// Pause between two looks at cores that are being promoted.
+const PROMOTION_POLL: Duration = Duration::from_millis(1);
+
+/// `None` asks the thread to stop.
+type Message = Option<Event>;
+
+/// What the Raft thread needs of the planes that are open.
+struct OpenPlanes {
+    pool: Pool,
+    source: Source,
+    /// False once the planes are closed. Their files are no longer held then.
+    is_open: Arc<AtomicBool>,
+}
+
+struct Server {
+    /// Bounded by its senders: each kind of event is sent once for a set of planes, or on an operator's request.
+    messages: Sender<Message>,
+    open: Arc<Mutex<Option<OpenPlanes>>>,
+}
+
+impl Host for Server {
+    fn tell(&self, event: Event) {
+        // The thread may have stopped.
+        let _ = self.messages.send(Some(event));
+    }
+
+    fn relay(&self, socket: std::net::TcpStream) {
+        let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(open) = &*open else { return };
+        // A refusal closes the connection, and the follower tries again.
+        let _ = open.pool.submit(Box::new(move |worker| {
+            Box::pin(async move {
+                if let Ok(socket) = tokio::net::TcpStream::from_std(socket) {
+                    relay::serve(socket, worker).await;
+                }
+            })
+        }));
+    }
+
+    fn files(&self) -> Option<Box<dyn SnapshotFiles>> {
+        let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = open.as_ref()?;
+        Some(Box::new(Files::of(&open.source, open.is_open.clone())))
+    }
+}
+
+/// A running member.
+pub(crate) struct Member {
+    pub id: u64,
+    pub address: String,
+    messages: Sender<Message>,
+    is_stopping: Arc<AtomicBool>,
+    /// The thread drops the sender.
+    alive: watch::Receiver<()>,
+    thread: JoinHandle<Result<()>>,
+}
+
+impl Member {
+    /// Starts Raft, and returns when the planes follow. A new node waits for its snapshot before that.
+    pub fn start(setup: Setup, lock: File, sockets: Sockets, peers: PeerSocket) -> Result<Member> {
+        let (config, addresses) = (&setup.config, sockets.addresses);
+        let settings = ClusterConfig {
+            data_dir: config.data_dir.clone(),
+            listener: peers.listener,
+            address: peers.address.clone(),
+            clients: ClientAddresses {
+                pg: advertised(config, addresses.pg)?,
+                http: advertised(config, addresses.http)?,
+                native: advertised(config, addresses.native)?,
+            },
+            log_bytes_max: config.cluster.raft_log,
+            time: setup.time.clone(),
+        };
+        let (sender, messages) = mpsc::channel();
+        let server = Server {
+            messages: sender.clone(),
+            open: Arc::default(),
+        };
+        let mut supervisor = Supervisor {
+            open: server.open.clone(),
+            password: planes::superuser_password(config)?,
+            cluster: Cluster::start(settings, Box::new(server))?,
+            setup,
+            sockets: Some(sockets),
+            messages,
+            is_stopping: Arc::default(),
+            lock,
+        };
+        let (id, is_stopping) = (
+            supervisor.cluster.handle().id(),
+            supervisor.is_stopping.clone(),
+        );
+        tracing::info!(
+            node = id,
+            address = peers.address,
+            "the node belongs to a cluster"
+        );
+        while !supervisor.cluster.has_data() {
+            match supervisor.messages.recv() {
+                Ok(Some(Event::Install(snapshot))) => supervisor.install(snapshot)?,
+                Ok(Some(Event::Failed(failure))) => return Err(failure),
+                _ => {}
+            }
+        }
+        let planes = supervisor.open()?;
+        planes::log_start(&supervisor.setup.config, &planes.layout, addresses);
+        let (running, alive) = watch::channel(());
+        let thread = std::thread::Builder::new().name("ndb-member".to_owned());
+        let thread = thread.spawn(move || {
+            let _running = running;
+            supervisor.run(planes)
+        });
+        Ok(Member {
+            id,
+            address: peers.address,
+            messages: sender,
+            is_stopping,
+            alive,
+            thread: thread.map_err(|e| cannot("cannot start a thread", &e))?,
+        })
+    }
+
+    pub async fn has_ended(&self) {
+        // Nothing is ever sent.
+        let _ = self.alive.clone().changed().await;
+    }
+
+    pub fn stop(self) -> Result<()> {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        // The thread may have stopped by itself.
+        let _ = self.messages.send(None);
+        let panicked = |_| {
+            Err(Failure::internal(
+                "the thread of the cluster's node has panicked",
+            ))
+        };
+        self.thread.join().unwrap_or_else(panicked)
+    }
+}
+
+/// Why planes are closed.
+enum Closing {
+    TenureOver,
+    HandOver(u64),
+    Install(Install),
+    Stop,
+    Failed(Failure),
+}
+
+struct Supervisor {
+    setup: Setup,
+    cluster: Cluster,
+    open: Arc<Mutex<Option<OpenPlanes>>>,
+    /// `None` once the node stops.
+    sockets: Option<Sockets>,
+    /// For a superuser that has none when this node first leads.
+    password: Option<String>,
+    messages: Receiver<Message>,
+    is_stopping: Arc<AtomicBool>,
+    lock: File,
+}
+
+impl Supervisor {
+    fn run(mut self, mut planes: Planes) -> Result<()> {
+        loop {
+            let why = self.serve(&mut planes);
+            self.close(planes, &why)?;
+            let mut next = Some(why);
+            // What the closed planes were told last is of no use to new ones.
+            while let Some(why) = next.take().or_else(|| self.pending()) {
+                match why {
+                    Closing::Stop => return Ok(()),
+                    Closing::Failed(failure) => return Err(failure),
+                    Closing::Install(snapshot) => self.install(snapshot)?,
+                    Closing::TenureOver | Closing::HandOver(_) => {}
+                }
+            }
+            planes = self.open()?;
+        }
+    }
+
+    fn pending(&self) -> Option<Closing> {
+        self.messages.try_iter().find_map(closing)
+    }
+
+    fn install(&self, snapshot: Install) -> Result<()> {
+        // It describes the log that is about to be replaced. Usually there is none.
+        let _ = std::fs::remove_file(self.setup.config.data_dir.join(MARK));
+        let installed = snapshot.run();
+        installed.map_err(|e| cannot("cannot install the snapshot", &e))
+    }
+
+    /// Opens the planes as a follower.
+    fn open(&mut self) -> Result<Planes> {
+        let config = &self.setup.config;
+        let mut data_dir = DataDir::under_lock(&config.data_dir, config.shards, &self.lock)?;
+        convert(&mut data_dir)?;
+        let mut planes = Planes::open(&self.setup, data_dir)?;
+        let ends = planes.raft_ends.take().expect("the planes are a replica");
+        let (node, port) = (&planes.node, Port(self.cluster.handle().clone()));
+        let known = cluster::Cluster::new(Box::new(port.clone()), ends.replica.clone());
+        // The planes were just made.
+        let _ = node.sessions.cluster.set(Arc::new(known));
+        let _ = node.shared().peers.set(Box::new(port));
+        // A follower cannot know yet whether the superuser has a password, so it asks every client for one.
+        let is_on_network = !config.listen.is_loopback();
+        node.is_on_network.store(is_on_network, Ordering::Relaxed);
+        self.cluster.attach(ends, node.clock.clone());
+        *self.open.lock().unwrap_or_else(PoisonError::into_inner) = Some(OpenPlanes {
+            pool: planes.pool.clone(),
+            source: planes.source.clone(),
+            is_open: Arc::new(AtomicBool::new(true)),
+        });
+        planes.run(async |worker| {
+            let runtime = worker.runtime.clone();
+            runtime.spawn(Box::pin(follower::follow(worker)));
+            Ok(())
+        })?;
+        let sockets = self.sockets.as_ref().expect("the node has not stopped");
+        sockets.serve(&planes.pool, node)?;
+        Ok(planes)
+    }
+
+    /// Returns when the planes must be closed.
+    fn serve(&mut self, planes: &mut Planes) -> Closing {
+        loop {
+            match self.messages.recv().unwrap_or(None) {
+                Some(Event::Elected) => match self.promote(planes) {
+                    Err(failure) if !planes.is_tenure_over() => return Closing::Failed(failure),
+                    _ => {}
+                },
+                other => return closing(other).expect("only an election leaves the planes open"),
+            }
+        }
+    }
+
+    /// Ends the start of the planes, as a single node does after its replay.
+    fn promote(&mut self, planes: &mut Planes) -> Result<()> {
+        let known = planes.node.cluster().expect("it was set").clone();
+        let follows = known.clone();
+        planes.run(async move |worker| {
+            follower::stop_following(&worker, &follows).await;
+            Ok(())
+        })?;
+        self.cluster.begin_tenure();
+        while !known.replica.is_promoted() {
+            if known.replica.is_over() || self.is_stopping.load(Ordering::Relaxed) {
+                return Ok(());
+            }
+            // reason: cores publish their progress without a wake-up.
+            std::thread::sleep(PROMOTION_POLL);
+        }
+        let config = &self.setup.config;
+        planes.activate(config)?;
+        // An election may come long after the start, and must not undo a change of the password.
+        let has_none = planes.node.catalog.load().owner().password.is_none();
+        if let Some(password) = self.password.clone().filter(|_| has_none) {
+            planes.set_superuser_password(password)?;
+        }
+        self.password = None;
+        match planes::check_listen(config, &planes.node) {
+            Err(failure) if known.raft.nodes().len() == 1 => return Err(failure),
+            // Without a password nobody can log in here as the superuser, which is no reason to stop a cluster.
+            Err(failure) => tracing::warn!("{failure}"),
+            Ok(()) => {}
+        }
+        known.advance(Role::Leading);
+        planes.start_jobs();
+        tracing::info!(term = known.raft.term(), "this node leads");
+        Ok(())
+    }
+
+    fn close(&mut self, mut planes: Planes, why: &Closing) -> Result<()> {
+        let open = self
+            .open
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
+        if let Some(open) = open {
+            open.is_open.store(false, Ordering::SeqCst);
+        }
+        if matches!(why, Closing::Stop | Closing::Failed(_)) {
+            self.sockets = None;
+        }
+        match why {
+            // Commits under way finish while this node still leads.
+            Closing::HandOver(to) => {
+                planes.stop_sessions();
+                self.cluster.hand_over(Some(*to));
+            }
+            Closing::Stop => {
+                planes.stop_sessions();
+                self.cluster.hand_over(None);
+            }
+            Closing::TenureOver | Closing::Install(_) | Closing::Failed(_) => {}
+        }
+        self.cluster.detach();
+        planes.node.shutdown.advance(Stage::Over);
+        planes.stop()
+    }
+}
+
+fn closing(message: Message) -> Option<Closing> {
+    Some(match message {
+        None => Closing::Stop,
+        Some(Event::Elected) => return None,
+        Some(Event::TenureOver) => Closing::TenureOver,
+        Some(Event::HandOver(to)) => Closing::HandOver(to),
+        Some(Event::Install(snapshot)) => Closing::Install(snapshot),
+        Some(Event::Failed(failure)) => Closing::Failed(failure),
+    })
+}

@@ -1,0 +1,108 @@
+//! A node as a member of a cluster, and what `ndb cluster` does with a data directory.
+
+mod ffi;
+mod files;
+mod member;
+mod ports;
+
+use std::fs::File;
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+
+pub use nodedb_bridge::replica::NodeInfo;
+use nodedb_cluster::admin;
+pub use nodedb_cluster::admin::{is_member, node_id, remove, status, token, transfer};
+use nodedb_types::{Failure, Result, SqlState};
+
+use crate::config::Config;
+use crate::{Node, data_dir, sockets};
+pub use ffi::terminate;
+pub(crate) use member::Member;
+
+/// Makes a data directory the only node of a new cluster, and gives the join token. A missing one is created, with
+/// `shards`. Fails with 55006 while a server has it open, and with 55000 if it belongs to a cluster.
+pub fn init(data_dir: &Path, shards: Option<u16>) -> Result<String> {
+    if !is_member(data_dir) {
+        // This creates, converts or recovers it. Other nodes then copy a complete database.
+        let config = Config {
+            data_dir: data_dir.to_owned(),
+            shards,
+            pg_port: 0,
+            http_port: 0,
+            native_port: 0,
+            ..Config::default()
+        };
+        Node::open(&config)?.stop()?;
+    }
+    let _lock = data_dir::lock(data_dir)?;
+    admin::init(data_dir)
+}
+
+/// Makes a stopped node the only one of a new cluster, after its own has lost the majority. Gives the new join token.
+pub fn recover(data_dir: &Path) -> Result<String> {
+    node_id(data_dir)?;
+    let _lock = data_dir::lock(data_dir)?;
+    admin::recover(data_dir)
+}
+
+/// Locks the data directory of a member, or the empty one of a node that is about to join.
+pub(crate) fn lock(config: &Config) -> Result<File> {
+    match is_member(&config.data_dir) {
+        true => data_dir::lock(&config.data_dir),
+        false => data_dir::open_empty(&config.data_dir).map_err(|failure| match failure.code() {
+            SqlState::ObjectNotInPrerequisiteState => failure.with_hint(
+                "A node joins with an empty folder. ndb cluster init makes existing data a cluster.",
+            ),
+            _ => failure,
+        }),
+    }
+}
+
+/// The socket for the other nodes, and the address at which they reach it.
+pub(crate) struct PeerSocket {
+    listener: TcpListener,
+    address: String,
+}
+
+/// Binds the port for the other nodes. A node that is no member yet joins.
+pub(crate) fn bind_and_join(config: &Config) -> Result<PeerSocket> {
+    let (settings, dir) = (&config.cluster, &config.data_dir);
+    let bind = |port| sockets::bind(config, port, "--cluster-port");
+    // If all nodes picked new ports at once, none would find another.
+    let last = admin::last_port(dir).filter(|_| settings.port == 0);
+    let listener = match last.and_then(|port| bind(port).ok()) {
+        Some(listener) => listener,
+        None => bind(settings.port)?,
+    };
+    let bound = sockets::address_of(&listener)?;
+    let address = match &settings.advertise {
+        Some(given) if split_port(given).1.is_some() => given.clone(),
+        _ => advertised(config, bound)?,
+    };
+    if let (Some(other), false) = (&settings.join, is_member(dir)) {
+        let token = settings.join_token.as_deref().unwrap_or_default();
+        admin::join(dir, other, token, &address)?;
+    }
+    Ok(PeerSocket { listener, address })
+}
+
+/// The host and the port of `host`, `host:port` or `[v6]:port`.
+fn split_port(address: &str) -> (&str, Option<&str>) {
+    match address.rsplit_once(':') {
+        Some((host, port)) if !port.contains(']') => (host, Some(port)),
+        _ => (address, None),
+    }
+}
+
+/// The address at which other machines reach a socket.
+fn advertised(config: &Config, bound: SocketAddr) -> Result<String> {
+    match &config.cluster.advertise {
+        Some(given) => Ok(format!("{}:{}", split_port(given).0, bound.port())),
+        None if bound.ip().is_unspecified() => {
+            let message = format!("other nodes cannot reach this one at {}", bound.ip());
+            Err(Failure::new(SqlState::InvalidParameterValue, message)
+                .with_hint("Give this machine's name or address with --advertise."))
+        }
+        None => Ok(bound.to_string()),
+    }
+}

@@ -1,0 +1,62 @@
+//! Offers the Raft thread to sessions and listeners, whose crates do not import it.
+
+use std::io;
+
+use futures::future::BoxFuture;
+use nodedb_bridge::replica::{Difference, NodeInfo};
+use nodedb_cluster::Handle;
+use nodedb_control::node::cluster::Raft;
+use nodedb_protocol::relay::{Peers, Tunnel};
+use nodedb_types::{CommitTs, Result};
+use tokio::net::TcpStream;
+
+#[derive(Clone)]
+pub(super) struct Port(pub Handle);
+
+impl Raft for Port {
+    fn id(&self) -> u64 {
+        self.0.id()
+    }
+
+    fn term(&self) -> u64 {
+        self.0.term()
+    }
+
+    fn nodes(&self) -> Vec<NodeInfo> {
+        self.0.nodes()
+    }
+
+    fn closed(&self) -> CommitTs {
+        self.0.closed()
+    }
+
+    fn read_point(&self) -> BoxFuture<'_, Result<CommitTs>> {
+        Box::pin(self.0.read_point())
+    }
+
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Difference>>> {
+        Box::pin(self.0.check())
+    }
+}
+
+impl Peers for Port {
+    fn leader(&self) -> Option<u64> {
+        self.0.leader()
+    }
+
+    fn leader_lost(&self, leader: u64) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.leader_lost(leader))
+    }
+
+    fn node_lost(&self, node: u64) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.node_lost(node))
+    }
+
+    fn dial(&self, node: u64) -> BoxFuture<'_, io::Result<Tunnel>> {
+        Box::pin(self.0.dial_relay(node))
+    }
+
+    fn accept(&self, socket: TcpStream) -> BoxFuture<'_, io::Result<(Tunnel, u64)>> {
+        Box::pin(self.0.accept_relay(socket))
+    }
+}

@@ -1,0 +1,561 @@
+//! Starts and stops the three planes of a node: cores, workers, and the event plane with the background jobs.
+//!
+//! [`Planes::open`] starts a thread per core and per worker, and lets the cores replay their logs. [`Planes::activate`]
+//! reads the catalog and makes the node ready to write. A single node does one after the other. A node of a cluster
+//! follows in between.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::available_parallelism;
+use std::time::Duration;
+
+use nodedb_bridge::clock::{Clock, Snapshots, TimeSource};
+use nodedb_bridge::offload::Offload;
+use nodedb_bridge::port::{EventLog, OpenEventLog};
+use nodedb_bridge::replica::{self, RaftEnds, Replica};
+use nodedb_bridge::wiring::{self, CoreEnds, Depths, EventEnds, WorkerEnds};
+use nodedb_control::node::consumers::LogHold;
+use nodedb_control::node::{NodeConfig, Worker};
+use nodedb_control::persist::boot;
+use nodedb_control::worker::pool::{self, Pool, PoolConfig, Threads};
+use nodedb_data::backup::make::Source;
+use nodedb_data::core::run::{self, CoreThread, IoChoice, ThreadConfig};
+use nodedb_data::core::{CoreConfig, LogWatermarks, ReadOnlyFlag, Shared};
+use nodedb_data::emit::log::{EventLogConfig, LogReader};
+use nodedb_data::io::uring::probe_uring;
+use nodedb_event::EventPlane;
+use nodedb_event::schedule::{Scheduler, SchedulerHandle};
+use nodedb_protocol::shared::Listening;
+use nodedb_protocol::tls::Tls;
+use nodedb_protocol::{login, outbound};
+use nodedb_query::catalog::Files;
+use nodedb_query::{Executor, ExecutorConfig};
+use nodedb_types::{CoreId, Failure, Result, SqlState, limits};
+
+use crate::backup::{self, NodeBackups};
+use crate::config::{Config, IoSetting};
+use crate::data_dir::DataDir;
+use crate::sockets::Addresses;
+use crate::{jobs, log, memory, temporary};
+
+/// Relational statements that run at a time, each on a thread of its own; more wait.
+const QUERIES_MAX: usize = 32;
+
+/// How long a worker without work polls before it parks, nanoseconds, where processors are many.
+const SPIN_NS: u64 = 5_000;
+
+/// Pause between two looks at the tenure while the server waits for a worker.
+const TENURE_POLL: Duration = Duration::from_millis(20);
+
+/// What stays the same when a node of a cluster opens its planes again.
+pub(crate) struct Setup {
+    pub config: Config,
+    pub files: Option<Arc<dyn Files>>,
+    pub tls: Option<Tls>,
+    pub time: Arc<dyn TimeSource>,
+    pub is_replica: bool,
+}
+
+/// The running planes.
+pub(crate) struct Planes {
+    pub node: Arc<nodedb_control::node::Node>,
+    pub pool: Pool,
+    pub layout: Layout,
+    /// What a backup or a snapshot copies.
+    pub source: Source,
+    /// On a node of a cluster: for the Raft thread, and what the cores share with it.
+    pub raft_ends: Option<RaftEnds>,
+    pub replica: Option<Arc<Replica>>,
+    io: IoChoice,
+    /// Until the event plane starts.
+    event_ends: Option<EventEnds>,
+    events: Option<(EventPlane, SchedulerHandle)>,
+    workers: Option<Threads>,
+    cores: Vec<CoreThread>,
+    _data_dir: DataDir,
+}
+
+pub(crate) fn cannot(what: &str, error: &std::io::Error) -> Failure {
+    Failure::new(SqlState::IoError, format!("{what}: {error}"))
+}
+
+/// How many threads of each kind run, and whether they may spin.
+pub(crate) struct Layout {
+    processors: u16,
+    cores: u16,
+    workers: u16,
+}
+
+impl Layout {
+    fn of(config: &Config, shards: u16, processors: u16) -> Result<Layout> {
+        let cores = config.cores.unwrap_or(processors).max(1);
+        if config.cores.is_some() && cores > shards {
+            return Err(Failure::new(
+                SqlState::InvalidParameterValue,
+                format!("{cores} cores are more than the {shards} shards of the data directory"),
+            ));
+        }
+        Ok(Layout {
+            processors,
+            cores: cores.min(shards),
+            workers: (processors / 4).max(1),
+        })
+    }
+
+    /// Whether each thread can have a processor of its own.
+    fn is_roomy(&self) -> bool {
+        self.processors > self.cores + self.workers
+    }
+
+    /// Whether there is a processor for each core and none besides.
+    fn is_filled(&self) -> bool {
+        self.cores > 1 && self.processors == self.cores
+    }
+}
+
+pub(crate) fn processors() -> u16 {
+    available_parallelism().map_or(1, |n| n.get().min(usize::from(u16::MAX)) as u16)
+}
+
+impl Planes {
+    /// Returns when the cores have replayed their logs. The catalog is still empty.
+    pub fn open(setup: &Setup, data_dir: DataDir) -> Result<Planes> {
+        let (config, manifest) = (&setup.config, &data_dir.manifest);
+        let layout = Layout::of(config, manifest.shards, processors())?;
+        let clock = Arc::new(Clock::new(setup.time.clone()));
+        clock.set_following(setup.is_replica);
+        let snapshots = Snapshots::new(usize::from(layout.workers), clock.clone());
+        let depths = Depths::default();
+        let no_rings = |e| cannot("cannot set up the rings", &e);
+        let (mut core_ends, worker_ends, events) =
+            wiring::wire(layout.cores, layout.workers, depths).map_err(no_rings)?;
+        let raft_ends =
+            (setup.is_replica).then(|| replica::wire(&mut core_ends, setup.time.clone()));
+        let raft_ends = raft_ends.transpose().map_err(no_rings)?;
+        let replica = raft_ends.as_ref().map(|ends| ends.replica.clone());
+        let io = io_choice(config.io)?;
+        let shared = Shared {
+            clock: clock.clone(),
+            snapshots: snapshots.clone(),
+            read_only: ReadOnlyFlag::default(),
+            watermarks: LogWatermarks::after_backup(layout.cores, backup::mark(&data_dir.path)?),
+        };
+        let log_hold = hold_log(&core_ends, &shared);
+        let offload = Arc::new(Offload::new().map_err(|e| cannot("cannot start a thread", &e))?);
+        let mut template = core_template(&data_dir, &layout, config)?;
+        template.offload = Some(offload.clone());
+        let cores = start_cores(&layout, io, &template, core_ends, &shared)?;
+        let facts = facts(config, manifest.shards, manifest.key_seed()?, &layout);
+        let executor = executor(config, layout.cores)?;
+        let tenure = replica.clone();
+        let unknown = move |failure: &Failure| {
+            // After a tenure nobody reads these cores any more, and the next leader knows the outcome.
+            if !tenure.as_ref().is_some_and(|replica| replica.is_over()) {
+                end_process("the outcome of a commit is unknown", failure);
+            }
+        };
+        let node = nodedb_control::node::Node::new(facts, clock, Some(executor), Box::new(unknown));
+        // The node was just made, so nobody has plugged anything in.
+        let _ = node.offload.set(offload);
+        connect_consumers(&node, config, log_hold);
+        if let Some(files) = &setup.files {
+            let _ = node.files.set(files.clone());
+        }
+        if let Some(tls) = &setup.tls {
+            let _ = node.shared().tls.set(tls.clone());
+        }
+        let (pool, workers) = start_workers(worker_ends, &node, &snapshots, &layout, depths)?;
+        Ok(Planes {
+            source: Source {
+                data_dir: template.data_dir,
+                manifest: data_dir.text.clone(),
+                database: template.database,
+                epoch: template.epoch,
+                shards: manifest.shards,
+                log_bytes_min: template.checkpoint_log_bytes,
+                log_ends: events.log_ends.clone(),
+                watermarks: shared.watermarks,
+                is_replica: setup.is_replica,
+            },
+            node,
+            pool,
+            layout,
+            raft_ends,
+            replica,
+            io,
+            event_ends: Some(events),
+            events: None,
+            workers: Some(workers),
+            cores,
+            _data_dir: data_dir,
+        })
+    }
+
+    /// Runs a task on the first worker and waits for it, but not beyond the end of a tenure.
+    pub fn run<T, F>(&self, task: impl FnOnce(Rc<Worker>) -> F + Send + 'static) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + 'static,
+    {
+        let (sender, result) = mpsc::channel();
+        self.pool.submit_to_first(Box::new(move |worker| {
+            // The receiver may have stopped waiting.
+            Box::pin(async move { drop(sender.send(task(worker).await)) })
+        }))?;
+        loop {
+            match result.recv_timeout(TENURE_POLL) {
+                Ok(result) => return result,
+                Err(RecvTimeoutError::Timeout) if !self.is_tenure_over() => {}
+                Err(_) => {
+                    return Err(Failure::internal(
+                        "the control plane ended while it started",
+                    ));
+                }
+            }
+        }
+    }
+
+    pub fn is_tenure_over(&self) -> bool {
+        self.replica
+            .as_ref()
+            .is_some_and(|replica| replica.is_over())
+    }
+
+    /// Starts the event plane and reads the catalog. The cores must take writes.
+    pub fn activate(&mut self, config: &Config) -> Result<()> {
+        let ends = self.event_ends.take().expect("planes are activated once");
+        let (node, source) = (&self.node, &self.source);
+        let log = EventLogConfig {
+            data_dir: source.data_dir.clone(),
+            database: source.database,
+            epoch: source.epoch,
+            log_ends: source.log_ends.clone(),
+        };
+        let events = EventPlane::start(ends, node.clock.clone(), open_log(log, self.io))
+            .map_err(|e| cannot("cannot start the event plane", &e))?;
+        // Only this function sets them.
+        let _ = node.streams.set(Arc::new(events.streams()));
+        let _ = node.live.router.set(Arc::new(events.router()));
+        let _ = node.backups.set(Box::new(NodeBackups {
+            source: source.clone(),
+            io: self.io,
+        }));
+        let jobs = events.schedule(scheduler(config, node, self.pool.clone()));
+        self.events = Some((events, jobs));
+        self.run(async |worker| boot::boot(&worker).await)
+    }
+
+    pub fn set_superuser_password(&self, password: String) -> Result<()> {
+        self.run(async |worker| login::set_password(&worker, password).await)
+    }
+
+    pub fn start_jobs(&self) {
+        self.events.iter().for_each(|(_, jobs)| jobs.start());
+    }
+
+    /// Ends the jobs and the sessions. Commits under way may finish.
+    pub fn stop_sessions(&mut self) {
+        self.events.iter().for_each(|(_, jobs)| jobs.stop());
+        if let Some(workers) = self.workers.take() {
+            workers.stop();
+        }
+    }
+
+    /// Ends sessions, and lets the cores finish what they have begun.
+    pub fn stop(mut self) -> Result<()> {
+        self.stop_sessions();
+        // It ends after the workers that read from it, and before the cores whose logs it reads.
+        if let Some((events, _)) = self.events {
+            events.stop();
+        }
+        let ends: Vec<Result<()>> = self.cores.into_iter().map(CoreThread::stop).collect();
+        ends.into_iter().collect()
+    }
+}
+
+/// Holds back all log until control knows the positions of its consumers.
+fn hold_log(cores: &[CoreEnds], shared: &Shared) -> LogHold {
+    let needed_from = shared.watermarks.consumers_from().clone();
+    needed_from.store(0, std::sync::atomic::Ordering::Relaxed);
+    LogHold {
+        logged: cores[0].logged.clone(),
+        needed_from,
+    }
+}
+
+fn connect_consumers(node: &nodedb_control::node::Node, config: &Config, log_hold: LogHold) {
+    let http = outbound::Http::new(config.consumers.outbound_allow.clone());
+    // The node was just made, so nothing is set yet.
+    let _ = node.sessions.consumers.log.set(log_hold);
+    let _ = node.sessions.consumers.outbound.set(Box::new(http));
+}
+
+pub(crate) fn log_start(config: &Config, layout: &Layout, addresses: Addresses) {
+    let settings: Vec<String> = config
+        .given
+        .iter()
+        .filter(|(name, _)| *name != "join_token")
+        .map(|(name, value)| format!("{name} = {value}"))
+        .collect();
+    tracing::info!(
+        version = env!("CARGO_PKG_VERSION"),
+        pg = %addresses.pg,
+        http = %addresses.http,
+        native = %addresses.native,
+        resp = addresses.resp.map(|resp| resp.to_string()),
+        points = addresses.points.map(|points| points.to_string()),
+        data_dir = %config.data_dir.display(),
+        cores = layout.cores,
+        workers = layout.workers,
+        memory = memory::of_node(config),
+        settings = settings.join(", "),
+        "the server has started"
+    );
+    for (variable, similar) in &config.ignored {
+        tracing::warn!(
+            variable,
+            similar,
+            "an environment variable is not a setting and was ignored"
+        );
+    }
+    let (pg, http, native) = (addresses.pg, addresses.http, addresses.native);
+    tracing::info!(
+        "connect with psql -h {} -p {} -U nodedb -d nodedb, ndb sql --url ndb://{}, or http://{}",
+        near(pg).ip(),
+        pg.port(),
+        near(native),
+        near(http)
+    );
+}
+
+/// An address by which this machine reaches a socket that listens on all.
+fn near(address: SocketAddr) -> SocketAddr {
+    let ip = match address {
+        SocketAddr::V4(v4) if v4.ip().is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+        SocketAddr::V6(v6) if v6.ip().is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+        known => known.ip(),
+    };
+    SocketAddr::new(ip, address.port())
+}
+
+/// Ends the process where going on could only make things worse. What was acknowledged is in the
+/// log, and the next start finds there what became of the rest.
+fn end_process(why: &str, failure: &Failure) {
+    // Where nobody has begun a log, as in a test, it begins here.
+    let _ = log::start(&log::LogConfig::default());
+    let detail = failure.detail();
+    tracing::error!(detail, "the server stops at once, {why}: {failure}");
+    log::flush();
+    std::process::abort();
+}
+
+pub(crate) fn random_word() -> Result<u64> {
+    nodedb_control::random::random().map(u64::from_le_bytes)
+}
+
+fn facts(config: &Config, shards: u16, key_seed: u64, layout: &Layout) -> NodeConfig {
+    // A quarter of the node's memory is the most that one statement may hold.
+    let memory = usize::try_from(memory::of_node(config) / 4).unwrap_or(usize::MAX);
+    NodeConfig {
+        cores: layout.cores,
+        shards,
+        key_seed,
+        statement_bytes_max: limits::STATEMENT_BYTES_MAX.min(memory),
+        statement_memory_max: (4 * limits::STATEMENT_BYTES_MAX).min(memory),
+        statements_memory_max: memory,
+        load_bytes_min: limits::LOAD_BYTES_MIN,
+        logging: config.logging,
+    }
+}
+
+/// Threads for relational plans.
+fn executor(config: &Config, cores: u16) -> Result<Executor> {
+    let files = temporary::files(config, cores)
+        .map_err(|e| cannot("cannot use the folder for temporary files", &e))?;
+    let config = ExecutorConfig {
+        threads: usize::from((processors() / 2).clamp(1, 16)),
+        queries_max: QUERIES_MAX,
+        temporary_files: files,
+    };
+    Executor::new(config).map_err(|e| cannot("cannot start the executor", &e))
+}
+
+fn io_choice(setting: IoSetting) -> Result<IoChoice> {
+    match (setting, probe_uring()) {
+        (IoSetting::Threads, _) => Ok(IoChoice::Threads),
+        (IoSetting::Uring | IoSetting::Auto, Ok(())) => Ok(IoChoice::Uring),
+        (IoSetting::Uring, Err(e)) => Err(cannot("io_uring cannot be used here", &e)
+            .with_hint("Run with --io auto or --io threads.")),
+        (IoSetting::Auto, Err(e)) => {
+            tracing::warn!("io_uring cannot be used here ({e}); using threads");
+            Ok(IoChoice::Threads)
+        }
+    }
+}
+
+/// How the event plane opens the logs: with files of its own, on its own thread.
+fn open_log(config: EventLogConfig, io: IoChoice) -> OpenEventLog {
+    Box::new(move || {
+        let io = run::open_io(io, None)?;
+        let log = LogReader::open(config.clone(), io)?;
+        Ok(Box::new(log) as Box<dyn EventLog>)
+    })
+}
+
+/// The settings that all cores share.
+fn core_template(data_dir: &DataDir, layout: &Layout, settings: &Config) -> Result<CoreConfig> {
+    let manifest = &data_dir.manifest;
+    let mut config = CoreConfig::new(
+        CoreId(0),
+        layout.cores,
+        manifest.shards,
+        data_dir.path.clone(),
+    );
+    config.database = manifest.database_id()?;
+    config.space = manifest.space();
+    config.epoch = next_epoch(&data_dir.path.join("wal"))?;
+    if let Some(bytes) = settings.checkpoint_log {
+        config.checkpoint_log_bytes = bytes;
+    }
+    if let Some(bytes) = settings.backup_log {
+        config.backup_log_bytes = bytes;
+    }
+    // Statements have a quarter, and the process needs some for itself. The rest is for data.
+    let memory = usize::try_from(memory::of_node(settings)).unwrap_or(usize::MAX);
+    let of_core =
+        (memory / 4 * 3).saturating_sub(limits::PROCESS_BYTES) / usize::from(layout.cores);
+    config.data_bytes_max = of_core.saturating_sub(limits::CORE_BUFFER_BYTES);
+    config.buffer_pool_bytes_max =
+        (config.data_bytes_max / 3 * 2).max(limits::BUFFER_POOL_BYTES_MIN);
+    config.fixed_bytes_max = config
+        .data_bytes_max
+        .saturating_sub(limits::BUFFER_POOL_BYTES_MIN)
+        .max(limits::INDEX_BYTES_MIN);
+    Ok(config)
+}
+
+/// The number of this start: above that of every log there is.
+fn next_epoch(wal: &Path) -> Result<u32> {
+    let unreadable = |e: &std::io::Error| cannot("cannot read the folder of the log", e);
+    let names = match std::fs::read_dir(wal) {
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        Err(e) => return Err(unreadable(&e)),
+        Ok(entries) => entries
+            .map(|entry| entry.map(|e| e.file_name().to_string_lossy().into_owned()))
+            .collect::<std::io::Result<Vec<_>>>()
+            .map_err(|e| unreadable(&e))?,
+    };
+    Ok(nodedb_data::wal::epoch_after(&names))
+}
+
+fn start_cores(
+    layout: &Layout,
+    io: IoChoice,
+    template: &CoreConfig,
+    ends: Vec<CoreEnds>,
+    shared: &Shared,
+) -> Result<Vec<CoreThread>> {
+    let (tx, rx) = mpsc::channel();
+    let mut threads = Vec::new();
+    for ends in ends {
+        let core = ends.core;
+        let config = CoreConfig {
+            core,
+            ..template.clone()
+        };
+        let thread = ThreadConfig {
+            io,
+            pin_to: layout.is_roomy().then_some(usize::from(core.0)),
+        };
+        let tx = tx.clone();
+        let notify = move || {
+            // The receiver waits for every core.
+            let _ = tx.send(());
+        };
+        let broken = move |failure: &Failure| {
+            end_process(&format!("core {core} cannot go on"), failure);
+        };
+        let started = CoreThread::start(config, thread, ends, shared.clone(), notify, broken);
+        threads.push(started.map_err(|e| cannot("cannot start a core", &e))?);
+    }
+    for _ in &threads {
+        rx.recv()
+            .map_err(|_| Failure::internal("a core ended before it began"))?;
+    }
+    if threads.iter().all(CoreThread::is_ready) {
+        return Ok(threads);
+    }
+    // One of them says why it ended.
+    let ends: Vec<Result<()>> = threads.into_iter().map(CoreThread::stop).collect();
+    let end: Result<()> = ends.into_iter().collect();
+    Err(end
+        .err()
+        .unwrap_or_else(|| Failure::internal("a core ended before it began")))
+}
+
+fn start_workers(
+    ends: Vec<WorkerEnds>,
+    node: &Arc<nodedb_control::node::Node>,
+    snapshots: &Arc<Snapshots>,
+    layout: &Layout,
+    depths: Depths,
+) -> Result<(Pool, Threads)> {
+    let config = PoolConfig {
+        streams_max: depths.streams,
+        spin_ns: if layout.is_roomy() { SPIN_NS } else { 0 },
+        spreads: layout.is_filled(),
+    };
+    pool::start(ends, node, snapshots, config)
+        .map_err(|e| cannot("cannot start the control plane", &e))
+}
+
+/// Background jobs run on the first worker.
+fn scheduler(config: &Config, node: &nodedb_control::node::Node, pool: Pool) -> Scheduler {
+    let spawn = Box::new(move |task| pool.submit_to_first(task));
+    jobs::scheduler(config, node.clock.time().clone(), spawn)
+}
+
+/// Fails with 28000 when others than this machine could use the node as they like, or listen.
+pub(crate) fn check_listen(config: &Config, node: &nodedb_control::node::Node) -> Result<()> {
+    if config.listen.is_loopback() {
+        return Ok(());
+    }
+    let refused = |why: &str| {
+        let message = format!("refusing to listen on {}: {why}", config.listen);
+        Err(Failure::new(SqlState::InvalidAuthorization, message))
+    };
+    if node.shared().tls.get().is_none() {
+        return refused("connections would not be encrypted")
+            .map_err(|f| f.with_hint("Give a certificate with --tls-cert and --tls-key."));
+    }
+    match node.catalog.load().owner().password.is_some() {
+        true => {
+            node.is_on_network
+                .store(true, std::sync::atomic::Ordering::Relaxed);
+            Ok(())
+        }
+        false => refused("the superuser has no password").map_err(|f| {
+            f.with_hint(
+                "Start it on 127.0.0.1 and run ndb passwd, or give --superuser-password-file.",
+            )
+        }),
+    }
+}
+
+/// The first line of `--superuser-password-file`, if that is given.
+pub(crate) fn superuser_password(config: &Config) -> Result<Option<String>> {
+    let Some(file) = &config.superuser_password else {
+        return Ok(None);
+    };
+    let text = std::fs::read_to_string(file);
+    let text = text.map_err(|e| cannot(&format!("cannot read {}", file.display()), &e))?;
+    let password = text.lines().next().unwrap_or_default().to_owned();
+    if password.is_empty() {
+        let message = format!("{} has no password in its first line", file.display());
+        return Err(Failure::new(SqlState::InvalidParameterValue, message));
+    }
+    Ok(Some(password))
+}

@@ -1,0 +1,133 @@
+//! The sockets on which a node takes clients.
+
+use std::net::{SocketAddr, TcpListener};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nodedb_control::node::Worker;
+use nodedb_control::worker::pool::Pool;
+use nodedb_protocol::stream::Stream;
+use nodedb_protocol::{http, line, native, pgwire, resp};
+use nodedb_types::Result;
+
+use crate::config::Config;
+use crate::planes::cannot;
+
+/// Where clients reach a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Addresses {
+    pub pg: SocketAddr,
+    pub http: SocketAddr,
+    pub native: SocketAddr,
+    /// `None`: it is off.
+    pub resp: Option<SocketAddr>,
+    pub points: Option<SocketAddr>,
+}
+
+/// Binds a port. `flag` is the one that sets it.
+pub(crate) fn bind(config: &Config, port: u16, flag: &str) -> Result<TcpListener> {
+    let address = SocketAddr::new(config.listen, port);
+    let socket = TcpListener::bind(address).map_err(|e| {
+        cannot(&format!("cannot listen on {address}"), &e).with_hint(format!(
+            "Choose another port with {flag}. Port 0 picks a free one."
+        ))
+    })?;
+    let set = socket.set_nonblocking(true);
+    set.map_err(|e| cannot("cannot set up a socket", &e))?;
+    Ok(socket)
+}
+
+pub(crate) fn address_of(socket: &TcpListener) -> Result<SocketAddr> {
+    let address = socket.local_addr();
+    address.map_err(|e| cannot("cannot read a socket's address", &e))
+}
+
+fn duplicate(socket: &TcpListener) -> Result<TcpListener> {
+    let duplicate = socket.try_clone();
+    duplicate.map_err(|e| cannot("cannot set up a socket", &e))
+}
+
+/// Sockets that are bound and not yet served, so that a port in use is found before anything else
+/// is done.
+pub(crate) struct Sockets {
+    pub addresses: Addresses,
+    pg: TcpListener,
+    http: TcpListener,
+    native: TcpListener,
+    resp: Option<TcpListener>,
+    points: Option<TcpListener>,
+    replies_kept: Duration,
+    origins: http::Origins,
+}
+
+impl Sockets {
+    pub fn bind(config: &Config) -> Result<Sockets> {
+        let optional =
+            |port: Option<u16>, flag| port.map(|port| bind(config, port, flag)).transpose();
+        let pg = bind(config, config.pg_port, "--pg-port")?;
+        let http = bind(config, config.http_port, "--http-port")?;
+        let native = bind(config, config.native_port, "--native-port")?;
+        let resp = optional(config.resp_port, "--resp-port")?;
+        let points = optional(config.points_port, "--points-port")?;
+        Ok(Sockets {
+            addresses: Addresses {
+                pg: address_of(&pg)?,
+                http: address_of(&http)?,
+                native: address_of(&native)?,
+                resp: resp.as_ref().map(address_of).transpose()?,
+                points: points.as_ref().map(address_of).transpose()?,
+            },
+            pg,
+            http,
+            native,
+            resp,
+            points,
+            replies_kept: config.reply_retention,
+            origins: config.http_allow_origin.clone(),
+        })
+    }
+
+    /// Lets clients in, until these workers stop. For as long as `self` lives, later clients wait for the next workers.
+    pub fn serve(&self, pool: &Pool, node: &Arc<nodedb_control::node::Node>) -> Result<()> {
+        accept(&self.pg, pool, node, pgwire::connection::serve)?;
+        accept(&self.native, pool, node, native::serve)?;
+        if let Some(socket) = &self.resp {
+            accept(socket, pool, node, resp::serve)?;
+        }
+        if let Some(socket) = &self.points {
+            accept(socket, pool, node, line::tcp::serve)?;
+        }
+        let (http, serving, node) = (duplicate(&self.http)?, pool.clone(), node.clone());
+        let (replies_kept, origins) = (self.replies_kept, self.origins.clone());
+        pool.submit_to_first(Box::new(move |_| {
+            Box::pin(async move {
+                let listener = tokio::net::TcpListener::from_std(http)
+                    .expect("the worker's runtime can watch a socket");
+                // It ends when the node stops.
+                let _ = http::serve(listener, serving, node, replies_kept, origins).await;
+            })
+        }))
+    }
+}
+
+/// Accepts the connections of a socket on the first worker, until the node stops.
+fn accept<F, W>(
+    socket: &TcpListener,
+    pool: &Pool,
+    node: &Arc<nodedb_control::node::Node>,
+    serve: F,
+) -> Result<()>
+where
+    F: Fn(Stream, Rc<Worker>) -> W + Clone + Send + 'static,
+    W: Future<Output = ()> + 'static,
+{
+    let (socket, workers, node) = (duplicate(socket)?, pool.clone(), node.clone());
+    pool.submit_to_first(Box::new(move |_| {
+        Box::pin(async move {
+            let listener = tokio::net::TcpListener::from_std(socket)
+                .expect("the worker's runtime can watch a socket");
+            nodedb_protocol::accept(listener, workers, node, serve).await;
+        })
+    }))
+}
