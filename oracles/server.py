@@ -51,6 +51,7 @@ class Server:
             for line in text.decode(errors="replace").splitlines():
                 found = READY.match(line)
                 if found:
+                    self.fields = dict(word.split("=") for word in line.split()[1:])
                     return found.groups()
         self.kill()
         raise SystemExit(f"the server did not get ready; it wrote:\n{text.decode()}{self.tail()}")

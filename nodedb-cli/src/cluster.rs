@@ -10,6 +10,9 @@ use clap::{Args, Subcommand};
 use comfy_table::{Table, presets};
 use nodedb_server::cluster::{self, NodeInfo};
 use nodedb_server::log;
+use nodedb_types::role::OWNER;
+
+use crate::login;
 
 #[derive(Args)]
 pub struct Cluster {
@@ -44,6 +47,8 @@ enum Action {
         /// Its number; without one, the most suitable
         node: Option<u64>,
     },
+    /// Set the superuser's password, also if it is forgotten
+    Passwd,
     /// After a majority is lost for good: make this stopped node the only one of a new cluster
     Recover {
         /// Accept that commits which only the lost nodes had are lost
@@ -68,6 +73,10 @@ pub fn run(arguments: Cluster) -> Result<()> {
             writeln!(out, "node {node} is removed")?;
         }
         Action::Transfer { node } => writeln!(out, "node {} leads", cluster::transfer(dir, node)?)?,
+        Action::Passwd => {
+            cluster::set_password(dir, login::new_password(OWNER)?)?;
+            writeln!(out, "the password of {OWNER} is set")?;
+        }
         Action::Recover { .. } => print_token(&cluster::recover(dir)?)?,
     }
     Ok(())

@@ -152,19 +152,25 @@ pub struct Passwd {
     url: String,
 }
 
-/// Sets a user's password. The server gets what checks it, not the password.
-pub async fn passwd(wanted: &Passwd) -> Result<Exit> {
-    let client = match connect(&wanted.url).await {
-        Ok(client) => client,
-        Err(failure) => return Ok(not_connected(&failure)),
-    };
-    let password = asked(&format!("New password for user {}: ", wanted.user))?;
+/// Asks for a password that is not empty, twice on a terminal.
+pub fn new_password(user: &str) -> Result<String> {
+    let password = asked(&format!("New password for user {user}: "))?;
     if std::io::stdin().is_terminal() && asked("Repeat the password: ")? != password {
         bail!("the passwords do not match");
     }
     if password.is_empty() {
         bail!("the password must not be empty");
     }
+    Ok(password)
+}
+
+/// Sets a user's password. The server gets what checks it, not the password.
+pub async fn passwd(wanted: &Passwd) -> Result<Exit> {
+    let client = match connect(&wanted.url).await {
+        Ok(client) => client,
+        Err(failure) => return Ok(not_connected(&failure)),
+    };
+    let password = new_password(&wanted.user)?;
     let mut salt = [0; nodedb_types::scram::SALT_BYTES];
     getrandom::fill(&mut salt).context("could not generate random bytes")?;
     let verifier = Verifier::new(&password, salt);

@@ -151,6 +151,7 @@ fn main() -> ExitCode {
     let arguments = command.get_matches();
     // The folder may stand behind options.
     let folder = arguments.get_one::<PathBuf>("data_dir");
+    let folder = folder.filter(|_| arguments.subcommand().is_none());
     if let Some(Err(wrong)) = folder.and_then(|f| f.to_str()).map(check_is_command) {
         return misused(&wrong);
     }

@@ -54,6 +54,19 @@ pub fn node_id(data_dir: &Path) -> Result<NodeId> {
     Ok(identity(data_dir)?.node)
 }
 
+/// Fails with 55000 if a member is given the token of another cluster.
+pub fn check_token(data_dir: &Path, token: &str) -> Result<()> {
+    let own = identity(data_dir)?.cluster;
+    if Token::parse(token).is_none_or(|token| token.cluster == own) {
+        return Ok(());
+    }
+    let message = format!(
+        "{} belongs to another cluster than the join token",
+        data_dir.display()
+    );
+    Err(refused(message).with_hint("Join with an empty data directory, or start without --join."))
+}
+
 /// The port at which the node last listened for other nodes.
 pub fn last_port(data_dir: &Path) -> Option<u16> {
     let address: String = read_file(&data_dir.join(FOLDER).join(ADDRESS_FILE)).ok()?;
@@ -249,6 +262,11 @@ pub fn status(data_dir: &Path) -> Result<Vec<NodeInfo>> {
 /// Removes a node for good. Fails with 55000 if no majority of the rest is reachable.
 pub fn remove(data_dir: &Path, node: NodeId) -> Result<()> {
     ask(data_dir, &Request::Remove(node)).map(drop)
+}
+
+/// Gives the superuser a password, whatever it had.
+pub fn set_password(data_dir: &Path, password: String) -> Result<()> {
+    ask(data_dir, &Request::SetPassword(password)).map(drop)
 }
 
 /// Moves the lead to a node, or to the most suitable other one. Gives the new leader.

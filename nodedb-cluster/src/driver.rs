@@ -110,7 +110,7 @@ impl Driver {
                     Some(order) => self.obey(order).await?,
                     None => break Ok(()),
                 },
-                Some(is_accepted) = self.proposals.next() => if !is_accepted {
+                Some(is_accepted) = self.proposals.next() => if !is_accepted && !self.link.faults.ignore_numbers {
                     self.end("Raft has refused a proposal");
                 },
                 () = &mut timer => timer.as_mut().reset(tokio::time::Instant::now() + POLL),
@@ -225,7 +225,7 @@ impl Driver {
     fn lease(&self) -> Option<(LeaderId, Duration)> {
         self.shared.metrics(|metrics| {
             let is_alone = metrics.membership_config.voter_ids().eq([metrics.id]);
-            let age = match is_alone {
+            let age = match is_alone || self.link.faults.no_lease_check {
                 true => Duration::ZERO,
                 false => openraft::Instant::elapsed(&*metrics.last_quorum_acked?),
             };
@@ -245,6 +245,7 @@ impl Driver {
                 let replica = &self.link.ends().replica;
                 replica.extend_lease(now_ns + left.as_nanos() as u64);
             }
+            None if self.link.faults.ignore_numbers && self.shared.is_elected() => {}
             _ => self.end("a majority no longer follows this node"),
         }
     }

@@ -71,13 +71,15 @@ pub struct Sequence {
     ceiling: u64,
 }
 
-/// Faults that a link has on purpose, so that the simulation can show that it would notice them.
+/// Faults that a node has on purpose, so that the tests can show that they would notice them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
     /// Cores hear of a commit when it is proposed.
     pub answer_before_quorum: bool,
-    /// Steps count whatever their tenure and number.
+    /// Steps count whatever their tenure and number, and only a new term ends a tenure.
     pub ignore_numbers: bool,
+    /// A leader answers without knowing that a majority follows it.
+    pub no_lease_check: bool,
 }
 
 /// The tenure of these cores.

@@ -44,9 +44,13 @@ impl RaftStateMachine<Types> for Machine {
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            if let EntryPayload::Normal(Command::Step { closed, .. }) = &entry.payload {
-                let newest = &self.0.progress.newest_closed;
-                newest.fetch_max(*closed, Ordering::Relaxed);
+            if let EntryPayload::Normal(Command::Step {
+                closed, ceiling, ..
+            }) = &entry.payload
+            {
+                let progress = &self.0.progress;
+                progress.newest_closed.fetch_max(*closed, Ordering::Relaxed);
+                progress.ceiling.fetch_max(*ceiling, Ordering::SeqCst);
             }
             self.0.committed.send_modify(|at| at.advance(&entry));
             if let Some(responder) = responder {

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::driver::{Driver, LEASE, Order};
 use crate::identity::{Identity, write_file};
-use crate::link::Link;
+use crate::link::{Faults, Link};
 use crate::log::RaftLog;
 use crate::machine::Machine;
 use crate::shared::{Cores, Event, Host, Raft, Shared};
@@ -26,7 +26,8 @@ use crate::types::{NodeId, lock};
 use crate::wire::{self, ClientAddresses, Hello, Member, Purpose, Request, Response, Stream};
 use crate::{admin, check, monitor, serve, snapshot};
 
-const HEARTBEAT_MS: u64 = 100;
+/// openraft ticks five times as often. At 100 ms that costs an idle node 1 % of a processor.
+const HEARTBEAT_MS: u64 = 200;
 /// How long a node that stops waits for its successor to take over.
 const HANDOVER_MAX: Duration = Duration::from_secs(1);
 /// How long a read on a follower waits for a leader and for the follower to catch up.
@@ -41,6 +42,7 @@ pub struct ClusterConfig {
     /// Bytes of the Raft log that are kept for nodes that are behind.
     pub log_bytes_max: u64,
     pub time: Arc<dyn TimeSource>,
+    pub faults: Faults,
 }
 
 /// The running Raft thread. Its methods block, and are called by the thread that opens and closes the cores.
@@ -134,6 +136,7 @@ fn open(config: &ClusterConfig, host: Box<dyn Host>) -> io::Result<Shared> {
         data_dir: config.data_dir.clone(),
         time: config.time.clone(),
         host,
+        faults: config.faults,
         started: Instant::now(),
         log,
         raft: OnceLock::new(),
@@ -216,7 +219,8 @@ impl Cluster {
             clock: clock.clone(),
             low: ends.low.clone(),
         }));
-        let link = Link::new(ends, clock, position.index(), position.sequence);
+        let mut link = Link::new(ends, clock, position.index(), position.sequence);
+        link.faults = shared.faults;
         let (sender, orders) = mpsc::channel(4);
         *lock(&self.handle.orders) = Some(sender);
         self.driver = Some(self.handle.runtime.spawn(async move {
@@ -327,6 +331,11 @@ impl Handle {
     /// The newest timestamp up to which this follower has applied all commits.
     pub fn closed(&self) -> CommitTs {
         CommitTs(self.shared.progress.closed.load(Ordering::SeqCst))
+    }
+
+    /// No entry that was committed since this node started has a later timestamp.
+    pub fn ceiling(&self) -> CommitTs {
+        CommitTs(self.shared.progress.ceiling.load(Ordering::SeqCst))
     }
 
     /// Opens a connection that carries a client's bytes to a leader.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use openraft::BasicNode;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::driver::LEASE;
 use crate::link::closed_timestamp;
@@ -38,9 +38,7 @@ pub async fn accept(shared: Arc<Shared>, listener: TcpListener) {
         };
         let shared = shared.clone();
         tokio::spawn(async move {
-            let opened = within(CONNECT_MAX, open(&shared, socket)).await;
-            drop(permit);
-            let served = match opened {
+            let served = match within(CONNECT_MAX, open(&shared, socket, permit)).await {
                 Ok(Some((stream, hello))) => serve(&shared, stream, hello).await,
                 other => other.map(drop),
             };
@@ -52,11 +50,15 @@ pub async fn accept(shared: Arc<Shared>, listener: TcpListener) {
 }
 
 /// `None` if the connection needs nothing more from this thread.
-async fn open(shared: &Shared, mut socket: TcpStream) -> io::Result<Option<(Stream, Hello)>> {
+async fn open(
+    shared: &Shared,
+    mut socket: TcpStream,
+    permit: OwnedSemaphorePermit,
+) -> io::Result<Option<(Stream, Hello)>> {
     socket.set_nodelay(true)?;
     match wire::read_purpose(&mut socket).await? {
         Purpose::Authority => wire::send(&mut socket, &shared.identity.authority).await?,
-        Purpose::Relay => shared.host.relay(socket.into_std()?),
+        Purpose::Relay => shared.host.relay(socket.into_std()?, permit),
         Purpose::Requests => return greet(shared, socket).await.map(Some),
     }
     Ok(None)
@@ -140,6 +142,7 @@ async fn answer(
         Request::Nodes => Response::Nodes(shared.members()),
         Request::Remove(node) => remove(shared, node).await,
         Request::Transfer(node) => transfer(shared, node),
+        Request::SetPassword(password) => set_password(shared, password).await,
     })
 }
 
@@ -216,6 +219,19 @@ async fn remove(shared: &Shared, node: NodeId) -> Response {
     match monitor::remove(shared, node).await {
         true => Response::Done,
         false => ask_leader(shared),
+    }
+}
+
+async fn set_password(shared: &Shared, password: String) -> Response {
+    if shared.leading().is_none() {
+        return ask_leader(shared);
+    }
+    let (done, set) = tokio::sync::oneshot::channel();
+    shared.host.tell(Event::SetPassword(password, done));
+    match set.await {
+        Ok(Ok(())) => Response::Done,
+        Ok(Err(failure)) => Response::Refused(failure.to_string()),
+        Err(_) => ask_leader(shared),
     }
 }
 

@@ -13,7 +13,7 @@ use nodedb_bridge::replica::Replica;
 use nodedb_types::Failure;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{RaftMetrics, ServerState};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot, watch};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::identity::{Identity, server_name};
@@ -41,6 +41,8 @@ pub enum Event {
     TenureOver,
     /// An operator wants another node to lead. The server ends its sessions, and then the tenure.
     HandOver(NodeId),
+    /// An operator gives the superuser a password. The server answers when that is committed.
+    SetPassword(String, oneshot::Sender<Result<(), Failure>>),
     /// A snapshot has arrived. The server closes its cores and runs this.
     Install(Install),
     /// The node cannot go on: it was removed, or its Raft log has failed.
@@ -50,8 +52,8 @@ pub enum Event {
 /// The server, as the Raft thread sees it. No call may block.
 pub trait Host: Send + Sync {
     fn tell(&self, event: Event);
-    /// Takes a connection for [`crate::Handle::accept_relay`].
-    fn relay(&self, socket: std::net::TcpStream);
+    /// Takes a connection for [`crate::Handle::accept_relay`]. It counts as unauthenticated while `opening` lives.
+    fn relay(&self, socket: std::net::TcpStream, opening: OwnedSemaphorePermit);
     /// The files of the open cores, if there are any.
     fn files(&self) -> Option<Box<dyn SnapshotFiles>>;
 }
@@ -71,6 +73,8 @@ pub struct Progress {
     pub closed: AtomicU64,
     /// The closed timestamp of the last committed entry.
     pub newest_closed: AtomicU64,
+    /// The highest ceiling of the committed entries.
+    pub ceiling: AtomicU64,
     /// Tasks that wait for `applied`. The driver polls the cores often for them.
     pub waiters: AtomicUsize,
     pub wanted: Notify,
@@ -106,6 +110,7 @@ pub struct Shared {
     pub data_dir: PathBuf,
     pub time: Arc<dyn TimeSource>,
     pub host: Box<dyn Host>,
+    pub faults: crate::link::Faults,
     pub started: Instant,
     pub log: RaftLog,
     pub raft: OnceLock<Raft>,
@@ -189,6 +194,9 @@ impl Shared {
 
     /// Why this node should not lead (R6).
     pub fn problem(&self) -> Option<&'static str> {
+        if let Some(problem) = self.snapshots.problem() {
+            return Some(problem);
+        }
         let Some(cores) = self.cores() else {
             return Some("it is loading its data");
         };

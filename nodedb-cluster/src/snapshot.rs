@@ -6,8 +6,8 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Component, Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use openraft::raft::SnapshotResponse;
@@ -24,6 +24,8 @@ use crate::wire::{self, MESSAGE_BYTES_MAX, Piece, Purpose, Request, Response, St
 /// The time for sending or receiving one piece, and for installing all.
 const PIECE_MAX: Duration = Duration::from_secs(30);
 const INSTALL_MAX: Duration = Duration::from_secs(600);
+/// Between two attempts on a disk that is too small.
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(5);
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 /// A receiver syncs after so many bytes, so that its log's syncs do not wait for gigabytes.
 const SYNC_BYTES: u64 = 16 << 20;
@@ -41,11 +43,27 @@ pub trait SnapshotFiles: Send {
 pub struct Transfers {
     sending: AtomicUsize,
     receiving: tokio::sync::Mutex<()>,
+    /// When the disk last had no room for one.
+    refused: Mutex<Option<Instant>>,
 }
 
 impl Transfers {
     pub fn is_sending(&self) -> bool {
         self.sending.load(Ordering::Relaxed) > 0
+    }
+
+    /// Says so while this node needs a snapshot.
+    pub fn problem(&self) -> Option<&'static str> {
+        match *lock(&self.refused) {
+            Some(at) if at.elapsed() < 2 * FULL_DISK_PAUSE => {
+                Some("its disk has no room for a snapshot")
+            }
+            _ => self
+                .receiving
+                .try_lock()
+                .err()
+                .map(|_| "it is copying a snapshot"),
+        }
     }
 }
 
@@ -156,9 +174,26 @@ impl Staging {
 pub async fn receive(
     shared: &Shared,
     stream: &mut Stream,
-    (vote, position, total): (Vote, Position, u64),
+    announced: (Vote, Position, u64),
 ) -> io::Result<Response> {
     let _alone = shared.snapshots.receiving.lock().await;
+    let received = copy_and_install(shared, stream, announced).await;
+    let is_full = matches!(&received, Err(error) if error.kind() == io::ErrorKind::StorageFull);
+    *lock(&shared.snapshots.refused) = is_full.then(Instant::now);
+    // An installation that has begun needs its files.
+    if is_full && !marker(&shared.data_dir).exists() {
+        blocking(incoming(&shared.data_dir), |dir| remove(dir)).await?;
+        // reason: the leader tries again at once, and nothing tells when there is room.
+        tokio::time::sleep(FULL_DISK_PAUSE).await;
+    }
+    received
+}
+
+async fn copy_and_install(
+    shared: &Shared,
+    stream: &mut Stream,
+    (vote, position, total): (Vote, Position, u64),
+) -> io::Result<Response> {
     let staging = Staging {
         dir: incoming(&shared.data_dir),
         open: None,

@@ -102,6 +102,8 @@ pub enum Request {
     Nodes,
     Remove(NodeId),
     Transfer(Option<NodeId>),
+    /// Gives the superuser this password.
+    SetPassword(String),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -38,6 +38,7 @@ pub const MESSAGE_BYTES_MAX: usize = 16 << 10;
 pub const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Connections of one address whose clients have not said yet who they are.
 const OPENING_MAX: usize = 1000;
+const SET_PASSWORD_MAX: Duration = Duration::from_secs(10);
 /// Passwords that are computed at a time, for clients that send them.
 const CHECKS_MAX: usize = 2;
 
@@ -424,6 +425,8 @@ pub async fn set_password(worker: &Rc<Worker>, password: String) -> Result<()> {
         ..Origin::default()
     };
     let mut session = Session::new(worker, origin, &owner, [], Vec::new())?;
+    // In a cluster, another session may hold the role's lock.
+    session.timeout_ns = Some(SET_PASSWORD_MAX.as_nanos() as u64);
     let verifier = Sql::string(&verifier.to_string());
     let mut parsed = sql!("ALTER ROLE {} PASSWORD {}", Sql::name(OWNER), verifier).statement()?;
     parsed.text = without_secrets(&parsed.text).into();

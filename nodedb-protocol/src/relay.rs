@@ -145,16 +145,21 @@ async fn introduce(
 
 impl Upstream {
     /// Carries bytes both ways until the leader closes, or is lost. When this node stops, it waits for the answer to
-    /// what the client has sent.
+    /// what the client has sent, and closes its half. The leader then ends the session, with 57P01 over pgwire.
     pub async fn carry(self, node: &Node, stream: &mut Stream) {
         let peers = node.shared().peers.get().expect("it has a cluster");
         let (mut from_client, mut to_client) = tokio::io::split(stream);
         let (mut from_leader, mut to_leader) = tokio::io::split(self.tunnel);
         let is_answered = AtomicBool::new(true);
         let requests = async {
-            let sent = copy(&mut from_client, &mut to_leader, &is_answered, false).await;
+            let sending = copy(&mut from_client, &mut to_leader, &is_answered, false);
+            let is_idle = || is_answered.load(Ordering::Relaxed);
+            let closed = match node.shutdown.unless_begun(sending, is_idle).await {
+                Some(closed) => closed,
+                None => to_leader.shutdown().await,
+            };
             // A client may close its half and still read.
-            if sent.is_ok() {
+            if closed.is_ok() {
                 std::future::pending::<()>().await;
             }
         };
@@ -166,8 +171,7 @@ impl Upstream {
                 () = peers.leader_lost(self.leader) => {}
             }
         };
-        let is_idle = || is_answered.load(Ordering::Relaxed);
-        node.shutdown.unless_begun(carried, is_idle).await;
+        node.shutdown.unless_begun(carried, || false).await;
     }
 }
 
@@ -210,8 +214,8 @@ pub async fn is_served_here<T>(
     None
 }
 
-/// Serves a client that another node relays.
-pub async fn serve(socket: TcpStream, worker: Rc<Worker>) {
+/// Serves a client that another node relays. `opening` is dropped when that node has shown who it is.
+pub async fn serve<T>(socket: TcpStream, worker: Rc<Worker>, opening: T) {
     let node = worker.node.clone();
     let peers = node.shared().peers.get().expect("it has a cluster");
     // reason: the other node may be gone.
@@ -221,6 +225,7 @@ pub async fn serve(socket: TcpStream, worker: Rc<Worker>) {
     else {
         return;
     };
+    drop(opening);
     let served = pin!(async {
         match protocol {
             Protocol::Postgres => Box::pin(pgwire::connection::serve(stream, worker)).await,

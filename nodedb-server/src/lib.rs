@@ -10,6 +10,7 @@ pub mod log;
 pub mod memory;
 pub mod node;
 mod planes;
+mod planted;
 mod sockets;
 mod temporary;
 pub mod time;

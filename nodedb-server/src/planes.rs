@@ -416,6 +416,7 @@ fn core_template(data_dir: &DataDir, layout: &Layout, settings: &Config) -> Resu
     );
     config.database = manifest.database_id()?;
     config.space = manifest.space();
+    config.faults = crate::planted::of_cores();
     config.epoch = next_epoch(&data_dir.path.join("wal"))?;
     if let Some(bytes) = settings.checkpoint_log {
         config.checkpoint_log_bytes = bytes;

@@ -2,6 +2,7 @@
 
     python -m cluster --ndb PATH [--faults 200] [--nodes 3] [--seed N]
     python -m cluster --ndb PATH --short
+    python -m cluster --ndb PATH --planted
     python -m cluster --ndb PATH MEASURE ...
 
 Nothing that was acknowledged may be lost, no anomaly may appear that the isolation level forbids, the replicas must be
@@ -14,6 +15,7 @@ nodes' logs, their data, and `faults.log`.
 
 import argparse
 import logging
+import os
 import random
 import shutil
 import signal
@@ -25,6 +27,14 @@ from . import rounds
 from .faults import FAULTS
 from .measures import MEASURES
 from .nodes import Cluster, Stuck
+
+# The defects that a debug build has when NODEDB_TEST_FAULT names them, each with the fault that brings it out.
+PLANTED = {
+    "answer_before_quorum": "isolate_leader",
+    "no_lease_check": "isolate_leader",
+    "ignore_numbers": "late_write",
+    "release_decisions_early": "stalled_core",
+}
 
 
 def one_of(table):
@@ -46,9 +56,10 @@ def parse_options():
     parser.add_argument("--faults", type=int, default=200)
     parser.add_argument("--round", type=int, default=20, help="faults between two checks")
     parser.add_argument("--short", action="store_true", help="five faults, for CI")
+    parser.add_argument("--planted", nargs="*", type=one_of(PLANTED), help="show that the checks notice these defects, or all")
     parser.add_argument("--only", nargs="+", type=one_of(FAULTS), default=[], metavar="FAULT")
     parser.add_argument("--skip", nargs="+", type=one_of(FAULTS), default=[], metavar="FAULT")
-    parser.add_argument("--pace", type=float, default=1, help="multiplies the clients' rates; try 10 with a release build")
+    parser.add_argument("--pace", type=float, default=1, help="multiplies the clients' rates; try 2 to 5 with a release build")
     parser.add_argument("--plain", action="store_true", help="use no namespaces and no mounts")
     parser.add_argument("--verbose", action="store_true", help="print each fault")
     parser.add_argument("--keep", action="store_true", help="keep the logs of a run without a failure too")
@@ -87,6 +98,15 @@ def on_new_cluster(options, work, settings, is_plain):
     return passed, len(problems)
 
 
+def notices(options, defect):
+    """Counts as passed if the checks find a problem."""
+    print(f"planted: {defect}", flush=True)
+    os.environ["NODEDB_TEST_FAULT"] = defect
+    options.only, options.round = [PLANTED[defect]], 4
+    _, problems = on_new_cluster(options, rounds.run, lambda: ["--cores", "4", "--memory", "1GB"], False)
+    return (1, 0) if problems else (0, 1)
+
+
 def main():
     options = parse_options()
     # It reports each rollback that a fault interrupts.
@@ -97,6 +117,8 @@ def main():
     if options.measures:
         settings = lambda: ["--memory", f"{options.memory}MB"]
         results = [on_new_cluster(options, MEASURES[name], settings, True) for name in options.measures]
+    elif options.planted is not None:
+        results = [notices(options, defect) for defect in options.planted or PLANTED]
     else:
         print(f"seed {options.seed}", flush=True)
         rng = random.Random(options.seed)

@@ -7,10 +7,12 @@ import contextlib
 import glob
 import os
 import signal
+import threading
 import time
 
 import psycopg
 
+from .machines import stopped_thread
 from .nodes import PATIENCE_S
 
 LEASE_S = 1.0
@@ -154,6 +156,52 @@ class Faults:
     def pause_briefly(self):
         with self.paused(*self.rng.choice([[self.leader], [self.follower], self.followers])):
             self.sleep(0.7 * LEASE_S, 2 * LEASE_S)
+
+    @fault(1)
+    def late_write(self):
+        """A write is proposed after the lease has run out. Then the followers answer again, perhaps in the same term."""
+        # A large write is proposed at once, also while another is in flight.
+        upsert = """INSERT INTO ballast SELECT 8, %b FROM (SELECT pg_sleep(%s)) AS late
+                    ON CONFLICT (id) DO UPDATE SET pad = excluded.pad"""
+
+        def write():
+            with self.leader.connect() as connection:
+                is_sent.set()
+                connection.execute(upsert, (os.urandom(PAD_BYTES), 1.2 * LEASE_S))
+
+        is_sent = threading.Event()
+        self.clients.spawn("late write", lambda: self.clients.attempt("late write", write))
+        is_sent.wait(5)
+        with self.paused(*self.followers):
+            time.sleep(1.45 * LEASE_S)
+
+    @fault(1, "network")
+    def stalled_core(self):
+        """A core of the leader stops, so it logs no outcomes of decided transactions. Then all nodes start again."""
+
+        def repeat(sql):
+            with self.leader.connect() as connection:
+                while not is_killed.is_set():
+                    connection.execute(sql)
+
+        is_killed = threading.Event()
+        # The first is a transaction of all cores. The second is logged by core 0, which decides these.
+        for sql in ["UPDATE spread SET n = n + 1", "SELECT setval('turns', 1 + (random() * 1e9)::int)"]:
+            self.clients.spawn("stalled core", lambda sql=sql: self.clients.attempt("stalled core", lambda: repeat(sql)))
+        self.sleep(0.5, 1)
+        with stopped_thread(self.leader.process.pid, "ndb-core-1"):
+            self.sleep(0.3, 0.6)
+            is_killed.set()
+            self.leader.signal(signal.SIGKILL)
+        self.kill(self.leader)
+        # Without an election they save their place in the Raft log, and make a checkpoint when they stop.
+        with self.partition(self.followers[:1], self.followers[1:]):
+            time.sleep(3.5)
+            for node in self.followers:
+                node.stop()
+        for node in self.followers:
+            node.start()
+        self.progress()
 
     @contextlib.contextmanager
     def paused(self, *nodes):

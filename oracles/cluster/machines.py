@@ -14,8 +14,10 @@ import shutil
 import subprocess
 
 CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
+PTRACE_SEIZE, PTRACE_INTERRUPT, WAIT_ALL = 0x4206, 0x4207, 0x40000000
 PEER_PORT = 6434
-DISK_BYTES = 768 << 20
+# An async trigger retains 1 GiB of log, and a snapshot needs as much again. The images are sparse.
+DISK_BYTES = 3 << 30
 UNAVAILABLE = (OSError, subprocess.CalledProcessError)
 
 
@@ -31,6 +33,22 @@ def unshare(flag):
 def write(path, text):
     with open(path, "w") as file:
         file.write(text)
+
+
+@contextlib.contextmanager
+def stopped_thread(pid, name):
+    """Stops the thread with this name, if there is one. The process must be killed inside."""
+    ptrace, stopped = ctypes.CDLL(None).ptrace, []
+    for thread in map(int, os.listdir(f"/proc/{pid}/task")):
+        with contextlib.suppress(OSError), open(f"/proc/{pid}/task/{thread}/comm") as file:
+            if file.read().strip() == name and ptrace(PTRACE_SEIZE, thread, None, None) == 0:
+                ptrace(PTRACE_INTERRUPT, thread, None, None)
+                stopped.append(thread)
+    yield
+    # The process does not end before its tracer has seen the end of the thread.
+    for thread in stopped:
+        while os.WIFSTOPPED(os.waitpid(thread, WAIT_ALL)[1]):
+            pass
 
 
 class Machines:

@@ -16,6 +16,7 @@ import psycopg
 
 from server import cpu_seconds
 
+from .clients import FOLLOWER_READS
 from .workloads import compare, outcome
 
 FAILOVER_MAX_S = 5
@@ -167,6 +168,25 @@ def rolling(cluster, _):
         cluster.settle()
     gap = writers.longest_gap(began)
     print(f"rolling restart: longest gap {gap:.2f} s, {list(writers.outcomes.values()).count(None)} unknown outcomes")
+    yield from writers.finish()
+
+
+@measure
+def lag(cluster, options):
+    """from the answer to a write until a follower has read it, beside other writers, for --seconds"""
+    cluster.start()
+    writers, leader, seconds = Writers(cluster, cluster.nodes * 2, 0.005), cluster.leader(), []
+    end = time.monotonic() + (options.seconds or 20)
+    with leader.connect() as writer, cluster.others(leader)[0].connect(FOLLOWER_READS) as reader:
+        writer.execute("CREATE TABLE newest AS SELECT 0 AS n")
+        while time.monotonic() < end:
+            written = writer.execute("UPDATE newest SET n = n + 1 RETURNING n").fetchone()
+            began = time.monotonic()
+            if reader.execute("TABLE newest").fetchone() != written:
+                cluster.problem("a follower has given a stale answer")
+            seconds.append(time.monotonic() - began)
+    cuts = statistics.quantiles(seconds, n=100)
+    print(f"lag: median {cuts[49] * 1000:.0f} ms, p99 {cuts[98] * 1000:.0f} ms of {len(seconds)} reads")
     yield from writers.finish()
 
 

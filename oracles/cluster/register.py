@@ -57,9 +57,10 @@ class Register:
         self.transactions.append(t := Transaction(f"{way} at {time.strftime('%H:%M:%S', time.gmtime())}"))
         return t
 
-    def write(self, connection, _):
+    def write(self, connection, _=None, key=None):
         t, value = self.begin(connection), next(self.values)
-        key = self.key = str(value // WRITES_PER_KEY)
+        if not key:
+            key = self.key = str(value // WRITES_PER_KEY)
         sent = time.monotonic()
         t.write(key, value)
         t.statement(sent, math.inf)
@@ -75,8 +76,8 @@ class Register:
         t.outcome, t.statements = True, [(sent, time.monotonic())]
         self.written_at = max(self.written_at, sent)
 
-    def read(self, connection, _=None):
-        t, key, sent = self.begin(connection), self.key, time.monotonic()
+    def read(self, connection, _=None, key=None):
+        t, key, sent = self.begin(connection), key or self.key, time.monotonic()
         if isinstance(connection, Resp):
             text = connection.ask("GET", key)
         else:
@@ -87,16 +88,26 @@ class Register:
         t.outcome = True
 
     def prepare_reads(self, node):
-        """Connects to a node now. The function that is returned sends a read on each connection, and does not wait."""
-        connections = []
+        """Connects to a node now. The function that is returned writes through another node, and then sends a read on
+        each connection without waiting. Its key is new, because reads of a key with a pending write would only wait."""
+        connections, key = [], f"late {next(self.values)}"
         for way in self.ways(node):
             self.clients.attempt("late read", lambda: connections.append(way()))
 
+        def write():
+            with self.cluster.others(node)[-1].connect() as connection:
+                self.write(connection, key=key)
+
         def read(connection):
-            self.clients.attempt("late read", lambda: self.read(connection))
+            self.clients.attempt("late read", lambda: self.read(connection, key=key))
             connection.close()
 
-        return lambda: [self.clients.spawn("late read", lambda c=c: read(c)) for c in connections]
+        def send():
+            self.clients.attempt("register writes", write)
+            for connection in connections:
+                self.clients.spawn("late read", lambda connection=connection: read(connection))
+
+        return send
 
     def verify(self, connection):
         orders = {key.decode(): values(text) for key, text in connection.execute("SELECT key, value FROM redis.db0")}

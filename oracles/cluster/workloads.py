@@ -193,15 +193,20 @@ class Consumer:
 
 
 class Replicas:
-    """All nodes have the same rows. It has no clients."""
+    """All nodes have the same rows. It has no clients, but the tables that faults write."""
 
     name = "replicas"
 
     def setup(self, connection, _):
         connection.execute("CREATE TABLE IF NOT EXISTS ballast (id int PRIMARY KEY, pad bytea)")
+        connection.execute("CREATE TABLE IF NOT EXISTS spread (id int PRIMARY KEY, n int)")
+        connection.execute("INSERT INTO spread SELECT generate_series(1, 16), 0 ON CONFLICT DO NOTHING")
+        connection.execute("CREATE SEQUENCE IF NOT EXISTS turns")
 
     def start(self, _):
         pass
 
     def verify(self, connection):
-        return [f"CHECK CLUSTER: {row}" for row in connection.execute("CHECK CLUSTER")]
+        problems = [f"CHECK CLUSTER: {row}" for row in connection.execute("CHECK CLUSTER")]
+        counts = connection.execute("SELECT DISTINCT n FROM spread").fetchall()
+        return problems + ([f"half of an update of all rows is there: {counts}"] if len(counts) > 1 else [])

@@ -15,7 +15,7 @@ from psycopg.conninfo import make_conninfo
 import combinations
 
 from .connection import GUEST, OWNER, Connection, Difference, quote
-from .node import Node
+from .node import ClusterNode, Node
 from .rounds import Round, cores_of
 from .schema import MODEL, RELATIONS
 
@@ -31,6 +31,7 @@ def parse_arguments():
     parser.add_argument("--seconds", type=float, default=float("inf"), help="start no round after this time")
     parser.add_argument("--statements", type=int, default=40, help="random statements in a round")
     parser.add_argument("--failures", type=int, default=5, help="stop after this many failed rounds")
+    parser.add_argument("--cluster", action="store_true", help="ask through a follower of three nodes, and kill their leader")
     parser.add_argument("--verbose", action="store_true", help="also count each kind of statement and each refusal")
     return parser.parse_args()
 
@@ -56,7 +57,7 @@ def reference_database(address):
 
 def report(arguments, number, round_, difference):
     replay = [sys.executable, "-m", "combinations", "--ndb", arguments.ndb, "--ref", arguments.ref, "--seed", arguments.seed,
-              "--statements", arguments.statements, "--first", number, "--rounds", 1]
+              "--statements", arguments.statements, "--first", number, "--rounds", 1, *["--cluster"][: arguments.cluster]]
     print(f"\nround {number} of seed {arguments.seed}:\n    " + "\n    ".join(round_.history))
     print(f"difference in round {number}: {difference}")
     print(f"replay: cd {shlex.quote(os.getcwd())} && {shlex.join(map(str, replay))}", flush=True)
@@ -73,11 +74,14 @@ def main():
         node = None
         for number in range(arguments.first, arguments.first + arguments.rounds):
             if not node:
-                node = servers.enter_context(Node(arguments.ndb, f"{folder}/node-{number}", cores_of(number)))
+                kind = ClusterNode if arguments.cluster else Node
+                node = servers.enter_context(kind(arguments.ndb, f"{folder}/node-{number}", cores_of(number)))
                 node.plant_secrets()
             round_ = Round(node, reference, arguments.seed, number)
             try:
                 round_.run(arguments.statements)
+                if arguments.cluster:
+                    node.check_replicas()
                 passed += 1
             except Difference as difference:
                 failures += 1

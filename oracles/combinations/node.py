@@ -3,15 +3,19 @@
 import os
 import shutil
 import subprocess
+import time
+import urllib.request
 
 from server import Server
 
 from .attacks import VAULT
-from .connection import GUEST, OWNER, Connection, quote
+from .connection import GUEST, OWNER, Connection, Difference, quote
 from .escalations import VAULT_ROUTINES
 from .schema import SECRET
 
 PASSWORD = "combinations"
+SETTINGS = ["--memory", "1GB"]
+ELECTION_MAX_S = 60
 ROLES = f"CREATE ROLE {quote(OWNER)}; CREATE ROLE {quote(GUEST)} LOGIN"
 
 
@@ -25,7 +29,10 @@ class Node:
         self.start(cores)
 
     def start(self, cores):
-        self.server = Server(self.ndb, self.directory, cores, ["--memory", "1GB"])
+        self.connect(Server(self.ndb, self.directory, cores, SETTINGS))
+
+    def connect(self, server):
+        self.server = server
         self.url = f"postgres://nodedb:{PASSWORD}@{self.server.pg}/nodedb"
         self.connection = Connection(self.url)
 
@@ -51,6 +58,9 @@ class Node:
 
     def kill(self):
         self.server.kill()
+        self.disconnect()
+
+    def disconnect(self):
         for connection in filter(None, (self.connection, self._guest)):
             connection.close()
         self._guest = None
@@ -65,3 +75,53 @@ class Node:
 
     def __exit__(self, *_):
         self.remove()
+
+
+class ClusterNode(Node):
+    """A follower of three nodes. A kill hits the leader, so the checks after it are answered by a former follower."""
+
+    def __init__(self, ndb, directory, cores):
+        os.mkdir(directory)
+        init = [ndb, "cluster", "init", "--data-dir", f"{directory}/0"]
+        self.token = subprocess.run(init, capture_output=True, text=True, check=True).stdout.split()[0]
+        self.servers = [None] * 3
+        super().__init__(ndb, directory, cores)
+
+    def start(self, cores):
+        for slot, server in enumerate(self.servers):
+            if not server:
+                peer = next(filter(None, self.servers), None)
+                join = ["--join", peer.fields["peer"], "--join-token", self.token] if peer else []
+                settings = [*SETTINGS, "--cluster-port", "0", *join]
+                self.servers[slot] = Server(self.ndb, f"{self.directory}/{slot}", 1 + (cores + slot - 1) % 4, settings)
+        deadline = time.monotonic() + ELECTION_MAX_S
+        while sorted(roles := [role(server) for server in self.servers]) != ["follower", "follower", "leader"]:
+            if time.monotonic() > deadline:
+                raise Difference(f"the cluster is not ready: {roles}")
+            time.sleep(0.1)
+        self.leader = roles.index("leader")
+        self.connect(self.servers[roles.index("follower")])
+
+    def check_replicas(self):
+        if differences := self.connection.must("CHECK CLUSTER"):
+            raise Difference(f"CHECK CLUSTER: {differences}")
+
+    def kill(self):
+        self.servers[self.leader].kill()
+        self.servers[self.leader] = None
+        self.disconnect()
+
+    def remove(self):
+        for server in filter(None, self.servers):
+            server.kill()
+        self.disconnect()
+        shutil.rmtree(self.directory)
+
+
+def role(server):
+    """As /readyz tells it."""
+    try:
+        with urllib.request.urlopen(f"http://{server.http}/readyz", timeout=5) as response:
+            return response.read().decode().split()[-1]
+    except OSError:
+        return "not ready"

@@ -6,6 +6,9 @@ use std::time::{Duration, Instant};
 
 use nodedb_client::Client;
 use serde_json::json;
+use tokio::task::JoinHandle;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::{Error, NoTls, SimpleQueryMessage};
 
 use crate::http::{JSON, request};
 use crate::load::rows;
@@ -113,15 +116,7 @@ async fn every_protocol_goes_on_after_the_leader_is_killed() {
     let mut redis = resp::Client::connect(&nodes[2]).await;
     assert_eq!(redis.ask("SET greeting hello").await, resp::text("OK"));
 
-    let leader = rows(
-        &nodes[0].connect().await,
-        "SELECT id FROM ndb_nodes WHERE role = 'leader'",
-    )
-    .await;
-    let leader: usize = leader[0][0]
-        .as_deref()
-        .and_then(|id| id.parse().ok())
-        .expect("a number");
+    let leader = leader_of(&nodes).await;
     nodes.remove(leader - 1).kill();
     assert!(
         sdk.ping().await.is_err(),
@@ -154,13 +149,148 @@ async fn every_protocol_goes_on_after_the_leader_is_killed() {
     until(&single, "SELECT sum(n) FROM t", "2001").await;
 }
 
+async fn leader_of(nodes: &[Server]) -> usize {
+    let sql = "SELECT id FROM ndb_nodes WHERE role = 'leader'";
+    let found = rows(&nodes[0].connect().await, sql).await;
+    let id = found[0][0].as_deref().and_then(|id| id.parse().ok());
+    id.expect("a number")
+}
+
+/// A session with startup options, and the task that ends with its connection.
+async fn session(
+    server: &Server,
+    options: &str,
+) -> (tokio_postgres::Client, JoinHandle<Result<(), Error>>) {
+    let mut config = tokio_postgres::Config::new();
+    config.hostaddr(server.pg.ip()).port(server.pg.port());
+    config.user("nodedb").options(options);
+    let (client, connection) = config.connect(NoTls).await.expect("a session");
+    (client, tokio::spawn(connection))
+}
+
+#[tokio::test]
+async fn a_node_that_stops_finishes_commits_and_ends_transactions_with_57p01() {
+    let (cluster, mut nodes) = grow().await;
+    for (turn, stops_leader) in [(1, false), (2, true)] {
+        let leader = leader_of(&nodes).await - 1;
+        let follower = (leader + 1) % 3;
+        let (open, ended) = session(&nodes[follower], r"-c application_name=left\ open").await;
+        let begin = "BEGIN; UPDATE t SET n = 100 WHERE id = 1";
+        open.batch_execute(begin).await.expect(begin);
+        let client = nodes[follower].connect().await;
+        let slow = "UPDATE t SET n = n + 1 WHERE id = 2 AND (SELECT pg_sleep(1)::text) = ''";
+        let running = tokio::spawn(async move { client.batch_execute(slow).await });
+        let client = nodes[leader].connect().await;
+        let endless =
+            tokio::spawn(async move { client.batch_execute("SELECT pg_sleep(60)").await });
+        let both = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'left open' OR query LIKE 'UPDATE%sleep%'";
+        until(&nodes[leader], both, "2").await;
+
+        let at = if stops_leader { leader } else { follower };
+        let node = nodes.remove(at);
+        let stopped = tokio::task::spawn_blocking(|| node.terminate());
+        running.await.expect("it ends").expect("it is committed");
+        let error = ended.await.expect("it ends").expect_err("it is told why");
+        assert_eq!(error.code(), Some(&SqlState::ADMIN_SHUTDOWN), "{error:?}");
+        if stops_leader {
+            let error = endless.await.expect("it ends").expect_err("it is canceled");
+            assert_eq!(error.code(), Some(&SqlState::ADMIN_SHUTDOWN), "{error:?}");
+        }
+        assert!(stopped.await.expect("it ends").success());
+        nodes.insert(at, cluster.start(at + 1, None));
+        until(&nodes[at], "SELECT sum(n) FROM t", &turn.to_string()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_follower_shows_no_row_without_the_policy_that_came_with_it() {
+    let (_cluster, nodes) = grow().await;
+    let leader = leader_of(&nodes).await - 1;
+    let owner = nodes[leader].connect().await;
+    let setup =
+        "CREATE ROLE guest; GRANT SELECT ON t TO guest; CREATE POLICY zero ON t USING (n = 0)";
+    owner.batch_execute(setup).await.expect(setup);
+    let (reader, _) = session(&nodes[(leader + 1) % 3], "-c follower_reads=on").await;
+    reader
+        .batch_execute("SET ROLE guest")
+        .await
+        .expect("it exists");
+    let hide =
+        "BEGIN; ALTER TABLE t ENABLE ROW LEVEL SECURITY; UPDATE t SET n = 1 WHERE id = 1; COMMIT";
+    // One message has many statements, so the follower's clock moves between them and while they are planned.
+    let reads = "SELECT max(n) FROM t;".repeat(600);
+    let (found, hidden) = tokio::join!(reader.simple_query(&reads), owner.batch_execute(hide));
+    hidden.expect(hide);
+    for message in found.expect("no read fails") {
+        if let SimpleQueryMessage::Row(row) = message {
+            assert_eq!(row.get(0), Some("0"));
+        }
+    }
+    let found = rows(&reader, "SELECT count(*) FROM t").await;
+    assert_eq!(found, [[Some("99".to_owned())]]);
+}
+
+#[tokio::test]
+async fn sessions_with_follower_reads_are_read_only_and_up_to_date_on_every_node() {
+    let (_cluster, nodes) = grow().await;
+    let owner = nodes[0].connect().await;
+    owner
+        .batch_execute("CREATE SEQUENCE s")
+        .await
+        .expect("a sequence");
+    for (turn, node) in (1..).zip(&nodes) {
+        let (reader, _) = session(node, "-c follower_reads=on").await;
+        let (stale, _) = session(node, "-c follower_reads=stale").await;
+        for sql in [
+            "BEGIN READ WRITE; DELETE FROM t",
+            "BEGIN; LOCK t",
+            "SELECT pg_try_advisory_lock(1)",
+            "SELECT pg_notify('a', 'b')",
+        ] {
+            let error = reader.batch_execute(sql).await.expect_err(sql);
+            assert_eq!(error.code(), Some(&SqlState::READ_ONLY_SQL_TRANSACTION));
+            reader.batch_execute("ROLLBACK").await.expect("it ends");
+        }
+        let draw = "SELECT max(nextval('s')) FROM generate_series(1, 500)";
+        owner.batch_execute(draw).await.expect(draw);
+        let ahead = format!("SELECT last_value >= {turn} * 500 FROM s");
+        assert_eq!(rows(&reader, &ahead).await, [[Some("t".to_owned())]]);
+
+        let refill = "BEGIN; TRUNCATE t; INSERT INTO t SELECT generate_series(1, 100), 0; COMMIT";
+        owner.batch_execute(refill).await.expect(refill);
+        for _ in 0..40 {
+            let found = rows(&stale, "SELECT count(*) FROM t").await;
+            assert_eq!(found, [[Some("100".to_owned())]]);
+        }
+    }
+}
+
 #[test]
-fn a_node_joins_only_with_the_token_and_an_empty_folder() {
+fn the_token_admits_an_empty_folder_and_the_folder_sets_the_password() {
     let folder = Folder::new("join");
     let [first, other, new] = ["first", "other", "new"].map(|name| folder.path().join(name));
     let [token, foreign] = [&first, &other].map(|data| printed(&ndb(&["cluster", "init"], data)));
     let server = Server::launch(&mut serving(&first, &["--cluster-port", "0"])).expect("a node");
     let peer = address(&server.ready, "peer=").to_string();
+    let mut passwd = Command::new(env!("CARGO_BIN_EXE_ndb"));
+    passwd.args(["cluster", "passwd", "--data-dir", "first"]);
+    let typed = folder.path().join("typed");
+    std::fs::write(&typed, "a new one\n").expect("a file");
+    passwd.stdin(std::fs::File::open(typed).expect("it is there"));
+    printed(&passwd.current_dir(folder.path()).output().expect("it runs"));
+    let logs_in = |password: &str| {
+        let mut sql = Command::new(env!("CARGO_BIN_EXE_ndb"));
+        sql.args([
+            "sql",
+            "-c",
+            "SELECT 1",
+            "--url",
+            &format!("ndb://{}", server.native),
+        ]);
+        let output = sql.env("PGPASSWORD", password).output();
+        output.expect("it runs").status.success()
+    };
+    assert!(logs_in("a new one") && !logs_in("another"));
     let refusal = |data: &Path, token: &str| {
         let options = [
             "--cluster-port",
@@ -180,6 +310,7 @@ fn a_node_joins_only_with_the_token_and_an_empty_folder() {
     let letter = if &token[at..=at] == "A" { "B" } else { "A" };
     let guessed = format!("{}{letter}{}", &token[..at], &token[at + 1..]);
     assert!(refusal(&new, &guessed).contains("the join token is wrong"));
+    assert!(refusal(&other, &token).contains("belongs to another cluster"));
     std::fs::remove_dir_all(other.join("raft")).expect("it is a single node again");
     assert!(refusal(&other, &token).contains("is a data directory already"));
 }

@@ -286,6 +286,25 @@ async fn passwords_are_not_shown() {
 }
 
 #[tokio::test]
+async fn a_role_has_no_more_sessions_than_its_limit() {
+    let folder = Folder::new("limit");
+    let server = start(&folder);
+    let make = "CREATE USER ada CONNECTION LIMIT 1; CREATE USER eve SUPERUSER CONNECTION LIMIT 0";
+    server
+        .connect()
+        .await
+        .batch_execute(make)
+        .await
+        .expect("users");
+    let _first = postgres(server.pg, "ada", "").await.expect("a session");
+    let second = postgres(server.pg, "ada", "").await;
+    assert_eq!(second.err().as_deref(), Some("53300"));
+    postgres(server.pg, "eve", "")
+        .await
+        .expect("a superuser has no limit");
+}
+
+#[tokio::test]
 async fn who_is_no_user_any_more_has_no_session() {
     let folder = Folder::new("gone");
     let server = start(&folder);

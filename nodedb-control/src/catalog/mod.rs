@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`snapshot`] | one immutable version of the catalog, and the cell that publishes the newest |
 //! | [`pending`] | the uncommitted schema changes of a transaction |
+//! | [`policy_changes`] | the commits that change row policies, which readers must not overtake |
 //! | [`system`] | the system collections, and the rows of tables, indexes and streams |
 //! | [`object`] | the rows of `sys.objects`: views, and any other kind that is only a definition |
 //! | [`routines`] | looking up functions and procedures, and what calls them |
@@ -26,6 +27,7 @@ mod materialized;
 pub mod namespace;
 pub mod object;
 pub mod pending;
+pub mod policy_changes;
 pub mod role;
 pub mod routines;
 pub mod schedule;

@@ -195,6 +195,20 @@ impl Pending {
         events
     }
 
+    /// The published tables whose row policies it changes.
+    pub fn tables_with_other_policies(&self, published: &Published) -> Vec<CollectionId> {
+        let changes = self.changes.borrow();
+        let changed = changes.iter().filter_map(|(_, change)| match change {
+            Change::ChangeCollection(new) => {
+                let has_others =
+                    published.load().collection_by_id(new.id)?.policies != new.policies;
+                has_others.then_some(new.id)
+            }
+            _ => None,
+        });
+        changed.collect()
+    }
+
     /// Whether a role was created, changed or dropped.
     pub fn changes_roles(&self) -> bool {
         let is_role = |change: &Change| matches!(change, Change::MakeRole(_) | Change::DropRole(_));

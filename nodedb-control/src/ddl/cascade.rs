@@ -138,11 +138,11 @@ async fn lock(ddl: &DdlContext, address: &Address, stop: &mut Stop) -> Result<()
         Address::Table(name) => change::lock_to_drop(ddl, name, stop).await.map(drop),
         Address::Sequence(name) => sequence::lock_named(ddl, name, stop).await.map(drop),
         Address::Object(kind, name) => object::lock(ddl, *kind, name, stop).await.map(drop),
-        Address::Part(table, Part::Column | Part::Constraint | Part::Index, _) => {
+        Address::Part(table, Part::Column | Part::Constraint | Part::Index | Part::Policy, _) => {
             ddl.table(table, |_| Ok(()), stop).await.map(drop)
         }
         // Writers of the table are not blocked.
-        Address::Part(table, Part::Default | Part::Policy, _) => {
+        Address::Part(table, Part::Default, _) => {
             comment::held(ddl, table, "table", stop).await.map(drop)
         }
         Address::OfType(name, ..) => object::user_type::lock(ddl, name, stop).await.map(drop),

@@ -8,7 +8,6 @@ use sqlparser::ast::{Expr, Ident};
 
 use super::cascade;
 use super::change::{DdlContext, Outcome};
-use super::comment;
 use super::stop::Stop;
 use crate::catalog::dependency::{Address, Part};
 use nodedb_sql::name::fold;
@@ -162,8 +161,9 @@ pub async fn run(ddl: &DdlContext, statement: PolicyStatement, stop: &mut Stop) 
             ddl.keep_role(role, stop).await?;
         }
     }
-    let held = comment::held(ddl, &table, "table", stop).await?;
-    ddl.owns(&held.access, "table", &table)?;
+    // A write that waits for a row would apply the old policies to its new version, so writers are locked out.
+    let owns = |found: &Collection| ddl.owns(&found.access, "table", &table);
+    let held = ddl.table(&table, owns, stop).await?;
     held.require_table()?;
     if let Action::Create { clauses, .. } | Action::Alter(clauses) = &statement.action {
         ddl.lock_reads(|| reads(ddl, &held, clauses), stop).await?;

@@ -21,10 +21,11 @@ use sqlparser::ast;
 
 use super::read;
 use crate::catalog::Snapshot;
+use crate::catalog::policy_changes::Epoch;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::node::plans::{Declared, Kind, Prepared};
 use crate::transaction::StatementContext;
-use crate::transaction::sequence_calls::Calls;
+use crate::transaction::sequence_calls::{Calls, Mode};
 
 /// Most statements that may be nested in one another (B1). A chain of referential actions counts as one level,
 /// because the write pipeline runs them from a queue.
@@ -226,6 +227,8 @@ impl RunAs {
         caller.depth = deeper(caller.depth)?;
         caller.trigger_depth += 1;
         caller.schema_versions = bound.schema_versions().clone();
+        // It is bound just now, and the outer statement would not retry for these tables.
+        caller.policies = Epoch::UNCHECKED;
         caller.info = self.session_info(&catalog, caller);
         let environment = self.environment(catalog, caller, bound.calls_sequences())?;
         bound.instantiate(parameters, &environment)
@@ -247,7 +250,7 @@ impl RunAs {
             // The session has not made these calls itself, so `currval` does not remember them.
             let (session, locks) = (Arc::default(), caller.locks.clone());
             let who = Some(self.authority(&catalog)).filter(|who| !who.is_superuser);
-            let calls = Calls::new(catalog, session, locks, who, false, self.is_trial);
+            let calls = Calls::new(catalog, session, locks, who, Mode::ReadWrite, self.is_trial);
             environment.sequences = Some(calls.clone());
             caller.sequences = Some(calls);
         }

@@ -84,6 +84,8 @@ pub async fn relational(
     explain: Option<Reports>,
 ) -> Result<Rows> {
     let (statement, guard) = caller.snapshot();
+    // After the first row the statement could not run again.
+    caller.check_policies()?;
     let (asks, mut waiting) = mpsc::channel(ASKS);
     let routines = caller.routines.as_ref().filter(|_| plan.calls_routines());
     if let (Some(routines), Some(command)) = (routines, &caller.command) {

@@ -25,6 +25,7 @@ pub struct Cancel {
     raised: AtomicBool,
     waker: AtomicWaker,
     terminated: AtomicBool,
+    is_stopping: AtomicBool,
     /// Of the connection, which waits for the end of its session.
     connection: AtomicWaker,
 }
@@ -34,6 +35,12 @@ impl Cancel {
     pub fn raise(&self) {
         self.raised.store(true, Ordering::SeqCst);
         self.waker.wake();
+    }
+
+    /// The same because the node stops. Like any cancel, it lets a commit that is under way finish.
+    pub fn raise_for_shutdown(&self) {
+        self.is_stopping.store(true, Ordering::SeqCst);
+        self.raise();
     }
 
     /// Ends the session, whatever it does.
@@ -66,7 +73,7 @@ impl Cancel {
 
     /// What the statement fails with that was stopped.
     fn why(&self) -> Failure {
-        match self.terminated.load(Ordering::SeqCst) {
+        match self.terminated.load(Ordering::SeqCst) || self.is_stopping.load(Ordering::SeqCst) {
             true => shutdown::terminated(),
             false => Failure::new(
                 SqlState::QueryCanceled,

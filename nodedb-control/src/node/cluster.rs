@@ -30,6 +30,8 @@ pub trait Raft: Send + Sync {
     fn nodes(&self) -> Vec<NodeInfo>;
     /// This follower has applied all commits up to this timestamp.
     fn closed(&self) -> CommitTs;
+    /// No entry that was committed since this node started has a later timestamp.
+    fn ceiling(&self) -> CommitTs;
     /// Waits until this follower has applied all commits that were acknowledged before the call, and gives a closed
     /// timestamp that covers them. Fails with 57P03 after some seconds.
     fn read_point(&self) -> BoxFuture<'_, Result<CommitTs>>;

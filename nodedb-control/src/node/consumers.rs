@@ -2,7 +2,7 @@
 //!
 //! The durable state of a consumer is its row (`persist::consumer`). Counts and errors here begin anew at each start.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -11,6 +11,7 @@ use nodedb_bridge::clock::TimeSource;
 use nodedb_query::catalog::{ResultColumn, VirtualTable};
 use nodedb_types::access::Authority;
 use nodedb_types::arrow_map::BatchBuilder;
+use nodedb_types::limits::{CONSUMER_LOG_BYTES_MAX, CONSUMER_SAVE_BYTES};
 use nodedb_types::{CollectionId, CommitTs, DataType, Failure, Result, SqlState, Value};
 use tokio::sync::watch;
 
@@ -147,6 +148,46 @@ pub struct LogHold {
     pub logged: Arc<AtomicU64>,
     /// The value of `logged` at the oldest position. 0: that lies before this start. The maximum: there is none.
     pub needed_from: Arc<AtomicU64>,
+}
+
+/// Timestamps of this start, oldest first. Later commits are logged after the bytes that stand beside each.
+#[derive(Default)]
+pub struct LogSamples(VecDeque<(CommitTs, u64)>);
+
+impl LogSamples {
+    /// Tells the cores how much log lies behind the oldest position. `newest` is not below any commit that is logged.
+    /// `saved` gives a consumer's stored position, or `None` if it needs no log.
+    pub fn hold_log(
+        &mut self,
+        node: &super::Node,
+        newest: impl FnOnce() -> CommitTs,
+        saved: impl Fn(CollectionId) -> Option<CommitTs>,
+    ) {
+        let (consumers, samples) = (&node.sessions.consumers, &mut self.0);
+        let Some(log) = consumers.log.get() else {
+            return;
+        };
+        // In this order, so that later commits are logged after these bytes.
+        let (logged, newest) = (consumers.logged_bytes(), newest());
+        let is_due = |(_, then): &(CommitTs, u64)| logged - then >= CONSUMER_SAVE_BYTES;
+        if samples.back().is_none_or(is_due) {
+            samples.push_back((newest, logged));
+        }
+        if samples.len() as u64 > CONSUMER_LOG_BYTES_MAX / CONSUMER_SAVE_BYTES + 1 {
+            samples.pop_front();
+        }
+        let catalog = node.catalog.load();
+        let mut all = consumer::all(&catalog);
+        all.retain(|known| {
+            known.kind.has_task() && !consumer::feeds(&catalog, known.id).is_empty()
+        });
+        let oldest = all.iter().filter_map(|known| saved(known.id)).min();
+        let from = oldest.map_or(u64::MAX, |oldest| {
+            let sample = samples.iter().rfind(|(moment, _)| *moment < oldest);
+            sample.map_or(0, |(_, bytes)| (*bytes).max(1))
+        });
+        log.needed_from.store(from, Ordering::Relaxed);
+    }
 }
 
 #[derive(Default)]

@@ -41,6 +41,7 @@ use nodedb_types::{
     ActorId, CollectionId, CommitTs, Failure, Result, RoleId, SchemaVersion, SessionId, TraceId,
 };
 
+use crate::catalog::policy_changes::PolicyChanges;
 use crate::catalog::{Published, audit, stream_history};
 use crate::dispatch::Dispatcher;
 use crate::runtime::Runtime;
@@ -106,6 +107,7 @@ pub struct Node {
     /// Serves change streams. The server sets it at startup.
     pub streams: OnceLock<Arc<dyn StreamReader>>,
     pub stream_commits: stream_history::Commits,
+    pub policy_changes: PolicyChanges,
     pub live: live::Live,
     pub topics: topics::Wakeups,
     /// Makes backups. The server sets it at startup.
@@ -181,6 +183,7 @@ impl Node {
             executor,
             streams: OnceLock::new(),
             stream_commits: stream_history::Commits::default(),
+            policy_changes: PolicyChanges::default(),
             topics: topics::Wakeups::default(),
             backups: OnceLock::new(),
             files: OnceLock::new(),

@@ -92,6 +92,13 @@ impl Registry {
         }
     }
 
+    /// Cancels all running statements with 57P01.
+    pub fn cancel_for_shutdown(&self) {
+        for entry in self.entries().values() {
+            entry.cancel.raise_for_shutdown();
+        }
+    }
+
     /// Ends the sessions of users who may have none any more.
     pub fn end_those_of(&self, is_gone: impl Fn(&str) -> bool) {
         for entry in self.entries().values() {

@@ -3,6 +3,7 @@
 //! A consumer's row moves in the transaction that has its effects, and only if it still has the position from which
 //! these were computed ([`Edit::Advance`]). So effects happen once, also if two tasks run the same consumer.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -132,11 +133,21 @@ pub async fn load(worker: &Worker, id: CollectionId) -> Result<Option<Row>> {
 
 /// The same for all consumers, at a start.
 pub(super) async fn load_all(worker: &Worker) -> Result<()> {
-    for values in store::scan(worker, CONSUMERS).await? {
-        let id = CollectionId(system::integer(&values[0])? as u32);
-        show(worker, id, &Row::read(&values)?);
+    for (id, row) in read_all(worker).await? {
+        show(worker, id, &row);
     }
     Ok(())
+}
+
+pub(super) async fn read_all(worker: &Worker) -> Result<BTreeMap<CollectionId, Row>> {
+    let rows = store::scan(worker, CONSUMERS).await?;
+    let read = |values: &Vec<Value>| {
+        Ok((
+            CollectionId(system::integer(&values[0])? as u32),
+            Row::read(values)?,
+        ))
+    };
+    rows.iter().map(read).collect()
 }
 
 fn show(worker: &Worker, id: CollectionId, row: &Row) {

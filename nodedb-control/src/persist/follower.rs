@@ -4,15 +4,17 @@
 //! commit clock therefore moves only here.
 
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 
 use nodedb_types::role::Right;
 use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState};
 
-use super::boot;
-use crate::catalog::{consumer, system};
-use crate::node::Worker;
+use super::{boot, consumer, sequence};
+use crate::catalog::{self, system};
 use crate::node::cluster::{Cluster, FollowerReads, Role};
+use crate::node::consumers::LogSamples;
+use crate::node::{Node, Worker};
+use crate::runtime;
 
 /// The system collections from which the catalog is read.
 const CATALOG: [CollectionId; 9] = [
@@ -29,6 +31,21 @@ const CATALOG: [CollectionId; 9] = [
 
 /// How often the clock moves without a reader. Row versions that it has not passed stay in memory.
 const ADVANCE_EVERY_NS: u64 = 200_000_000;
+/// After so many of these the positions of the consumers are read.
+const HOLD_LOG_EVERY: u64 = 5;
+/// An idle leader closes a commit within a second.
+const CLOSING_NS_MAX: u64 = 1_500_000_000;
+
+/// Ends all sessions if the read of the catalog fails or is dropped. They would use old policies on new rows.
+struct Outdated<'a>(Option<&'a Arc<Node>>);
+
+impl Drop for Outdated<'_> {
+    fn drop(&mut self) {
+        if let Some(node) = self.0 {
+            node.sessions.end_those_of(|_| true);
+        }
+    }
+}
 
 /// Moves the clock to a closed timestamp, and reads the catalog again if it has changed.
 async fn advance(worker: &Worker, cluster: &Cluster, closed: CommitTs) -> Result<()> {
@@ -42,14 +59,26 @@ async fn advance(worker: &Worker, cluster: &Cluster, closed: CommitTs) -> Result
     if closed < node.clock.now() || closed == CommitTs(0) {
         return Ok(());
     }
-    node.clock.observe(closed);
     let has_changed = |at| CATALOG.iter().any(|id| cluster.replica.changed(*id) > at);
     if !read_at.is_none_or(has_changed) {
+        let before = node.clock.now();
+        node.clock.observe(closed);
+        if closed == before || cluster.replica.changed(system::SEQUENCE_VALUES) <= before {
+            return Ok(());
+        }
+        // If this is dropped or fails, the next call reads all again.
+        let at = read_at.take();
+        sequence::follow(worker).await?;
+        *read_at = at;
         return Ok(());
     }
-    // If the read fails, no session may use the old grants and policies on the new rows.
+    // Only the new catalog says which tables have other policies.
+    let _policies = node.policy_changes.announce(None);
+    node.clock.observe(closed);
     *read_at = None;
+    let mut outdated = Outdated(Some(node).filter(|node| node.catalog.version() > 0));
     let catalog = boot::read(worker).await?;
+    outdated.0 = None;
     node.catalog.change(|before| {
         // A rewritten table has its rows from before its commit, and an older snapshot must not read it.
         let all = catalog.all_collections().map(|collection| collection.id);
@@ -59,15 +88,6 @@ async fn advance(worker: &Worker, cluster: &Cluster, closed: CommitTs) -> Result
         catalog.clone().succeeding(before).with_filled(&new, closed)
     });
     *read_at = Some(closed);
-    // A follower does not know where the consumers are, so it keeps as much log for them as it may.
-    if let Some(log) = node.sessions.consumers.log.get() {
-        let needed_from = if consumer::all(&catalog).is_empty() {
-            u64::MAX
-        } else {
-            0
-        };
-        log.needed_from.store(needed_from, Ordering::Relaxed);
-    }
     let may_log_in = |user: &str| catalog.role(user).is_some_and(|r| r.has(Right::Login));
     node.sessions.end_those_of(|user| !may_log_in(user));
     Ok(())
@@ -100,18 +120,57 @@ pub async fn has_catalog(cluster: &Cluster) -> bool {
     cluster.catalog_read_at.lock().await.is_some()
 }
 
+/// Waits a while for the successor of this version of the catalog. The cores apply a schema change before it is closed,
+/// and refuse older plans from then on.
+pub async fn later_catalog(worker: &Worker, version: u64) {
+    let (catalog, runtime) = (&worker.node.catalog, &*worker.runtime);
+    let changed = catalog.changed();
+    if catalog.version() == version {
+        runtime::until(runtime, Some(runtime.now_ns() + CLOSING_NS_MAX), changed).await;
+    }
+}
+
 /// Moves the clock for as long as the node follows.
 pub async fn follow(worker: Rc<Worker>) {
     let Some(cluster) = worker.node.cluster() else {
         return;
     };
+    let (mut samples, mut turn) = (LogSamples::default(), 0_u64);
     while cluster.role() == Role::Following {
         if let Err(failure) = advance(&worker, cluster, cluster.raft.closed()).await {
             tracing::debug!("the catalog was not read: {failure}");
         }
+        if turn % HOLD_LOG_EVERY == 0 {
+            hold_log(&worker, cluster, &mut samples).await;
+        }
+        turn += 1;
         let next = worker.runtime.now_ns() + ADVANCE_EVERY_NS;
         worker.runtime.sleep_until(next).await;
     }
+}
+
+/// Keeps the log that the consumers would need if this node led. Until the first call all of it is kept.
+async fn hold_log(worker: &Worker, cluster: &Cluster, samples: &mut LogSamples) {
+    // A promotion waits for this lock.
+    let read_at = cluster.catalog_read_at.lock().await;
+    if read_at.is_none() || cluster.role() != Role::Following {
+        return;
+    }
+    let node = &worker.node;
+    let rows = match catalog::consumer::all(&node.catalog.load()).is_empty() {
+        true => Ok(Default::default()),
+        false => consumer::read_all(worker).await,
+    };
+    let Ok(rows) = rows else { return };
+    let saved = |id| {
+        Some(
+            rows.get(&id)
+                .map_or(CommitTs(0), |row| row.position.commit_ts),
+        )
+    };
+    // The WALs have commits that are not closed yet. After a start they may have more than Raft has committed again.
+    let newest = || cluster.raft.ceiling().max(node.clock.now());
+    samples.hold_log(node, newest, saved);
 }
 
 /// Ends all reads of a follower that is about to lead. Its clock may then move freely.

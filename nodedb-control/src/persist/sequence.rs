@@ -1,5 +1,6 @@
 //! Reads sequences at startup and writes their reservations. [`crate::catalog::sequence`] describes the protocol.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -28,24 +29,12 @@ pub(crate) async fn read(
             false => boot::forget(worker, system::SEQUENCES, &row[0]).await?,
         }
     }
-    let mut positions = std::collections::HashMap::new();
-    for row in store::scan(worker, system::SEQUENCE_VALUES).await? {
-        let [id, Value::Int8(last_value), Value::Bool(is_called)] = &row[..] else {
-            return Err(system::corrupt("sys.sequence_values"));
-        };
-        let key = system::integer(id)? as u32;
-        if !definitions.iter().any(|s| s.values == key) {
-            boot::forget(worker, system::SEQUENCE_VALUES, id).await?;
-            continue;
+    let positions = positions(worker).await?;
+    for key in positions.keys() {
+        if !definitions.iter().any(|s| s.values == *key) {
+            let id = Value::Int8(i64::from(*key));
+            boot::forget(worker, system::SEQUENCE_VALUES, &id).await?;
         }
-        let (last_value, is_called) = (*last_value, *is_called);
-        positions.insert(
-            key,
-            Position {
-                last_value,
-                is_called,
-            },
-        );
     }
     let with_values = definitions.into_iter().map(|definition| {
         let position = positions.get(&definition.values).copied();
@@ -55,6 +44,33 @@ pub(crate) async fn read(
         }
     });
     Ok(with_values.collect())
+}
+
+/// The stored reservations, by [`Values::id`].
+async fn positions(worker: &Worker) -> Result<BTreeMap<u32, Position>> {
+    let rows = store::scan(worker, system::SEQUENCE_VALUES).await?;
+    let read = rows.iter().map(|row| {
+        let [id, Value::Int8(last_value), Value::Bool(is_called)] = &row[..] else {
+            return Err(system::corrupt("sys.sequence_values"));
+        };
+        let position = Position {
+            last_value: *last_value,
+            is_called: *is_called,
+        };
+        Ok((system::integer(id)? as u32, position))
+    });
+    read.collect()
+}
+
+/// Moves a follower's sequences to the leader's reservations. These are not behind any value that was given out.
+pub(super) async fn follow(worker: &Worker) -> Result<()> {
+    let positions = positions(worker).await?;
+    for NodeSequence { values, .. } in worker.node.catalog.load().all_sequences() {
+        if let Some(position) = positions.get(&values.id) {
+            values.set(*position);
+        }
+    }
+    Ok(())
 }
 
 /// Whether the calls up to `call` are reserved. Starts a renewal in the background when one is due.

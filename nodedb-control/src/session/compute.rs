@@ -66,7 +66,7 @@ impl Session {
         }
         self.place.cancel.clear();
         let timeout = self.timeout_ns.or(self.settings.statement_timeout_ns());
-        let left = timeout.map(|ns| ns.saturating_sub(self.preparing_ns.get()));
+        let left = timeout.map(|ns| ns.saturating_sub(self.preparing.ns.get()));
         Deadline {
             cancel: self.place.cancel.clone(),
             deadline_ns: left.map(|ns| self.worker.runtime.now_ns().saturating_add(ns)),
@@ -77,7 +77,7 @@ impl Session {
 
     /// The time that preparing has taken so far does not count for the next statement.
     pub fn forget_preparing(&self) {
-        self.preparing_ns.set(0);
+        self.preparing.ns.set(0);
     }
 
     /// Runs a step of preparing on another thread. Its time counts towards the statement's timeout. What it has
@@ -90,12 +90,12 @@ impl Session {
         let from_ns = runtime.now_ns();
         let measured = move || Ok((work()?, budget::held()));
         let result = offload(&self.worker, &limits, measured).await;
-        let spent_ns = self.preparing_ns.take() + (runtime.now_ns() - from_ns);
+        let spent_ns = self.preparing.ns.take() + (runtime.now_ns() - from_ns);
         let (result, bytes) = result?;
         let mut memory =
             (bytes > SCOPE_FREE_BYTES).then(|| Charge::new(self.worker.node.account()));
         memory.as_mut().map_or(Ok(()), |memory| memory.add(bytes))?;
-        self.preparing_ns.set(spent_ns);
+        self.preparing.ns.set(spent_ns);
         Ok((result, memory))
     }
 

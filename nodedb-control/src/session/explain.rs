@@ -43,9 +43,13 @@ impl Session {
         let planner = self.planner(bound, parameters, limits, None);
         let shown = planner.plan(&environment).await?;
         let planned = match planner.plan(&environment).await?.into_relational() {
-            Some(plan) => {
-                Some(outline(&self.caller(bound.schema_versions().clone(), limits), plan).await?)
-            }
+            Some(plan) => Some(
+                outline(
+                    &self.planned_caller(bound.schema_versions().clone(), limits),
+                    plan,
+                )
+                .await?,
+            ),
             None => None,
         };
         let analyzed = match analyze {
@@ -66,7 +70,7 @@ impl Session {
     ) -> Result<Analyzed> {
         let (worker, mut environment) = (self.worker.clone(), self.environment());
         let sequences = self.sequence_calls(bound, false);
-        let mut caller = self.caller(bound.schema_versions().clone(), limits);
+        let mut caller = self.planned_caller(bound.schema_versions().clone(), limits);
         caller.sequences.clone_from(&sequences);
         environment.sequences = sequences.clone().map(|calls| calls as _);
         let requests = bound.calls_routines().then(|| caller.open_channel());
@@ -137,7 +141,7 @@ impl Session {
             let plan = planner.plan_part(at, &environment).await?;
             let planned = match plan.into_relational() {
                 Some(plan) => {
-                    let caller = self.caller(bound.schema_versions().clone(), limits);
+                    let caller = self.planned_caller(bound.schema_versions().clone(), limits);
                     Some(outline(&caller, plan).await?)
                 }
                 None => None,

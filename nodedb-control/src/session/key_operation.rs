@@ -50,6 +50,7 @@ impl Session {
         known: Option<&Tables>,
         shapes: impl Fn() -> [Shape; N],
     ) -> Result<Option<Tables>> {
+        self.note_policies();
         let catalog_version = self.catalog_version();
         if let Some(known) = known.filter(|known| known.catalog_version == catalog_version) {
             return Ok(Some(known.clone()));
@@ -136,6 +137,7 @@ impl Session {
         let [reading, writing] = &tables.denied;
         let is_denied = reading.is_some()
             || writes && (writing.is_some() || self.check_writable(command).is_err());
+        self.note_policies();
         if is_denied || self.is_in_transaction() || tables.catalog_version != self.catalog_version()
         {
             return None;
@@ -147,7 +149,7 @@ impl Session {
             actor: self.actor(),
             writes,
         };
-        let caller = || self.caller(tables.schema_versions.clone(), &self.limits());
+        let caller = || self.planned_caller(tables.schema_versions.clone(), &self.limits());
         let outcomes = self
             .worker
             .batches
@@ -210,7 +212,13 @@ impl Session {
             let mut caller = self.caller(tables.schema_versions.clone(), &limits);
             caller.catalog_version = tables.catalog_version;
             if !writes {
-                return key_operation::look(&caller, &tables.on, operations).await;
+                caller.policies = self.preparing.policies.get();
+                let found = key_operation::look(&caller, &tables.on, operations).await;
+                if found.is_err() {
+                    let tables = &tables.schema_versions;
+                    Box::pin(self.wait_for_policies(caller.policies, tables, &limits)).await?;
+                }
+                return found;
             }
             self.check_writable(command)?;
             key_operation::run(&caller, &tables.on, operations).await

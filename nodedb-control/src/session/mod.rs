@@ -28,6 +28,7 @@
 //! | `listing` | topics, groups and schedules in `pg_catalog` |
 //! | [`retention`] | old rows of time series |
 //! | [`compute`] | parsing, binding and planning |
+//! | `policy_changes` | plans that a change of row policies has overtaken |
 //! | [`kept`] | memory that stays between statements |
 //! | [`authority`] | the current role, `SET ROLE` |
 
@@ -52,6 +53,7 @@ pub mod live;
 pub mod notices;
 mod notification;
 mod plpgsql;
+mod policy_changes;
 mod prepared;
 pub mod retention;
 mod routine;
@@ -83,20 +85,23 @@ use nodedb_sql::statement::maintenance::Maintenance;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
 use nodedb_types::name::SearchPath;
-use nodedb_types::role::Role;
+use nodedb_types::role::{Right, Role};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
+use crate::catalog::policy_changes::Epoch;
 use crate::catalog::{DATABASE, Snapshot, system};
 use crate::execute::read;
 use crate::node::activity::{Activity, Origin};
 use crate::node::cancel::{self, Deadline};
+use crate::node::cluster::FollowerReads;
 use crate::node::plans::{BoundVariables, Declared, Kind, Prepared};
 use crate::node::registry::Registered;
 use crate::node::{Counters, Worker};
 use crate::persist::audit;
+use crate::persist::follower;
 use crate::transaction::locks::advisory::SessionLocks;
-use crate::transaction::sequence_calls::{Calls, Remembered};
+use crate::transaction::sequence_calls::{Calls, Mode, Remembered};
 use crate::transaction::{Command, SchemaVersions, ShownSettings, StatementContext};
 use crate::write::{self, word};
 use authority::redacted;
@@ -128,12 +133,19 @@ pub struct Session {
     named: cursor::Named,
     /// There may be a temporary table for which commits do something.
     at_commit: bool,
-    /// Time that offloaded parsing and binding have taken of the next statement's timeout.
-    preparing_ns: Cell<u64>,
+    preparing: Preparing,
     kept: kept::Kept,
     inner: Rc<inner::Inner>,
     /// The statement that begins can be paused by its client.
     pub is_pausing: bool,
+}
+
+/// What preparing a statement leaves for its run.
+struct Preparing {
+    /// Time that offloaded parsing and binding have taken of its timeout.
+    ns: Cell<u64>,
+    /// As it was just before its plan was checked against the catalog.
+    policies: Cell<Epoch>,
 }
 
 impl Session {
@@ -148,10 +160,28 @@ impl Session {
     ) -> Result<Session> {
         authority::may_connect(&worker.node.catalog.load(), role)?;
         let mut session = Session::without_connect_check(worker, origin, role, parameters, secret)?;
+        session.check_connection_limit(role, origin)?;
         if worker.node.is_following() {
             session.settings.set_on_follower();
         }
         Ok(session)
+    }
+
+    /// Fails with 53300 if a client's role has more sessions than its `CONNECTION LIMIT`, counting this one.
+    fn check_connection_limit(&self, role: &Role, origin: Origin) -> Result<()> {
+        let is_limited = origin.client.is_some() && !role.has(Right::Superuser);
+        let Some(most) = role.connections_max.filter(|_| is_limited) else {
+            return Ok(());
+        };
+        let all = self.worker.node.sessions.activities();
+        let own = all
+            .iter()
+            .filter(|of| of.role == role.id && of.origin.client.is_some());
+        if own.count() <= most as usize {
+            return Ok(());
+        }
+        let message = format!("too many connections for role \"{}\"", role.name);
+        Err(Failure::new(SqlState::TooManyConnections, message))
     }
 
     /// The same for work that a table's definition causes. Like a synchronous trigger, it needs no `CONNECT`.
@@ -180,6 +210,7 @@ impl Session {
             row_security: true,
         };
         let locks = SessionLocks::new(node.clone(), place.id);
+        let is_read_only = node.is_following() || settings.follower_reads() != FollowerReads::Off;
         let mut session = Session {
             worker: worker.clone(),
             shared_settings: shown(&settings),
@@ -192,6 +223,7 @@ impl Session {
                 id: role.id,
                 name: role.name.clone(),
                 is_of_node: false,
+                is_read_only,
                 event_depth: 0,
             },
             place,
@@ -202,7 +234,10 @@ impl Session {
             locks,
             named: cursor::Named::default(),
             at_commit: false,
-            preparing_ns: Cell::new(0),
+            preparing: Preparing {
+                ns: Cell::new(0),
+                policies: Cell::new(node.policy_changes.epoch()),
+            },
             kept: kept::Kept::new(node),
             inner: Rc::default(),
             is_pausing: false,
@@ -435,7 +470,7 @@ impl Session {
                 get,
                 columns,
             })) => {
-                let caller = self.caller(schema_versions, &limits);
+                let caller = self.planned_caller(schema_versions, &limits);
                 let read = std::pin::pin!(read::row(&caller, get));
                 match limits.guard(read).await.flatten() {
                     Ok(row) => Ok(Execution::row(columns, Tag::Rows("SELECT"), row)),
@@ -492,6 +527,7 @@ impl Session {
         let mut prepared = prepared.clone();
         for attempt in 0.. {
             prepared = self.current(prepared).await?;
+            let policies = self.preparing.policies.get();
             let sequences = match &prepared.kind {
                 Kind::Bound(bound) if !bound.calls_routines() => self.sequence_calls(bound, false),
                 _ => None,
@@ -537,9 +573,21 @@ impl Session {
                 Err(failure) if failure.retry() && attempt < STATEMENT_RETRIES_MAX => {
                     Counters::add(&self.worker.node.counters.retries, 1);
                     limits.check()?;
-                    if failure.code() != SqlState::SerializationFailure
-                        || prepared.catalog_version == self.catalog_version()
-                    {
+                    if failure.code() != SqlState::SerializationFailure {
+                        return Err(failure);
+                    }
+                    let has_waited = match &prepared.kind {
+                        Kind::Bound(bound) | Kind::Explain { bound, .. } => {
+                            let tables = bound.schema_versions();
+                            Box::pin(self.wait_for_policies(policies, tables, &limits)).await?
+                        }
+                        Kind::Utility => false,
+                    };
+                    if !has_waited && self.worker.node.is_following() {
+                        let later = follower::later_catalog(&self.worker, prepared.catalog_version);
+                        Box::pin(limits.guard(later)).await?;
+                    }
+                    if !has_waited && prepared.catalog_version == self.catalog_version() {
                         return Err(failure);
                     }
                     if let Some(calls) = sequences {
@@ -554,6 +602,7 @@ impl Session {
 
     /// Whether a statement was prepared for the present catalog and what it knows of the session's settings.
     fn is_current(&self, prepared: &Prepared) -> bool {
+        self.note_policies();
         let shows_settings = match &prepared.kind {
             Kind::Bound(bound) | Kind::Explain { bound, .. } => bound.is_of_session(),
             Kind::Utility => false,
@@ -619,7 +668,7 @@ impl Session {
         let planner = self.planner(bound, parameters, limits, sequences.as_ref());
         let plan = planner.plan(&environment).await?;
         let again = async || planner.plan_again(&environment).await;
-        let mut caller = self.caller(bound.schema_versions().clone(), limits);
+        let mut caller = self.planned_caller(bound.schema_versions().clone(), limits);
         caller.sequences.clone_from(&sequences);
         caller.catalog_version = catalog_version;
         if let Some(calls) = sequences.as_ref().filter(|_| bound.takes_locks()) {
@@ -752,19 +801,16 @@ impl Session {
 
     /// The sequences for a statement that calls any. `is_trial`: it is only explained.
     fn sequence_calls(&self, bound: &Bound, is_trial: bool) -> Option<Arc<Calls>> {
-        let is_read_only = || self.check_writable("nextval()").is_err();
         bound.calls_sequences().then(|| {
+            let mode = match self.check_writable("nextval()") {
+                Ok(()) => Mode::ReadWrite,
+                Err(_) if self.login.is_read_only => Mode::FollowerReads,
+                Err(_) => Mode::ReadOnly,
+            };
             let session = self.sequences.clone();
             let locks = self.locks.clone();
             let who = self.sequence_rights();
-            Calls::new(
-                self.catalog(),
-                session,
-                locks,
-                who,
-                is_read_only(),
-                is_trial,
-            )
+            Calls::new(self.catalog(), session, locks, who, mode, is_trial)
         })
     }
 
@@ -797,6 +843,7 @@ impl Session {
             limits: limits.clone(),
             schema_versions,
             catalog_version: self.catalog_version(),
+            policies: Epoch::UNCHECKED,
             asked_all: self.asked_all.clone(),
             command: self.inner.reads_as().or_else(next),
             patience,

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::ddl::{consumer, statement};
+use crate::transaction::sequence_calls::not_with_follower_reads;
 use futures::future::LocalBoxFuture;
 use nodedb_sql::build::cache_key;
 use nodedb_sql::parse::{Parsed, Statement};
@@ -333,6 +334,9 @@ impl Session {
                 "LOCK TABLE can only be used in transaction blocks",
             ));
         };
+        if self.login.is_read_only && lock.mode != LockMode::AccessShare {
+            return Err(not_with_follower_reads("LOCK TABLE in this mode"));
+        }
         if lock.nowait {
             caller.patience.lock_timeout_ns = Some(0);
         }

@@ -204,7 +204,7 @@ impl Session {
             true => self.block.is_read_only,
             false => self.settings.is_read_only(),
         };
-        match is_read_only || self.worker.node.is_following() {
+        match is_read_only || self.login.is_read_only {
             false => Ok(()),
             true => Err(Failure::new(
                 SqlState::ReadOnly,

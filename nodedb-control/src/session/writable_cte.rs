@@ -85,7 +85,7 @@ impl Session {
         self.check_parts(bound, writes)?;
         let mut environment = self.environment();
         environment.sequences = sequences.clone().map(|calls| calls as _);
-        let mut caller = self.caller(bound.schema_versions().clone(), limits);
+        let mut caller = self.planned_caller(bound.schema_versions().clone(), limits);
         caller.sequences.clone_from(&sequences);
         let parts = Planned {
             planner: self.planner(bound, parameters, limits, sequences.as_ref()),

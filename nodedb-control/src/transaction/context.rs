@@ -9,19 +9,23 @@ use std::sync::Arc;
 use nodedb_bridge::request::Statement;
 use nodedb_query::catalog::{SessionInfo, Setting};
 use nodedb_sql::statement::transaction::Isolation;
-use nodedb_types::{CollectionId, Failure, Result, SchemaVersion};
+use nodedb_types::{CollectionId, Failure, Result, SchemaVersion, SqlState};
 
 use super::locks::advisory::SessionLocks;
 use super::read_set::Reads;
 use super::routine_calls::RoutineCalls;
 use super::sequence_calls::Calls;
 use super::{Command, LockTimeouts};
+use crate::catalog::policy_changes::Epoch;
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
 use crate::node::recall::Accuracy;
 
 /// Collections that a statement names, each with the schema version it was prepared for.
 pub type SchemaVersions = Arc<[(CollectionId, SchemaVersion)]>;
+
+/// No collection has this version.
+const NO_VERSION: SchemaVersion = SchemaVersion(u32::MAX);
 
 /// Lists the session's settings, which nested statements need for binding.
 pub type ShownSettings = Rc<dyn Fn() -> Vec<Setting>>;
@@ -39,6 +43,8 @@ pub struct StatementContext {
     pub schema_versions: SchemaVersions,
     /// The version of the catalog that the statement was planned for.
     pub catalog_version: u64,
+    /// The changes of row policies that its plan knows.
+    pub policies: Epoch,
     /// Set when the statement broadcasts a query.
     pub asked_all: Rc<Cell<bool>>,
     /// Set inside a transaction.
@@ -110,12 +116,17 @@ impl StatementContext {
             Some(command) => command.snapshot(),
             None => self.worker.slot.acquire(),
         };
+        let schema_versions = match self.has_old_policies() {
+            false => self.schema_versions.clone(),
+            // The cores refuse it like any plan for an old schema.
+            true => self.tables().map(|id| (id, NO_VERSION)).collect(),
+        };
         let statement = self.worker.statement(
             self.session,
             self.actor,
             guard.snapshot(),
             &self.limits,
-            self.schema_versions.clone(),
+            schema_versions,
             command.map(|command| command.within.clone()),
         );
         (statement, guard)
@@ -162,8 +173,29 @@ impl StatementContext {
         self.limits.guard(reserved).await?
     }
 
-    /// Whether one of the collections has another schema version by now.
+    fn tables(&self) -> impl Iterator<Item = CollectionId> + Clone {
+        self.schema_versions.iter().map(|(id, _)| *id)
+    }
+
+    fn has_old_policies(&self) -> bool {
+        let changes = &self.worker.node.policy_changes;
+        changes.has_changed(self.policies, self.tables())
+    }
+
+    /// Fails with 40001 (retry) at once where [`StatementContext::snapshot`] would let the cores fail later.
+    pub(crate) fn check_policies(&self) -> Result<()> {
+        let message = "the row policies have changed since the statement was planned";
+        match self.has_old_policies() {
+            true => Err(Failure::new(SqlState::SerializationFailure, message)),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether one of the collections has another schema version or other row policies by now.
     pub(crate) fn stale(&self) -> bool {
+        if self.has_old_policies() {
+            return true;
+        }
         let catalog = match &self.command {
             Some(command) => command.open.catalog(),
             None => self.worker.node.catalog.load(),

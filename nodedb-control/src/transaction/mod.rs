@@ -494,13 +494,15 @@ impl Transaction {
             let node = &open.worker.node;
             let announced =
                 stream_history::announce(&node.stream_commits, &node.clock, &open.schema);
+            let tables = open.schema.tables_with_other_policies(&node.catalog);
+            let policies = (!tables.is_empty()).then(|| node.policy_changes.announce(Some(tables)));
             let (ticket, session) = (open.ticket(), by.session);
             let committed = two_phase::end(by, open.id, shards, check, is_small).await;
             let steps = match &committed {
                 Ok(commit_ts) => open.publish(*commit_ts),
                 Err(_) => open.schema.undo(0),
             };
-            drop(announced);
+            drop((announced, policies));
             open.deferred.messages.announce(&node.topics);
             if let (Some(ticket), Ok(commit_ts)) = (ticket, &committed) {
                 Box::pin(open.outbox.publish(ticket, *commit_ts, session)).await;

@@ -62,13 +62,28 @@ struct Use {
     remembered: Option<i64>,
 }
 
+/// What a statement's transaction and session may do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mode {
+    ReadWrite,
+    ReadOnly,
+    /// Read-only, and without locks and notifications: on a follower these would not reach the leader's sessions.
+    FollowerReads,
+}
+
+/// 25006. `what`: the command.
+pub fn not_with_follower_reads(what: &str) -> Failure {
+    let message = format!("cannot execute {what} in a session with follower_reads");
+    Failure::new(SqlState::ReadOnly, message)
+}
+
 /// The sequences of the node, as one statement uses them.
 pub struct Calls {
     catalog: Arc<Snapshot>,
     session: Arc<Remembered>,
     /// `None`: it may call every one.
     who: Option<Arc<Authority>>,
-    is_read_only: bool,
+    mode: Mode,
     /// The statement is only explained, so its calls have no effect.
     is_trial: bool,
     uses: Mutex<Vec<Use>>,
@@ -89,14 +104,14 @@ impl Calls {
         session: Arc<Remembered>,
         locks: Arc<SessionLocks>,
         who: Option<Arc<Authority>>,
-        is_read_only: bool,
+        mode: Mode,
         is_trial: bool,
     ) -> Arc<Calls> {
         Arc::new(Calls {
             catalog,
             session,
             who,
-            is_read_only,
+            mode,
             is_trial,
             uses: Mutex::default(),
             locks: StatementLocks::new(locks, is_trial),
@@ -136,9 +151,9 @@ impl Calls {
     }
 
     fn check_writable(&self, what: &str) -> Result<()> {
-        match self.is_read_only {
-            false => Ok(()),
-            true => Err(Failure::new(
+        match self.mode {
+            Mode::ReadWrite => Ok(()),
+            _ => Err(Failure::new(
                 SqlState::ReadOnly,
                 format!("cannot execute {what} in a read-only transaction"),
             )),
@@ -251,7 +266,10 @@ impl Calls {
 
 impl AdvisoryLocks for Calls {
     fn lock(&self, lock: AdvisoryLock, waits: bool) -> Result<bool> {
-        self.locks.lock(lock, waits)
+        match self.mode {
+            Mode::FollowerReads => Err(not_with_follower_reads("an advisory lock")),
+            _ => self.locks.lock(lock, waits),
+        }
     }
 
     fn unlock(&self, key: AdvisoryKey, is_shared: bool) -> bool {
@@ -265,6 +283,9 @@ impl AdvisoryLocks for Calls {
 
 impl Notifications for Calls {
     fn notify(&self, channel: &str, payload: &str) -> Result<()> {
+        if self.mode == Mode::FollowerReads {
+            return Err(not_with_follower_reads("pg_notify()"));
+        }
         let notification = notification(channel, payload)?;
         match self.is_trial {
             true => Ok(()),

@@ -219,8 +219,13 @@ async fn stop(node: &Node, load: &Load) {
     // reason: a statement may run for long, and a client may not read.
     let over = pin!(timeout(GRACE, shutdown.reached(Stage::Over)));
     if let Either::Right(_) = select(&mut none_left, over).await {
-        // The next leader may complete a commit that is under way, so its client must get no error.
         if let Some(cluster) = node.cluster().filter(|cluster| cluster.is_leading()) {
+            node.sessions.cancel_for_shutdown();
+            // reason: as above.
+            if timeout(FAREWELL / 4, &mut none_left).await.is_ok() {
+                return;
+            }
+            // The next leader may complete a commit that is under way, so its client must get no error.
             cluster.replica.end();
         }
         shutdown.advance(Stage::Over);

@@ -92,7 +92,13 @@ pub async fn serve(stream: Stream, worker: Rc<Worker>) {
                 )),
             };
             socket = connection.socket;
-            end
+            match end {
+                // Either nobody reads this, or the follower stops. No write of the session is under way.
+                Err(End::Gone) if socket.stream.is_relayed() && idle.get() => {
+                    Err(End::Broken(shutdown::terminated()))
+                }
+                end => end,
+            }
         }
         Some(Ok(Started::Relayed(upstream))) => {
             return Box::pin(upstream.carry(&worker.node, &mut socket.stream)).await;
@@ -347,9 +353,25 @@ fn settings(parameters: &[(String, String)]) -> Result<Vec<(String, String)>> {
     Ok(settings)
 }
 
+/// Splits at white space. A backslash makes the next character a part of the word.
+fn words(text: &str) -> Vec<String> {
+    let (mut words, mut characters) = (vec![String::new()], text.chars());
+    while let Some(character) = characters.next() {
+        let word = words.last_mut().expect("there is one");
+        match character {
+            '\\' => word.extend(characters.next()),
+            _ if character.is_ascii_whitespace() => words.push(String::new()),
+            _ => word.push(character),
+        }
+    }
+    words.retain(|word| !word.is_empty());
+    words
+}
+
 /// `-c name=value` and `--name=value` of the start-up's options.
 fn options(text: &str) -> Result<Vec<(String, String)>> {
-    let mut words = text.split_whitespace();
+    let words = words(text);
+    let mut words = words.iter().map(String::as_str);
     let mut settings = Vec::new();
     while let Some(word) = words.next() {
         let pair = match word.strip_prefix("--").or(word.strip_prefix("-c")) {

@@ -22,7 +22,7 @@ use nodedb_data::backup::mark::MARK;
 use nodedb_protocol::relay;
 use nodedb_protocol::shared::Listening;
 use nodedb_types::{Failure, Result};
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::files::Files;
 use super::ports::Port;
@@ -30,6 +30,7 @@ use super::{PeerSocket, advertised};
 use crate::data_dir::DataDir;
 use crate::data_dir::convert::convert;
 use crate::planes::{self, Planes, Setup, cannot};
+use crate::planted;
 use crate::sockets::Sockets;
 
 /// Pause between two looks at cores that are being promoted.
@@ -58,14 +59,14 @@ impl Host for Server {
         let _ = self.messages.send(Some(event));
     }
 
-    fn relay(&self, socket: std::net::TcpStream) {
+    fn relay(&self, socket: std::net::TcpStream, opening: OwnedSemaphorePermit) {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(open) = &*open else { return };
         // A refusal closes the connection, and the follower tries again.
         let _ = open.pool.submit(Box::new(move |worker| {
             Box::pin(async move {
                 if let Ok(socket) = tokio::net::TcpStream::from_std(socket) {
-                    relay::serve(socket, worker).await;
+                    relay::serve(socket, worker, opening).await;
                 }
             })
         }));
@@ -104,6 +105,7 @@ impl Member {
             },
             log_bytes_max: config.cluster.raft_log,
             time: setup.time.clone(),
+            faults: planted::of_raft(),
         };
         let (sender, messages) = mpsc::channel();
         let server = Server {
@@ -263,7 +265,17 @@ impl Supervisor {
                     Err(failure) if !planes.is_tenure_over() => return Closing::Failed(failure),
                     _ => {}
                 },
-                other => return closing(other).expect("only an election leaves the planes open"),
+                Some(Event::SetPassword(password, done)) => {
+                    let is_leading = planes
+                        .node
+                        .cluster()
+                        .is_some_and(|known| known.is_leading());
+                    // Without an answer the operator's command asks again.
+                    if is_leading {
+                        let _ = done.send(planes.set_superuser_password(password));
+                    }
+                }
+                other => return closing(other).expect("the others close the planes"),
             }
         }
     }
@@ -294,8 +306,10 @@ impl Supervisor {
         self.password = None;
         match planes::check_listen(config, &planes.node) {
             Err(failure) if known.raft.nodes().len() == 1 => return Err(failure),
-            // Without a password nobody can log in here as the superuser, which is no reason to stop a cluster.
-            Err(failure) => tracing::warn!("{failure}"),
+            // That is no reason to stop a cluster.
+            Err(_) => tracing::warn!(
+                "this leader listens on a network, so the superuser cannot log in until ndb cluster passwd gives it a password"
+            ),
             Ok(()) => {}
         }
         known.advance(Role::Leading);
@@ -337,7 +351,7 @@ impl Supervisor {
 fn closing(message: Message) -> Option<Closing> {
     Some(match message {
         None => Closing::Stop,
-        Some(Event::Elected) => return None,
+        Some(Event::Elected | Event::SetPassword(..)) => return None,
         Some(Event::TenureOver) => Closing::TenureOver,
         Some(Event::HandOver(to)) => Closing::HandOver(to),
         Some(Event::Install(snapshot)) => Closing::Install(snapshot),

@@ -11,7 +11,9 @@ use std::path::Path;
 
 pub use nodedb_bridge::replica::NodeInfo;
 use nodedb_cluster::admin;
-pub use nodedb_cluster::admin::{is_member, node_id, remove, status, token, transfer};
+pub use nodedb_cluster::admin::{
+    is_member, node_id, remove, set_password, status, token, transfer,
+};
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::config::Config;
@@ -79,9 +81,14 @@ pub(crate) fn bind_and_join(config: &Config) -> Result<PeerSocket> {
         Some(given) if split_port(given).1.is_some() => given.clone(),
         _ => advertised(config, bound)?,
     };
-    if let (Some(other), false) = (&settings.join, is_member(dir)) {
-        let token = settings.join_token.as_deref().unwrap_or_default();
-        admin::join(dir, other, token, &address)?;
+    let token = settings.join_token.as_deref().unwrap_or_default();
+    match &settings.join {
+        Some(_) if is_member(dir) => admin::check_token(dir, token)?,
+        Some(other) => {
+            tracing::info!(through = other, "joining a cluster");
+            admin::join(dir, other, token, &address)?;
+        }
+        None => {}
     }
     Ok(PeerSocket { listener, address })
 }

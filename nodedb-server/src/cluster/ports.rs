@@ -30,6 +30,10 @@ impl Raft for Port {
         self.0.closed()
     }
 
+    fn ceiling(&self) -> CommitTs {
+        self.0.ceiling()
+    }
+
     fn read_point(&self) -> BoxFuture<'_, Result<CommitTs>> {
         Box::pin(self.0.read_point())
     }

@@ -50,8 +50,6 @@ const OWN_TABLES: [&str; 4] = [
 #[derive(Clone, Copy, Default)]
 struct Planted {
     link: link::Faults,
-    no_lease_check: bool,
-    /// No seed is known that finds it.
     release_decisions_early: bool,
 }
 
@@ -73,6 +71,10 @@ impl Raft for Closed {
 
     fn closed(&self) -> CommitTs {
         CommitTs(self.0.load(Ordering::Relaxed))
+    }
+
+    fn ceiling(&self) -> CommitTs {
+        CommitTs(u64::MAX)
     }
 
     fn read_point(&self) -> BoxFuture<'_, Result<CommitTs>> {
@@ -273,23 +275,25 @@ impl World {
         old
     }
 
-    /// Runs until a transaction is decided, and drops the proposals after that. So its participants log no outcome.
-    fn stop_at_decision(&mut self) {
-        let is_decision = |command: &Command| match command {
-            Command::Step {
-                body: Body::Records(records),
-                ..
-            } => records_of(&records.0).any(|record| record.header.kind == RecordKind::Decision),
-            _ => false,
-        };
+    /// Runs until a transaction is decided. Then one core of the leader stalls and logs no outcome, while the others
+    /// may go on.
+    fn stall_at_decision(&mut self, leader: usize) {
         let old = self.log.len();
         for _ in 0..WORK_STEPS_MAX {
-            if self.log[old..].last().is_some_and(is_decision) {
+            if self.log[old..].last().is_some_and(has_decision) {
                 break;
             }
             self.step();
         }
+        let stall = |world: &mut World, stalls| {
+            let server = world.running(leader).server.as_mut();
+            server.expect("it is idle").stalls_last_core = stalls;
+        };
+        stall(self, true);
+        let steps = *self.random.pick(&[0, 400, 400]);
+        (0..steps).for_each(|_| self.step());
         self.proposed.clear();
+        stall(self, false);
     }
 
     /// Lets the followers catch up, save their checkpoints, and start again without a leader.
@@ -320,6 +324,16 @@ impl World {
             .push_back(running.link.begin(id, node.machine.time.unix_ms()));
         self.leader = Some(at);
         at
+    }
+}
+
+fn has_decision(command: &Command) -> bool {
+    match command {
+        Command::Step {
+            body: Body::Records(records),
+            ..
+        } => records_of(&records.0).any(|record| record.header.kind == RecordKind::Decision),
+        _ => false,
     }
 }
 
@@ -488,9 +502,8 @@ fn compare(world: &Shared, leader: usize) {
     }
 }
 
-/// Runs tenures under faults. Gives a hash of all that has happened, and how many writes and reads were checked.
-fn run(seed: u64, tenures: u64, planted: Planted) -> (u64, [u64; 2]) {
-    let mut random = Random::new(seed);
+/// Three nodes that follow.
+fn start(seed: u64, planted: Planted, random: &mut Random) -> Shared {
     let node = |at: usize| {
         let mut machine = Machine::new(seed * 8 + at as u64);
         machine.is_replica = true;
@@ -518,6 +531,13 @@ fn run(seed: u64, tenures: u64, planted: Planted) -> (u64, [u64; 2]) {
         sums: Rc::default(),
     }));
     (0..NODES).for_each(|at| world.borrow_mut().start(at));
+    world
+}
+
+/// Runs tenures under faults. Gives a hash of all that has happened, and how many writes and reads were checked.
+fn run(seed: u64, tenures: u64, planted: Planted) -> (u64, [u64; 2]) {
+    let mut random = Random::new(seed);
+    let world = start(seed, planted, &mut random);
     let mut leader = lead(&world);
     for sql in TABLES
         .into_iter()
@@ -556,7 +576,7 @@ fn run(seed: u64, tenures: u64, planted: Planted) -> (u64, [u64; 2]) {
                 .expect("power");
         });
         if let Some(old) = old {
-            if replica.holds_lease() || planted.no_lease_check {
+            if replica.holds_lease() || planted.link.no_lease_check {
                 let seen = on(&world, old, |server| {
                     number(server, "SELECT max(n) FROM tenures")
                 });
@@ -584,7 +604,7 @@ fn work_and_fail(world: &mut World, leader: usize, at_decision: bool) -> Option<
         }
     }
     if at_decision {
-        world.stop_at_decision();
+        world.stall_at_decision(leader);
     }
     world.depose();
     if at_decision || world.random.below(2) == 0 {
@@ -636,10 +656,58 @@ fn an_answer_before_the_quorum_is_noticed() {
 
 #[test]
 fn a_missing_check_of_the_lease_is_noticed() {
-    assert!(is_noticed(2, |planted| planted.no_lease_check = true));
+    assert!(is_noticed(6, |planted| planted.link.no_lease_check = true));
 }
 
 #[test]
 fn missing_numbers_of_a_tenure_are_noticed() {
     assert!(is_noticed(3, |planted| planted.link.ignore_numbers = true));
+}
+
+/// Whether a transaction is whole after all nodes have started again between its decision and one core's outcome. It
+/// runs alone, because other transactions in doubt make a start read the decision anyway.
+fn survives_without_outcome(seed: u64, planted: Planted) -> bool {
+    let world = start(seed, planted, &mut Random::new(seed));
+    let leader = lead(&world);
+    on(&world, leader, |server| {
+        let setup = "CREATE TABLE spread (id INT PRIMARY KEY, n INT);
+                     CREATE SEQUENCE turns;
+                     INSERT INTO spread SELECT generate_series(1, 16), 0";
+        server.rows(setup).expect("power");
+        let replica = server
+            .worker
+            .node
+            .cluster()
+            .expect("it has one")
+            .replica
+            .clone();
+        // The second is logged by core 0, which decides the first.
+        for sql in ["UPDATE spread SET n = n + 1", "SELECT setval('turns', 1)"] {
+            let mut client = server.connect();
+            let repeat = async move { while client.sql(sql).await.is_ok() {} };
+            server.spawn(connected(replica.clone(), repeat));
+        }
+    });
+    {
+        let world = &mut *world.borrow_mut();
+        world.stall_at_decision(leader);
+        world.depose();
+        world.restart_followers();
+        world.restart(leader);
+    }
+    on(&world, lead(&world), |server| {
+        number(server, "SELECT count(DISTINCT n) FROM spread") == 1
+    })
+}
+
+#[test]
+fn a_decision_that_is_released_early_is_noticed() {
+    let planted = Planted {
+        release_decisions_early: true,
+        ..Planted::default()
+    };
+    let found = (1..=40).find(|seed| !survives_without_outcome(*seed, planted));
+    eprintln!("found by seed {found:?}");
+    let seed = found.expect("a seed finds it");
+    assert!(survives_without_outcome(seed, Planted::default()));
 }

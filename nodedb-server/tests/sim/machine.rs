@@ -217,6 +217,7 @@ impl Machine {
             events: None,
             raft_ends: raft_ends.map(|ends| ends.expect("rings")),
             beside: None,
+            stalls_last_core: false,
             disk: self.disk.clone(),
             time: self.time.clone(),
             random: Random::new(self.seed ^ u64::from(self.starts) << 32),
@@ -252,6 +253,7 @@ pub struct Server {
     pub raft_ends: Option<RaftEnds>,
     /// Steps the rest of a cluster.
     pub beside: Option<Box<dyn FnMut()>>,
+    pub stalls_last_core: bool,
     /// Until the plane begins.
     event_ends: Option<EventEnds>,
     disk: SimDisk,
@@ -344,7 +346,9 @@ impl Server {
         self.beside.iter_mut().for_each(|step| step());
         self.time.0.fetch_add(STEP_NS, Ordering::Relaxed);
         let turn = self.random.below(self.cores.len() as u64 + 2) as usize;
+        let is_stalled = self.stalls_last_core && turn + 1 == self.cores.len();
         match self.cores.get_mut(turn) {
+            Some(_) if is_stalled => {}
             Some(core) => {
                 let now = self.time.monotonic_ns();
                 if let Progress::Broken(failure) = core.step(now) {

@@ -4,7 +4,7 @@
 //! showed after some number of steps, so no transaction is there by half, and `CHECK COLLECTION` finds the
 //! entries of all unique indexes and the rows of all foreign keys.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use nodedb_data::io::sim::TearVariant;
@@ -194,4 +194,85 @@ fn row_groups_keep_nothing_of_a_column_that_is_rolled_back() -> Result<(), Down>
     let found = server.rows("SELECT DISTINCT other FROM sales")?;
     assert_eq!(found, [[Some("7".to_owned())]]);
     Ok(())
+}
+
+#[test]
+fn a_row_is_not_seen_without_the_policy_that_is_committed_with_it() -> Result<(), Down> {
+    let readings = [
+        "SELECT word FROM notes",
+        "SELECT word FROM notes WHERE id = 2",
+        "SELECT max(word) FROM notes JOIN generate_series(1, 2) id USING (id)",
+        "INSERT INTO copies SELECT word FROM notes RETURNING word",
+        "SELECT last_word()",
+        "BEGIN;\nSELECT word FROM notes",
+        "UPDATE notes SET id = id WHERE id = 1 RETURNING word",
+    ];
+    for seed in 0..6 {
+        let mut machine = Machine::new(seed);
+        let mut server = machine.start(1 + seed as u16 % 2)?;
+        server.rows(
+            "CREATE ROLE guest;
+             CREATE TABLE notes (id INT PRIMARY KEY, word TEXT);
+             CREATE TABLE copies (word TEXT);
+             CREATE FUNCTION last_word() RETURNS TEXT LANGUAGE plpgsql AS 'BEGIN RETURN max(word) FROM notes; END';
+             GRANT ALL ON notes, copies TO guest;
+             CREATE POLICY open ON notes USING (true);
+             INSERT INTO notes VALUES (1, 'public')",
+        )?;
+        let reads = Rc::new(Cell::new(0));
+        for sql in readings {
+            let (mut client, reads) = (server.connect(), reads.clone());
+            server.spawn(async move {
+                client.sql("SET ROLE guest").await.expect("it exists");
+                loop {
+                    let rows = client.sql(sql).await.expect(sql);
+                    assert!(!rows.contains(&vec![Some("secret".to_owned())]), "{sql}");
+                    client.sql("COMMIT").await.expect("it is committed");
+                    reads.set(reads.get() + 1);
+                }
+            });
+        }
+        let enable = "ALTER TABLE notes ENABLE ROW LEVEL SECURITY";
+        let restrict = "ALTER POLICY open ON notes USING (word <> 'secret')";
+        let [first, second] = if seed < 3 {
+            [enable, restrict]
+        } else {
+            [restrict, enable]
+        };
+        server.rows(first)?;
+        reads.set(0);
+        server.until(|_| reads.get() > 10 + seed)?;
+        server.rows(&format!(
+            "BEGIN;
+             {second};
+             UPDATE notes SET word = 'secret';
+             INSERT INTO notes VALUES (2, 'secret');
+             COMMIT"
+        ))?;
+        reads.set(0);
+        server.until(|_| reads.get() > 20)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_foreign_key_is_checked_after_a_new_policy_on_the_referring_table() -> Result<(), Down> {
+    let mut machine = Machine::new(1);
+    let mut server = machine.start(1)?;
+    server.rows(
+        "CREATE TABLE parents (id INT PRIMARY KEY);
+         CREATE TABLE children (id INT PRIMARY KEY, parent INT REFERENCES parents);
+         INSERT INTO parents VALUES (1)",
+    )?;
+    let (mut holder, mut deleter) = (server.connect(), server.connect());
+    let hold = "BEGIN;\nSELECT * FROM parents FOR UPDATE";
+    let holder = server.run(async move { holder.sql(hold).await.map(|_| holder) })?;
+    let is_deleted = Rc::new(Cell::new(false));
+    let deleted = is_deleted.clone();
+    server.spawn(async move { deleted.set(deleter.sql("DELETE FROM parents").await.is_ok()) });
+    (0..500).for_each(|_| server.step());
+    server.rows("CREATE POLICY none ON children USING (false)")?;
+    let end = async move { holder.expect("it has begun").sql("COMMIT").await };
+    server.run(end)?.expect("it ends");
+    server.until(|_| is_deleted.get())
 }

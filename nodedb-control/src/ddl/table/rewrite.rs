@@ -236,7 +236,9 @@ pub(super) async fn copy(
     if let Some(routines) = &caller.routines {
         routines.restrict_to(run_as.role());
     }
+    let policies = caller.worker.node.policy_changes.epoch();
     let planned = run_as.plan_over(catalog, &mut caller, insert, Vec::new());
+    caller.policies = policies;
     let Plan::Write(plan) = planned? else {
         return Err(Failure::internal("a write became a read"));
     };

@@ -3,19 +3,16 @@
 //! A pass starts the tasks that are missing, as after a panic. One more task does the same at every change of the catalog,
 //! so that a new consumer need not wait for the next pass. All of them end when the job stops.
 
-use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::{LocalBoxFuture, select};
-use nodedb_types::limits::{CONSUMER_LOG_BYTES_MAX, CONSUMER_SAVE_BYTES};
-use nodedb_types::{CommitTs, Result};
+use nodedb_types::Result;
 
 use crate::background::{BackgroundJob, JobContext};
 use crate::catalog::consumer;
-use crate::node::Node;
-use crate::node::consumers::{State, Status};
+use crate::node::consumers::{LogSamples, State, Status};
 use crate::shutdown::Stage;
 
 pub struct Consumers {
@@ -23,8 +20,7 @@ pub struct Consumers {
     tasks: u16,
     /// Counts the task that watches the catalog.
     watcher: Arc<Status>,
-    /// Moments of this start with the bytes that were logged by then, oldest first.
-    samples: VecDeque<(CommitTs, u64)>,
+    samples: LogSamples,
 }
 
 /// Counts a task for as long as it lives, also when it panics.
@@ -73,7 +69,12 @@ impl BackgroundJob for Consumers {
             if let Some(running) = Running::new(&self.watcher, 1) {
                 running.spawn(context, move |context| watch(context, tasks))?;
             }
-            self.hold_log(&context.worker.node);
+            let node = &context.worker.node;
+            let saved = |id| {
+                let progress = node.sessions.consumers.of(id).progress();
+                (progress.state != State::Stopped).then_some(progress.saved)
+            };
+            self.samples.hold_log(node, || node.clock.now(), saved);
             start_missing(context, tasks, false)
         })
     }
@@ -115,42 +116,7 @@ impl Consumers {
         Consumers {
             tasks,
             watcher: Arc::default(),
-            samples: VecDeque::new(),
+            samples: LogSamples::default(),
         }
-    }
-
-    /// Tells the cores how much log lies behind the oldest position.
-    fn hold_log(&mut self, node: &Node) {
-        let consumers = &node.sessions.consumers;
-        let Some(log) = consumers.log.get() else {
-            return;
-        };
-        // In this order, so that later commits are logged after these bytes.
-        let (logged, now) = (consumers.logged_bytes(), node.clock.now());
-        if self
-            .samples
-            .back()
-            .is_none_or(|(_, then)| logged - then >= CONSUMER_SAVE_BYTES)
-        {
-            self.samples.push_back((now, logged));
-        }
-        if self.samples.len() as u64 > CONSUMER_LOG_BYTES_MAX / CONSUMER_SAVE_BYTES + 1 {
-            self.samples.pop_front();
-        }
-        let catalog = node.catalog.load();
-        let mut all = consumer::all(&catalog);
-        all.retain(|known| {
-            known.kind.has_task() && !consumer::feeds(&catalog, known.id).is_empty()
-        });
-        let all = all.iter().map(|known| consumers.of(known.id).progress());
-        let oldest = all
-            .filter(|now| now.state != State::Stopped)
-            .map(|now| now.saved)
-            .min();
-        let from = oldest.map_or(u64::MAX, |oldest| {
-            let sample = self.samples.iter().rfind(|(moment, _)| *moment < oldest);
-            sample.map_or(0, |(_, bytes)| (*bytes).max(1))
-        });
-        log.needed_from.store(from, Ordering::Relaxed);
     }
 }

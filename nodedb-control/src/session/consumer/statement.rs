@@ -47,6 +47,7 @@ impl Session {
         statement: &ConsumerStatement,
         limits: &Deadline,
     ) -> Result<Execution> {
+        self.check_leading("a statement about consumers")?;
         let worker = self.worker.clone();
         let (columns, batches) = match statement {
             ConsumerStatement::Show => {

@@ -25,6 +25,7 @@ use sqlparser::ast;
 
 use super::result::{Event, Hasher, Identity, ROW_BYTES, ResultSet, Seen};
 use super::watch::Watching;
+use crate::catalog::policy_changes::Epoch;
 use crate::execute::compute::Computer;
 use crate::execute::read;
 use crate::node::plans::{Kind, Prepared};
@@ -59,6 +60,8 @@ pub(super) struct LiveQuery {
     inbox: Arc<Inbox>,
     parameters: Arc<[Value]>,
     binding: Binding,
+    /// From before the binding was last checked against the catalog.
+    policies: Epoch,
     hasher: Hasher,
     result: ResultSet,
     /// For `result`.
@@ -166,6 +169,7 @@ impl LiveQuery {
             result: ResultSet::default(),
             memory: None,
             snapshot: CommitTs(0),
+            policies: session.preparing.policies.get(),
             pause_until_ns: 0,
             is_stale: true,
         })
@@ -183,6 +187,7 @@ impl LiveQuery {
     /// Binds the statement again if the catalog has changed. Fails as the statement would now, and with 0A000 if its
     /// columns have changed.
     pub(super) async fn follow_catalog(&mut self, session: &Session) -> Result<()> {
+        self.policies = self.node.policy_changes.epoch();
         if self.binding.prepared.catalog_version == self.node.catalog.version() {
             return Ok(());
         }
@@ -245,7 +250,8 @@ impl LiveQuery {
             Some(rows) => {
                 let (bound, limits) = (bound_of(prepared)?, session.limits());
                 session.check_filled(bound)?;
-                let caller = session.caller(bound.schema_versions().clone(), &limits);
+                let mut caller = session.caller(bound.schema_versions().clone(), &limits);
+                caller.policies = self.policies;
                 let (rows, environment) = (rows.clone(), session.environment());
                 let plan = move || rows.plan(&environment);
                 let plan = caller.computer().run(Cost::Unknown, plan).await?;

@@ -70,9 +70,12 @@ impl Session {
         let _tables = open.use_tables(bound.schema_versions().iter().map(|(id, _)| *id));
         let sequences = self.sequence_calls(bound, false);
         let locking = sequences.as_ref().filter(|_| bound.takes_locks());
+        // The statements of routines note their own.
+        let policies = self.preparing.policies.get();
         let done = loop {
             let first = open.last_command() + 1;
             let mut caller = self.caller(bound.schema_versions().clone(), limits);
+            caller.policies = policies;
             caller.sequences.clone_from(&sequences);
             let done = self
                 .attempt(bound, parameters, caller.clone(), sequences.as_ref())

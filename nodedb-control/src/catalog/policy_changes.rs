@@ -1,0 +1,109 @@
+//! Keeps a plan from reading rows that were committed under other row policies than it knows.
+//!
+//! Readers take no table locks, and a commit's rows are visible a moment before its catalog is published. So a commit
+//! announces the tables whose policies it changes. A statement notes the [`Epoch`] before it checks its plan against the
+//! catalog, and asks again after it has taken a snapshot. If one of its tables was announced meanwhile, it waits for
+//! that commit and is planned again.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use nodedb_types::CollectionId;
+use tokio::sync::watch;
+
+/// Changes that are remembered. A statement from before them is planned again, whatever it reads.
+const FINISHED_MAX: usize = 256;
+
+/// The number of announced commits that were published or have failed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Epoch(u64);
+
+impl Epoch {
+    /// Of work that no policy applies to, or that checks the catalog by itself.
+    pub const UNCHECKED: Epoch = Epoch(u64::MAX);
+}
+
+/// The tables of one change. `None` stands for all.
+pub type Tables = Option<Vec<CollectionId>>;
+
+#[derive(Default)]
+struct Changes {
+    running: Vec<Tables>,
+    /// The newest first.
+    finished: VecDeque<Tables>,
+}
+
+/// See the module.
+#[derive(Default)]
+pub struct PolicyChanges {
+    changes: watch::Sender<Changes>,
+    epoch: AtomicU64,
+    /// The epoch, or `u64::MAX` while a change is running. Usually a statement reads only this.
+    settled: AtomicU64,
+}
+
+/// A running change. Drop it when the catalog is published, or the commit has failed.
+pub struct Announced<'a> {
+    changes: &'a PolicyChanges,
+    tables: Tables,
+}
+
+fn has_any(tables: &Tables, mut read: impl Iterator<Item = CollectionId>) -> bool {
+    read.any(|id| tables.as_ref().is_none_or(|tables| tables.contains(&id)))
+}
+
+impl PolicyChanges {
+    pub fn epoch(&self) -> Epoch {
+        Epoch(self.epoch.load(Ordering::SeqCst))
+    }
+
+    /// Must be called before a snapshot can hold the commit.
+    pub fn announce(&self, tables: Tables) -> Announced<'_> {
+        self.changes.send_modify(|changes| {
+            changes.running.push(tables.clone());
+            self.settled.store(u64::MAX, Ordering::SeqCst);
+        });
+        Announced {
+            changes: self,
+            tables,
+        }
+    }
+
+    /// Whether the policies of one of these tables are changing, or have changed since `seen`.
+    pub fn has_changed(
+        &self,
+        seen: Epoch,
+        read: impl Iterator<Item = CollectionId> + Clone,
+    ) -> bool {
+        if self.settled.load(Ordering::SeqCst) <= seen.0 {
+            return false;
+        }
+        let changes = self.changes.borrow();
+        let missed = (self.epoch().0 - seen.0) as usize;
+        let mut since = changes.finished.iter().take(missed).chain(&changes.running);
+        missed > FINISHED_MAX || since.any(|of| has_any(of, read.clone()))
+    }
+
+    /// Waits until the policies of none of these tables are changing.
+    pub async fn until_settled(&self, read: impl Iterator<Item = CollectionId> + Clone) {
+        let is_settled = |all: &Changes| !all.running.iter().any(|of| has_any(of, read.clone()));
+        // It fails only without a sender, and `self` is the sender.
+        let _ = self.changes.subscribe().wait_for(is_settled).await;
+    }
+}
+
+impl Drop for Announced<'_> {
+    fn drop(&mut self) {
+        let all = self.changes;
+        all.changes.send_modify(|changes| {
+            let own = changes.running.iter().position(|of| *of == self.tables);
+            changes.running.swap_remove(own.expect("it was announced"));
+            changes.finished.push_front(self.tables.take());
+            changes.finished.truncate(FINISHED_MAX);
+            let epoch = all.epoch.fetch_add(1, Ordering::SeqCst) + 1;
+            if changes.running.is_empty() {
+                all.settled.store(epoch, Ordering::SeqCst);
+            }
+        });
+    }
+}

@@ -1,0 +1,42 @@
+//! A session's side of [`crate::catalog::policy_changes`].
+
+use nodedb_types::Result;
+
+use super::Session;
+use crate::catalog::policy_changes::Epoch;
+use crate::node::cancel::Deadline;
+use crate::transaction::{SchemaVersions, StatementContext};
+
+impl Session {
+    /// Comes before a plan is checked against the catalog.
+    pub(super) fn note_policies(&self) {
+        self.preparing
+            .policies
+            .set(self.worker.node.policy_changes.epoch());
+    }
+
+    /// The context of that plan.
+    pub(super) fn planned_caller(
+        &self,
+        tables: SchemaVersions,
+        limits: &Deadline,
+    ) -> StatementContext {
+        let mut caller = self.caller(tables, limits);
+        caller.policies = self.preparing.policies.get();
+        caller
+    }
+
+    /// Whether a commit has changed the row policies of these tables since `seen`. Waits for its catalog.
+    pub(super) async fn wait_for_policies(
+        &self,
+        seen: Epoch,
+        tables: &SchemaVersions,
+        limits: &Deadline,
+    ) -> Result<bool> {
+        let (changes, ids) = (&self.worker.node.policy_changes, tables.iter());
+        let ids = ids.map(|(id, _)| *id);
+        let has_changed = changes.has_changed(seen, ids.clone());
+        limits.guard(changes.until_settled(ids)).await?;
+        Ok(has_changed)
+    }
+}
