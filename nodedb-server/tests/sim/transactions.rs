@@ -276,3 +276,35 @@ fn a_foreign_key_is_checked_after_a_new_policy_on_the_referring_table() -> Resul
     server.run(end)?.expect("it ends");
     server.until(|_| is_deleted.get())
 }
+
+#[test]
+fn an_index_that_has_waited_for_a_rewrite_loses_no_write() -> Result<(), Down> {
+    let mut machine = Machine::new(1);
+    let mut server = machine.start(1)?;
+    server.rows("CREATE TABLE docs (id INT PRIMARY KEY) WITH (engine = 'document')")?;
+    let (mut first, mut second) = (server.connect(), server.connect());
+    let rewrite = "BEGIN;\nALTER TABLE docs ADD more INT DEFAULT 5";
+    let first = server.run(async move { first.sql(rewrite).await.map(|_| first) })?;
+    let indexing = Rc::new(RefCell::new(None));
+    let indexed = indexing.clone();
+    server.spawn(async move {
+        let index = "BEGIN;\nCREATE INDEX ON docs (field)";
+        second.sql(index).await.expect("an index");
+        indexed.replace(Some(second));
+    });
+    (0..500).for_each(|_| server.step());
+    let end = async move { first.expect("it has begun").sql("COMMIT").await };
+    server.run(end)?.expect("it ends");
+    server.until(|_| indexing.borrow().is_some())?;
+    let (mut writer, is_written) = (server.connect(), Rc::new(Cell::new(false)));
+    let written = is_written.clone();
+    let insert = "INSERT INTO docs (id) VALUES (1)";
+    server.spawn(async move { written.set(writer.sql(insert).await.is_ok()) });
+    (0..2_000).for_each(|_| server.step());
+    let mut second = indexing.take().expect("it is there");
+    let end = async move { second.sql("COMMIT").await };
+    server.run(end)?.expect("it ends");
+    server.until(|_| is_written.get())?;
+    assert_eq!(server.rows("SELECT id FROM docs")?.len(), 1);
+    Ok(())
+}

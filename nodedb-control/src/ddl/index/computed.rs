@@ -77,7 +77,8 @@ async fn try_create(
         if ddl.catalog().has_relation(name) {
             return exists(duplicate(SqlState::DuplicateTable, "relation", name), skip);
         }
-        ddl.lock_exclusive(new.index.collection, stop).await?;
+        let locked = ddl.lock_exclusive(new.index.collection, stop).await?;
+        locked.ok_or_else(change::dropped)?;
         ddl.command.open.check_settled(new.index.collection)?;
         // The previous holder of the lock may have changed the table.
         let catalog = ddl.catalog();

@@ -94,6 +94,8 @@ pub(super) async fn rebuild(
         );
         return Err(Failure::unsupported(what).with_hint("Commit the writes to the table first."));
     }
+    // A write after the copy would be lost, so this does not rely on the caller's lock.
+    ddl.take(old.id, stop).await?;
     // What refers to its rows has locked them in the old collection.
     let others = catalog.references_to(old.id).map(|(of, _)| of.id);
     let others: BTreeSet<_> = others.filter(|id| *id != old.id).collect();
