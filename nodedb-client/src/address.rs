@@ -1,4 +1,4 @@
-//! Parses a connection URL: `ndb://USER:PASSWORD@HOST:PORT`, or `ndbs://…` for TLS. With the user `token`, the password
+//! Parses a connection URL: `ndb://USER:PASSWORD@HOST:PORT/DATABASE`, or `ndbs://…` for TLS. With the user `token`, the password
 //! can be an access token. The nodes of a cluster are `HOST:PORT,HOST:PORT`.
 //!
 //! With TLS, `?ca=FILE` names a PEM file that holds the server's certificate or the CA that signed it. The default is
@@ -21,6 +21,8 @@ pub(crate) struct Address {
     pub(crate) pass: String,
     pub(crate) host: String,
     pub(crate) port: u16,
+    /// `None`: the node's default database.
+    pub(crate) database: Option<String>,
     /// Who has to vouch for the server; `None` for a connection without TLS.
     pub(crate) trusted: Option<Trusted>,
     pub(crate) identity: Option<Identity>,
@@ -59,6 +61,10 @@ impl Address {
         let after_user = url[..end].rfind('@').map(|at| at + 1);
         let start = after_user.or(url[..end].find("://").map(|at| at + 3));
         let (before, hosts) = url[..end].split_at(start.unwrap_or(0));
+        let (hosts, end) = match hosts.split_once('/') {
+            Some((hosts, _)) => (hosts, before.len() + hosts.len()),
+            None => (hosts, end),
+        };
         let of = |host| Address::parse(&format!("{before}{host}{}", &url[end..]));
         hosts.split(',').map(of).collect()
     }
@@ -88,7 +94,8 @@ impl Address {
         let (who, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (user, password) = who.split_once(':').unwrap_or((who, ""));
         let user = if user.is_empty() { OWNER } else { user };
-        let rest = rest.trim_end_matches('/');
+        let (rest, database) = rest.split_once('/').unwrap_or((rest, ""));
+        let database = Some(decoded(database)?).filter(|name| !name.is_empty());
         let bracketed = rest.strip_prefix('[').and_then(|r| r.split_once(']'));
         let (host, port) = match (bracketed, rest.rsplit_once(':')) {
             (Some((host, "")), _) => (host, None),
@@ -96,7 +103,7 @@ impl Address {
             (None, Some((host, port))) => (host, Some(port)),
             (None, None) => (rest, None),
         };
-        if host.is_empty() || host.contains('/') {
+        if host.is_empty() {
             return None;
         }
         let mut trusted = has_tls.then_some(Trusted::System);
@@ -131,6 +138,7 @@ impl Address {
             password,
             pass,
             host: host.to_owned(),
+            database,
             port: port.map_or(Some(DEFAULT_PORT), |port| port.parse().ok())?,
             trusted,
             identity,

@@ -124,6 +124,7 @@ impl Connection {
         let hello = Hello {
             version: wire::VERSION,
             agent,
+            database: target.address.database.clone(),
         };
         let mut nonce = [0; NONCE_BYTES];
         getrandom::fill(&mut nonce).map_err(broken)?;

@@ -12,8 +12,10 @@ use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 use futures::lock::Mutex;
 use nodedb_bridge::port::{Completion, Submit, Work};
+use nodedb_types::DatabaseId;
 use nodedb_types::{Failure, Result};
 
+use crate::catalog::Published;
 use crate::node::Worker;
 
 /// Work that the node does on its own account.
@@ -31,6 +33,14 @@ pub struct JobContext {
 }
 
 impl JobContext {
+    /// The same in the database of this catalog.
+    pub fn with_catalog(&self, catalog: Arc<Published>) -> JobContext {
+        JobContext {
+            worker: self.worker.with_catalog(catalog),
+            ..self.clone()
+        }
+    }
+
     /// Whether the run must end early, because the scheduler or the node stops.
     pub fn must_stop(&self) -> bool {
         self.stop.load(Ordering::Relaxed) || self.worker.node.shutdown.has_begun()
@@ -42,13 +52,45 @@ impl JobContext {
         F: Future<Output = ()> + 'static,
     {
         let (stop, spawn) = (self.stop.clone(), self.spawn.clone());
+        let catalog = self.worker.catalog.clone();
         (self.spawn)(Box::new(move |worker| {
             Box::pin(task(JobContext {
-                worker,
+                worker: worker.with_catalog(catalog),
                 stop,
                 spawn,
             }))
         }))
+    }
+}
+
+/// Runs a job in each database, with a state of its own for each.
+pub struct InEachDatabase<J> {
+    new: Box<dyn Fn() -> J + Send>,
+    jobs: HashMap<DatabaseId, J>,
+}
+
+impl<J> InEachDatabase<J> {
+    pub fn new(new: impl Fn() -> J + Send + 'static) -> Box<InEachDatabase<J>> {
+        Box::new(InEachDatabase {
+            new: Box::new(new),
+            jobs: HashMap::new(),
+        })
+    }
+}
+
+impl<J: BackgroundJob> BackgroundJob for InEachDatabase<J> {
+    /// A failure in one database does not keep the job from the others. The first is returned.
+    fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (catalogs, mut outcome) = (context.worker.node.catalogs.all(), Ok(()));
+            self.jobs
+                .retain(|id, _| catalogs.iter().any(|catalog| catalog.database == *id));
+            for catalog in catalogs.into_iter().take_while(|_| !context.must_stop()) {
+                let job = self.jobs.entry(catalog.database).or_insert_with(&self.new);
+                outcome = outcome.and(job.run(&context.with_catalog(catalog)).await);
+            }
+            outcome
+        })
     }
 }
 

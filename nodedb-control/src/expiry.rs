@@ -104,7 +104,7 @@ impl Expiry {
 impl BackgroundJob for Expiry {
     fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let catalog = context.worker.node.catalog.load();
+            let catalog = context.worker.catalog.load();
             self.skipped = collect_all(context, self.keys, &catalog, &self.skipped).await;
             self.keys.delete_items(context, &catalog).await
         })

@@ -186,6 +186,7 @@ fn write(id: i64, text: &str) -> RowWrite {
 fn collection() -> Arc<Collection> {
     let column = |name: &str, data_type| Column::new(name.to_owned(), data_type);
     Arc::new(Collection {
+        properties: Default::default(),
         id: COLLECTION,
         name: "things".into(),
         engine: Engine::DocumentStrict,

@@ -201,7 +201,7 @@ fn is_local(origin: Origin) -> bool {
 
 /// What a client that calls itself `user` has to show. `certified`: the user that its certificate names.
 pub fn demand(node: &Node, user: &str, origin: Origin, certified: Option<&str>) -> Result<Demand> {
-    let catalog = node.catalog.load();
+    let catalog = node.catalogs.shared();
     check_encrypted(origin)?;
     let owner = catalog.owner();
     let is_open =
@@ -327,7 +327,7 @@ pub async fn with_password(
 /// The role of a client that sends an access token. Fails with the same 28P01 for a wrong and an expired one.
 pub async fn with_token(node: &Node, token: &str, origin: Origin) -> Result<Arc<Role>> {
     check_encrypted(origin)?;
-    let catalog = node.catalog.load();
+    let catalog = node.catalogs.shared();
     let role = access_token::role_of(token).and_then(|id| catalog.role_by_id(id));
     let (hash, now) = (access_token::hash(token), now_us(&node.clock));
     if let Some(role) = &role
@@ -362,7 +362,7 @@ impl Admitted {
         let role = match &self.token {
             Some(hash) => {
                 let (role, now) = (
-                    node.catalog.load().role_by_id(self.role.id),
+                    node.catalogs.shared().role_by_id(self.role.id),
                     now_us(&node.clock),
                 );
                 role.filter(|role| has_token(role, hash, now))
@@ -401,7 +401,7 @@ fn has_token(role: &Role, hash: &[u8; 32], now_us: i64) -> bool {
 /// The superuser, for a client that has [`Logins::pass`].
 pub fn with_pass(node: &Node, pass: &str) -> Result<Arc<Role>> {
     match is_same(node.shared().logins.pass()?.as_bytes(), pass.as_bytes()) {
-        true => Ok(node.catalog.load().owner()),
+        true => Ok(node.catalogs.shared().owner()),
         false => Err(Failure::new(
             SqlState::InvalidPassword,
             "the pass is not valid for this run of the node",
@@ -411,7 +411,7 @@ pub fn with_pass(node: &Node, pass: &str) -> Result<Arc<Role>> {
 
 /// Gives the superuser this password, unless it has it already.
 pub async fn set_password(worker: &Rc<Worker>, password: String) -> Result<()> {
-    let owner = worker.node.catalog.load().owner();
+    let owner = worker.node.catalogs.shared().owner();
     let (known, salt) = (owner.password.clone(), random()?);
     let new = bulk::aside(worker, move || {
         let is_known = known.is_some_and(|known| known.fits(&password));
@@ -421,6 +421,7 @@ pub async fn set_password(worker: &Rc<Worker>, password: String) -> Result<()> {
         return Ok(());
     };
     let origin = Origin {
+        database: None,
         protocol: Protocol::Native,
         ..Origin::default()
     };

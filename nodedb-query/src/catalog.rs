@@ -10,12 +10,13 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_types::access::{Access, Authority};
+use nodedb_types::database::Database;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::name::SearchPath;
 use nodedb_types::role::Role;
 use nodedb_types::schema::{Namespace, Stream, View};
 use nodedb_types::sequence::{Position, Sequence};
-use nodedb_types::value::Element;
+
 use nodedb_types::{
     Collection, CollectionId, DataType, Index, RelationName, Result, RoleId, SequenceId,
 };
@@ -25,6 +26,7 @@ use crate::property_graph::PropertyGraph;
 use crate::routine::Routine;
 use crate::user_type::UserType;
 
+pub use nodedb_types::datatype::{CatalogType, Registry};
 pub use nodedb_types::name::similar;
 
 /// A snapshot of the catalog.
@@ -44,8 +46,13 @@ pub trait Catalog: Send + Sync {
     /// Who may use a schema that a user has created, or `public`; `None` for others.
     fn schema_access(&self, name: &str) -> Option<Access>;
 
-    /// The owner and the privileges of the database.
-    fn database_access(&self) -> Access;
+    /// The database that it describes.
+    fn database(&self) -> Arc<Database>;
+
+    /// Every database of the node.
+    fn databases(&self) -> Vec<Arc<Database>> {
+        vec![self.database()]
+    }
 
     /// Whether a collection, an index, a sequence, a view or a property graph has this name.
     fn has_relation(&self, name: &RelationName) -> bool;
@@ -327,101 +334,6 @@ pub struct ResultColumn {
     pub shown_as: Option<CatalogType>,
 }
 
-/// A type of PostgreSQL's catalog. It is computed with as another, but drivers that look up types
-/// insist on its OID and its binary form.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum CatalogType {
-    /// Four bytes without a sign; computed with as bigint.
-    Oid,
-    /// `oid[]`; computed with as an array of bigints.
-    Oids,
-    /// `"char"`, one byte; computed with as text.
-    Char,
-    /// An identifier; computed with as text.
-    Name,
-    /// `int2vector` and `oidvector`: integers with spaces between them; computed with as text.
-    Numbers(DataType),
-    /// An object identifier; computed with as bigint. A statement's result has the name instead.
-    Registered(Registry),
-}
-
-/// What an object identifier type such as `regclass` identifies.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Registry {
-    Relation,
-    Type,
-    Schema,
-    Role,
-    /// A routine by its name alone.
-    Routine,
-    /// A routine with the types of its arguments.
-    Signature,
-}
-
-impl Registry {
-    pub(crate) const fn type_name(self) -> &'static str {
-        match self {
-            Registry::Relation => "regclass",
-            Registry::Type => "regtype",
-            Registry::Schema => "regnamespace",
-            Registry::Role => "regrole",
-            Registry::Routine => "regproc",
-            Registry::Signature => "regprocedure",
-        }
-    }
-
-    pub fn named(type_name: &str) -> Option<Registry> {
-        use Registry::{Relation, Role, Routine, Schema, Signature, Type};
-        let mut all = [Relation, Type, Schema, Role, Routine, Signature].into_iter();
-        all.find(|registry| registry.type_name() == type_name)
-    }
-}
-
-impl CatalogType {
-    pub fn from_oid(oid: u32) -> Option<CatalogType> {
-        Some(match oid {
-            18 => CatalogType::Char,
-            19 => CatalogType::Name,
-            22 => CatalogType::Numbers(DataType::Int2),
-            26 => CatalogType::Oid,
-            30 => CatalogType::Numbers(DataType::Int8),
-            1028 => CatalogType::Oids,
-            _ => return None,
-        })
-    }
-
-    pub fn oid(self) -> u32 {
-        match self {
-            CatalogType::Char => 18,
-            CatalogType::Name => 19,
-            CatalogType::Oid => 26,
-            CatalogType::Oids => 1028,
-            CatalogType::Numbers(DataType::Int2) => 22,
-            CatalogType::Numbers(_) => 30,
-            CatalogType::Registered(_) => self.computed_as().oid(),
-        }
-    }
-
-    /// Bytes that a value takes, as `pg_type` says.
-    pub fn typlen(self) -> i16 {
-        match self {
-            CatalogType::Char => 1,
-            CatalogType::Name => 64,
-            CatalogType::Oid => 4,
-            CatalogType::Registered(_) => self.computed_as().typlen(),
-            CatalogType::Oids | CatalogType::Numbers(_) => -1,
-        }
-    }
-
-    pub fn computed_as(self) -> DataType {
-        match self {
-            CatalogType::Oid | CatalogType::Registered(_) => DataType::Int8,
-            CatalogType::Oids => DataType::Array(Element::Int8),
-            CatalogType::Char | CatalogType::Name | CatalogType::Numbers(_) => DataType::Text(None),
-        }
-    }
-}
-
 /// What SQL can ask about the session it runs in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionInfo {
@@ -440,4 +352,27 @@ pub struct SessionInfo {
     pub path: Arc<SearchPath>,
     /// Row policies leave rows out; if not, a statement fails where they would.
     pub row_security: bool,
+}
+
+/// Whether PostgreSQL has an operator class of this name for B-tree, hash or BRIN indexes.
+pub fn is_ordering_class(name: &str) -> bool {
+    let Some(name) = name.strip_suffix("_ops") else {
+        return false;
+    };
+    let variants = [
+        "_pattern",
+        "_minmax_multi",
+        "_minmax",
+        "_bloom",
+        "_inclusion",
+    ];
+    let of = variants
+        .iter()
+        .find_map(|variant| name.strip_suffix(variant))
+        .unwrap_or(name);
+    ["array", "enum", "record", "range", "multirange"].contains(&of)
+        || CatalogType::named(of).is_some()
+        || nodedb_types::datatype::TYPES
+            .iter()
+            .any(|known| known.catalog_name == of)
 }

@@ -38,9 +38,10 @@ mod spatial;
 mod tests;
 
 pub use bind::{
-    BindContext, Bound, NewRow, Reads, RowMaker, Trial, bind, check_definitions, check_policy,
-    check_transform, data_type, denied, is_default_volatile, literal_types, numeric_digits,
-    policy_condition, reads_of, rows_seen, stream_filter, type_over, view_of, view_types,
+    BindContext, Bound, NewRow, Reads, RowMaker, Trial, bind, catalog_type, check_definitions,
+    check_policy, check_transform, data_type, denied, is_default_volatile, literal_types,
+    numeric_digits, policy_condition, reads_of, rows_seen, stream_filter, type_over, view_of,
+    view_types,
 };
 pub use bind::{Bucket, Incremental};
 pub use bind::{CallSite, check_body, declared_type, is_built_in, result_of, routine_of};

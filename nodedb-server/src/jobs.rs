@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nodedb_bridge::clock::TimeSource;
+use nodedb_control::background::InEachDatabase;
 use nodedb_control::background::{BackgroundJob, JobRunner, Spawn};
 use nodedb_control::expiry::Expiry;
 use nodedb_control::session::consumer::job::Consumers;
@@ -29,29 +30,29 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
         (
             "retention",
             Cadence::pausing(SECOND),
-            Box::new(Retention::default()),
+            InEachDatabase::new(Retention::default),
         ),
         // Without an index a run scans whole tables, so it gets at most a fiftieth of the time.
         (
             "expiry",
             Cadence::pausing(SECOND).throttled(50),
-            Box::new(Expiry::new(&RespTables)),
+            InEachDatabase::new(|| Expiry::new(&RespTables)),
         ),
         (
             "topic_retention",
             Cadence::pausing(SECOND),
-            Box::new(TopicRetention::default()),
+            InEachDatabase::new(TopicRetention::default),
         ),
         (
             "group_progress",
             Cadence::pausing(SECOND),
-            Box::new(GroupProgress::default()),
+            InEachDatabase::new(GroupProgress::default),
         ),
         // A run starts a task for each schedule that is due before the next run.
         (
             "schedules",
             Cadence::pausing(SECOND),
-            Box::new(Schedules::default()),
+            InEachDatabase::new(Schedules::factory()),
         ),
         (
             "consumers",

@@ -532,7 +532,7 @@ pub(crate) fn check_listen(config: &Config, node: &nodedb_control::node::Node) -
         return refused("connections would not be encrypted")
             .map_err(|f| f.with_hint("Give a certificate with --tls-cert and --tls-key."));
     }
-    match node.catalog.load().owner().password.is_some() {
+    match node.catalogs.shared().owner().password.is_some() {
         true => {
             node.is_on_network
                 .store(true, std::sync::atomic::Ordering::Relaxed);

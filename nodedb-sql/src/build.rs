@@ -111,8 +111,16 @@ impl Sql {
 
     /// A type, as in a cast or a column's definition.
     pub fn data_type(data_type: &nodedb_types::DataType) -> Sql {
+        Sql::type_name(&data_type.sql_name())
+    }
+
+    pub fn catalog_type(of: nodedb_types::datatype::CatalogType) -> Sql {
+        Sql::type_name(of.name())
+    }
+
+    fn type_name(name: &str) -> Sql {
         // The names of types are the server's own words and numbers, or quoted.
-        let tokens = tokenize(&data_type.sql_name()).expect("the name of a type is SQL");
+        let tokens = tokenize(name).expect("the name of a type is SQL");
         Sql(tokens.into_iter().map(|t| Item::Token(t.token)).collect())
     }
 

@@ -25,7 +25,7 @@ id!(/// A change stream; unique in the database.
     StreamId(u32));
 id!(/// A sequence; unique in the database.
     SequenceId(u32));
-id!(/// A database. A node has only [`DatabaseId::DEFAULT`] so far.
+id!(/// A database of the node.
     DatabaseId(u32));
 id!(/// A role; unique in the database.
     RoleId(u32));
@@ -61,7 +61,24 @@ impl CollectionId {
 }
 
 impl DatabaseId {
+    /// `nodedb`, which a client gets unless it names another.
     pub const DEFAULT: DatabaseId = DatabaseId(1);
+    pub const TEMPLATE1: DatabaseId = DatabaseId(2);
+    pub const TEMPLATE0: DatabaseId = DatabaseId(3);
+    pub const POSTGRES: DatabaseId = DatabaseId(4);
+    /// The first that a statement creates.
+    pub const CREATED_MIN: u32 = 16_385;
+
+    /// Its OID in `pg_database`. Clients know those of the templates from PostgreSQL.
+    pub fn oid(self) -> u32 {
+        match self {
+            DatabaseId::DEFAULT => 16_384,
+            DatabaseId::TEMPLATE1 => 1,
+            DatabaseId::TEMPLATE0 => 4,
+            DatabaseId::POSTGRES => 5,
+            created => created.0,
+        }
+    }
 }
 
 impl NamespaceId {
@@ -69,7 +86,7 @@ impl NamespaceId {
     pub const MADE_MAX: u32 = 1 << 18;
     /// The schema `public`.
     pub const PUBLIC: NamespaceId = NamespaceId(0);
-    /// The database, which has its access where schemas have theirs.
+    /// The row of the database itself among those of its schemas.
     pub const DATABASE: NamespaceId = NamespaceId(u32::MAX);
 }
 

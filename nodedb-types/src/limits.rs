@@ -353,3 +353,9 @@ const _: () = assert!(ROW_BYTES_MAX * 16 <= BUFFER_POOL_BYTES_MIN);
 const _: () = assert!(VECTOR_DIMENSIONS_MAX * 4 < ROW_BYTES_MAX);
 const _: () = assert!(IDS_PER_RANGE.is_power_of_two() && IDS_PER_RANGE.is_multiple_of(CHUNK_IDS));
 const _: () = assert!(SHARDS_MIN.is_power_of_two() && SHARDS_MAX.is_power_of_two());
+
+/// Databases of a node. Each background job visits all of them every second.
+pub const DATABASES_MAX: usize = 1000;
+
+/// How long a statement that needs a database for itself waits for other clients to leave, as in PostgreSQL.
+pub const DATABASE_LEAVE_WAIT_MS: u64 = 5000;

@@ -1,9 +1,12 @@
 //! Roles: login names and their attributes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::access::{ObjectKind, Privileges};
 use crate::access_token::AccessToken;
+use crate::database::StoredSettings;
+use crate::id::DatabaseId;
 use crate::scram::Verifier;
 use crate::{NamespaceId, RoleId};
 
@@ -69,6 +72,8 @@ pub struct Role {
     pub member_of: Vec<Membership>,
     /// What `ALTER DEFAULT PRIVILEGES` says of objects that it will make.
     pub defaults: Vec<DefaultGrant>,
+    /// Of `ALTER ROLE … SET`, for one database or for all.
+    pub settings: BTreeMap<Option<DatabaseId>, StoredSettings>,
     pub tokens: Vec<AccessToken>,
 }
 
@@ -84,6 +89,7 @@ pub struct Membership {
 /// Privileges on objects that do not exist yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DefaultGrant {
+    pub database: DatabaseId,
     /// Only for those in this schema.
     pub schema: Option<NamespaceId>,
     pub kind: ObjectKind,
@@ -94,10 +100,16 @@ pub struct DefaultGrant {
 
 impl Role {
     /// Whether its new objects of this kind lack the privileges that everybody gets by default.
-    pub fn withholds(&self, kind: ObjectKind) -> bool {
+    pub fn withholds(&self, database: DatabaseId, kind: ObjectKind) -> bool {
+        self.defaults_in(database)
+            .any(|grant| grant.kind == kind && grant.what.is_empty())
+    }
+
+    /// Its default privileges in one database.
+    pub fn defaults_in(&self, database: DatabaseId) -> impl Iterator<Item = &DefaultGrant> {
         self.defaults
             .iter()
-            .any(|grant| grant.kind == kind && grant.what.is_empty())
+            .filter(move |grant| grant.database == database)
     }
 
     /// [`RoleId::OWNER`] as a new database has it.
@@ -111,6 +123,7 @@ impl Role {
             password: None,
             member_of: Vec::new(),
             defaults: Vec::new(),
+            settings: BTreeMap::new(),
             tokens: Vec::new(),
         }
     }

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use crate::access::{Access, Policies};
 use crate::comment::Comments;
+use crate::datatype::CatalogType;
 use crate::failure::{Failure, Object, Result};
 use crate::id::{CollectionId, IndexId, NamespaceId, SchemaVersion, ShardId, StreamId};
 use crate::name::{PUBLIC, RelationName};
+use crate::properties::{IndexProperties, TableProperties};
 use crate::row::{RowView, ValueRef};
 use crate::sqlstate::SqlState;
 use crate::value::{DataType, Value};
@@ -86,6 +88,8 @@ pub struct Column {
     pub data_type: DataType,
     /// The domain that it was declared with. `data_type` is the domain's base type then.
     pub domain: Option<CollectionId>,
+    /// The type that it was declared with, if `data_type` only stores that.
+    pub shown_as: Option<CatalogType>,
     pub not_null: bool,
     /// What it gets when no value is given, as SQL; cores do not know it.
     pub default: Option<String>,
@@ -105,6 +109,7 @@ impl Column {
             name: name.into(),
             data_type,
             domain: None,
+            shown_as: None,
             not_null: false,
             default: None,
             identity: None,
@@ -120,6 +125,8 @@ pub struct Check {
     pub name: String,
     /// As SQL.
     pub condition: String,
+    /// False after `NOT VALID`: older rows may violate it.
+    pub is_valid: bool,
 }
 
 /// A collection. Column positions are what plans and rows refer to; they never change.
@@ -157,6 +164,8 @@ pub struct Collection {
     pub materialized: Option<Arc<Materialized>>,
     /// Nor these: what `WITH` says of its engine, as name and value, in the order of the names.
     pub options: Vec<(String, String)>,
+    /// Nor these.
+    pub properties: TableProperties,
 }
 
 /// What becomes of a temporary table with each commit of its session.
@@ -179,6 +188,12 @@ pub struct Reference {
     pub on_delete: ReferenceAction,
     pub on_update: ReferenceAction,
     pub timing: ReferenceTiming,
+    /// False after `NOT VALID`: older rows may violate it.
+    pub is_valid: bool,
+    /// `MATCH FULL`: a row has NULL in all of `columns` or in none.
+    pub is_match_full: bool,
+    /// The columns that `ON DELETE SET NULL` or `SET DEFAULT` sets; empty for all.
+    pub set_columns: Vec<usize>,
 }
 
 /// When a foreign key is looked after.
@@ -252,6 +267,11 @@ impl Collection {
     /// Whether its rows are the messages of a topic.
     pub fn is_topic(&self) -> bool {
         self.options.iter().any(|(name, _)| name == PARTITIONS)
+    }
+
+    /// The id that it was created with. A rewrite gives it another [`Collection::id`].
+    pub fn first_id(&self) -> CollectionId {
+        self.properties.first_id.unwrap_or(self.id)
     }
 
     pub fn has_key(&self) -> bool {
@@ -339,6 +359,7 @@ impl Collection {
             materialized: None,
             triggers: Vec::new(),
             options: Vec::new(),
+            properties: TableProperties::default(),
             ..self.clone()
         }
     }
@@ -489,6 +510,7 @@ pub struct Index {
     /// `INCLUDE`: columns that are named and have no effect, since rows are read from their table.
     pub included: Vec<usize>,
     pub comments: Comments,
+    pub properties: IndexProperties,
 }
 
 /// What keeps the values of a unique index unique: a collection of its own, from the columns' values to
@@ -501,18 +523,69 @@ pub struct Unique {
     /// A hidden column that is true for the rows of a partial index and NULL for all others, which so have no
     /// entry.
     pub guard: Option<usize>,
+    /// `NULLS NOT DISTINCT`: rows with a NULL have an entry too. An entry has one column then, see [`Index::entry`].
+    pub nulls_are_equal: bool,
 }
 
 impl Index {
     /// Columns whose values are in an entry of a unique index.
     pub fn entry_columns(&self) -> Vec<usize> {
-        let guard = self.unique.and_then(|unique| unique.guard);
-        self.columns.iter().copied().chain(guard).collect()
+        self.columns.iter().copied().chain(self.guard()).collect()
+    }
+
+    /// The hidden column that is NULL for the rows which a partial constraint does not concern.
+    fn guard(&self) -> Option<usize> {
+        let of_exclusion = || self.properties.exclusion.as_ref()?.guard;
+        self.unique
+            .and_then(|unique| unique.guard)
+            .or_else(of_exclusion)
+    }
+
+    /// The key of a row's entry in a unique index, from its values in [`Index::entry_columns`]. `None` if it has none.
+    pub fn entry(&self, values: Vec<Value>) -> Result<Option<Vec<Value>>> {
+        if !self.unique.is_some_and(|unique| unique.nulls_are_equal) {
+            return Ok(Some(values).filter(|values| !values.iter().any(Value::is_null)));
+        }
+        let (indexed, guard) = values.split_at(self.columns.len());
+        let mut bytes = Vec::new();
+        for value in indexed {
+            bytes.push(u8::from(value.is_null()));
+            if !value.is_null() {
+                key::encode(value, &mut bytes)?;
+            }
+        }
+        Ok((!guard.iter().any(Value::is_null)).then(|| vec![Value::Bytea(bytes)]))
+    }
+
+    /// Whether a `UNIQUE` or `EXCLUDE` constraint has made it.
+    pub fn is_constraint(&self) -> bool {
+        self.unique.is_some_and(|unique| unique.is_constraint)
+            || self.properties.exclusion.is_some()
+    }
+
+    /// Whether it restricts the rows of its table.
+    pub fn is_enforcing(&self) -> bool {
+        self.unique.is_some() || self.properties.exclusion.is_some()
+    }
+
+    /// The access method that its definition names.
+    pub fn declared_method(&self) -> &str {
+        self.properties.method.as_deref().unwrap_or(&self.method)
+    }
+
+    /// The operator class that its definition names for the column at a position of `columns`.
+    pub fn declared_class(&self, at: usize) -> Option<&str> {
+        self.properties
+            .classes
+            .get(at)
+            .unwrap_or(&self.operator_class)
+            .as_deref()
     }
 
     /// Whether no two rows of the collection have the same values in its columns.
     pub fn is_key(&self) -> bool {
-        self.unique.is_some_and(|unique| unique.guard.is_none())
+        self.unique
+            .is_some_and(|unique| unique.guard.is_none() && !unique.nulls_are_equal)
     }
 
     /// The collection behind a unique index; `of`: the index's. Its last column is the key of the row.
@@ -524,14 +597,22 @@ impl Index {
             ..Column::new(name, data_type)
         };
         let columns = indexed.map(|c| column(&c.name, c.data_type));
-        let columns = columns.chain(unique.guard.map(|_| column("", DataType::Bool)));
+        let mut columns: Vec<Column> = match unique.nulls_are_equal {
+            true => vec![column("", DataType::Bytea)],
+            false => columns
+                .chain(unique.guard.map(|_| column("", DataType::Bool)))
+                .collect(),
+        };
+        let key = (0..columns.len()).collect();
+        columns.push(column("", DataType::Bytea));
         Some(Collection {
             id: unique.entries,
             name: self.name.clone(),
             engine: Engine::DocumentStrict,
             version: SchemaVersion(1),
-            columns: columns.chain([column("", DataType::Bytea)]).collect(),
-            key: (0..self.entry_columns().len()).collect(),
+            columns,
+            key,
+            properties: TableProperties::default(),
             key_name: None,
             added: None,
             at_commit: Default::default(),
@@ -606,16 +687,6 @@ impl Namespace {
             name: PUBLIC.into(),
             comments: Comments::new(),
             access: Access::of_public_schema(),
-        }
-    }
-
-    /// What stands for the database.
-    pub fn database() -> Namespace {
-        Namespace {
-            id: NamespaceId::DATABASE,
-            name: "".into(),
-            comments: Comments::new(),
-            access: Access::default(),
         }
     }
 

@@ -74,6 +74,7 @@ states! {
     ForeignKeyViolation = "23503", "a foreign key refers to no row, or rows refer to the key that goes";
     UniqueViolation = "23505", "the key exists already";
     CheckViolation = "23514", "a CHECK constraint forbids the row";
+    ExclusionViolation = "23P01", "two rows conflict under an exclusion constraint";
     ActiveTransaction = "25001", "not allowed in this state of the session";
     ReadOnly = "25006", "the transaction is read-only, or the node after a failed write";
     NoActiveTransaction = "25P01", "there is no transaction in progress";
@@ -113,6 +114,7 @@ states! {
     GeneratedAlways = "428C9", "a value for a column that is always generated";
     UndefinedParameter = "42P02", "no such parameter";
     DuplicateColumn = "42701", "the column is named twice";
+    DuplicateDatabase = "42P04", "the database exists already";
     DuplicateSchema = "42P06", "the schema exists already";
     ReservedName = "42939", "a name that belongs to the system";
     DuplicateTable = "42P07", "the relation exists already";

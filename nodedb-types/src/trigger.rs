@@ -127,6 +127,7 @@ impl View {
     pub fn as_table(&self) -> Collection {
         let column = |(name, data_type): &(String, DataType)| Column::new(name, *data_type);
         Collection {
+            properties: Default::default(),
             id: self.id,
             name: self.name.clone(),
             engine: Engine::DocumentStrict,

@@ -201,6 +201,7 @@ pub(crate) fn defaults_json(defaults: &[DefaultGrant]) -> Json {
     let one = |grant: &DefaultGrant| {
         let kind = KINDS.iter().find(|(kind, _)| *kind == grant.kind);
         json!({
+            "database": grant.database.0,
             "schema": grant.schema.map(|schema| schema.0),
             "kind": kind.map(|(_, word)| word),
             "to": grant.to.0,
@@ -218,6 +219,7 @@ pub(crate) fn defaults(definition: &Json) -> Option<Vec<DefaultGrant>> {
     let one = |json: &Json| {
         let word = json.get("kind")?.as_str()?;
         Some(DefaultGrant {
+            database: super::database::member(json),
             schema: match json.get("schema")? {
                 Json::Null => None,
                 id => Some(NamespaceId(u32::try_from(id.as_u64()?).ok()?)),
@@ -282,6 +284,7 @@ mod tests {
             is_admin: true,
         }];
         let defaults = [DefaultGrant {
+            database: nodedb_types::DatabaseId::DEFAULT,
             schema: Some(NamespaceId(3)),
             kind: ObjectKind::Table,
             to: RoleId::PUBLIC,

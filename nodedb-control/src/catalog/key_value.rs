@@ -106,7 +106,7 @@ pub fn check_constraints<'a>(
     collection: &Collection,
     mut indexes: impl Iterator<Item = &'a Index>,
 ) -> Result<()> {
-    let has_others = indexes.any(|index| index.unique.is_some());
+    let has_others = indexes.any(Index::is_enforcing);
     if collection.expiry().is_none() || !has_others && collection.references.is_empty() {
         return Ok(());
     }

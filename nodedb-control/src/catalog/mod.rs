@@ -4,14 +4,15 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | [`snapshot`] | one immutable version of the catalog, and the cell that publishes the newest |
+//! | [`snapshot`] | one immutable version of a database's catalog |
+//! | [`published`] | the newest version for each database |
 //! | [`pending`] | the uncommitted schema changes of a transaction |
 //! | [`policy_changes`] | the commits that change row policies, which readers must not overtake |
 //! | [`system`] | the system collections, and the rows of tables, indexes and streams |
 //! | [`object`] | the rows of `sys.objects`: views, and any other kind that is only a definition |
 //! | [`routines`] | looking up functions and procedures, and what calls them |
 //! | [`dependency`] | what depends on an object |
-//! | [`role`], [`namespace`], [`sequence`], `access`, `comment` | the rows of other objects, and their parts |
+//! | [`database`], [`role`], [`namespace`], [`sequence`], `access`, `comment` | the rows of other objects, and their parts |
 //! | [`serial`], [`key_value`] | defaults that call sequences, and the options of key-value tables |
 //! | [`stream_history`] | the schema changes that readers of a change stream must know |
 //! | [`audit`] | the rows of the audit log and their hash chain |
@@ -20,6 +21,7 @@ pub(crate) mod access;
 pub mod audit;
 pub(crate) mod comment;
 pub mod consumer;
+pub mod database;
 pub mod dependency;
 pub mod group;
 pub mod key_value;
@@ -28,6 +30,8 @@ pub mod namespace;
 pub mod object;
 pub mod pending;
 pub mod policy_changes;
+mod properties;
+pub mod published;
 pub mod role;
 pub mod routines;
 pub mod schedule;
@@ -43,7 +47,5 @@ pub(crate) mod trigger;
 pub mod type_use;
 pub mod webhook;
 
-pub use snapshot::{Published, Snapshot};
-
-/// The one database of this release.
-pub const DATABASE: &str = "nodedb";
+pub use published::{Catalogs, Published};
+pub use snapshot::Snapshot;

@@ -3,15 +3,18 @@
 //! New objects already exist on the cores, under ids that no other session knows. The transaction's session sees the
 //! published catalog with these changes. Other sessions see them after the commit.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use nodedb_bridge::clock::Clock;
 use nodedb_bridge::plan::{CommandNumber, SchemaStep};
+use nodedb_types::DatabaseId;
+use nodedb_types::database::Database;
 use nodedb_types::role::Role;
 use nodedb_types::schema::{Namespace, Stream};
 use nodedb_types::{Collection, CollectionId, CommitTs, Index, IndexId};
 
+use super::Catalogs;
 use super::object::Object;
 use super::sequence::Values;
 use super::snapshot::NodeSequence;
@@ -58,6 +61,9 @@ pub enum Change {
     /// Also another definition of one.
     MakeRole(Arc<Role>),
     DropRole(Arc<str>),
+    /// A new database, or another definition of one.
+    PutDatabase(Arc<Database>),
+    DropDatabase(DatabaseId),
 }
 
 /// What is not needed any more after a commit, or after a rollback.
@@ -69,7 +75,7 @@ pub enum Leftover {
 }
 
 impl Change {
-    fn apply(&self, to: &Snapshot) -> Snapshot {
+    fn apply(&self, to: Snapshot) -> Snapshot {
         match self {
             Change::MakeCollection(collection) | Change::ChangeCollection(collection) => {
                 to.with_collection(collection.clone())
@@ -77,7 +83,7 @@ impl Change {
             Change::Redefine(_)
             | Change::MakeHidden(_)
             | Change::DropHidden(_)
-            | Change::FillCollection(_) => to.clone(),
+            | Change::FillCollection(_) => to,
             Change::Stream(event) => to.with_stream(event.stream.clone()),
             Change::PutFeed { feed, .. } => to.with_stream(feed.clone()),
             Change::DropFeed(feed) => to.without_stream(&feed.name),
@@ -95,6 +101,8 @@ impl Change {
             Change::DropNamespace(name) => to.without_namespace(name),
             Change::MakeRole(role) => to.with_role(role.clone()),
             Change::DropRole(name) => to.without_role(name),
+            Change::PutDatabase(database) => to.with_database(database.clone()),
+            Change::DropDatabase(id) => to.without_database(*id),
         }
     }
 
@@ -125,10 +133,8 @@ impl Change {
 #[derive(Default)]
 pub struct Pending {
     changes: RefCell<Vec<(CommandNumber, Change)>>,
-    /// One up with every change that comes or goes.
-    generation: Cell<u64>,
-    /// The catalog with them, for a published version and a generation.
-    seen: RefCell<Option<(u64, u64, Arc<Snapshot>)>>,
+    /// A published version, a number of these changes, and the catalog that they make of it.
+    seen: RefCell<Option<(u64, usize, Arc<Snapshot>)>>,
 }
 
 impl Pending {
@@ -138,7 +144,6 @@ impl Pending {
 
     pub fn note(&self, command: CommandNumber, change: Change) {
         self.changes.borrow_mut().push((command, change));
-        self.generation.set(self.generation.get() + 1);
     }
 
     /// The changes of the statements from this number on.
@@ -154,24 +159,30 @@ impl Pending {
         if self.is_empty() {
             return published;
         }
-        let (version, generation) = (published.version(), self.generation.get());
+        let (version, count) = (published.version(), self.changes.borrow().len());
         let mut seen = self.seen.borrow_mut();
-        if let Some((of, at, catalog)) = &*seen
-            && (*of, *at) == (version, generation)
-        {
-            return catalog.clone();
-        }
-        // No other catalog has this version, so nothing that was prepared for another fits by chance.
-        let stamp = clock.next().0;
-        let catalog = Arc::new(self.applied(&published).with_version(stamp));
-        *seen = Some((version, generation, catalog.clone()));
+        let (applied, before) = match seen.take() {
+            Some((of, applied, catalog)) if of == version => (applied, catalog),
+            _ => (0, published),
+        };
+        let catalog = match applied == count {
+            true => before,
+            // No other catalog has this version, so nothing that was prepared for another fits by chance.
+            false => Arc::new(
+                self.applied(Arc::unwrap_or_clone(before), applied)
+                    .with_version(clock.next().0),
+            ),
+        };
+        *seen = Some((version, count, catalog.clone()));
         catalog
     }
 
-    fn applied(&self, to: &Snapshot) -> Snapshot {
+    /// A catalog with the changes from this position on.
+    fn applied(&self, to: Snapshot, from: usize) -> Snapshot {
         let changes = self.changes.borrow();
-        let apply = |catalog: Snapshot, (_, change): &(_, Change)| change.apply(&catalog);
-        changes.iter().fold(to.clone(), apply)
+        changes[from..]
+            .iter()
+            .fold(to, |catalog, (_, change)| change.apply(catalog))
     }
 
     fn filled(&self) -> Vec<CollectionId> {
@@ -221,7 +232,7 @@ impl Pending {
     /// Publishes them; gives what is left of them.
     pub fn commit(
         &self,
-        published: &Published,
+        (all, published): (&Catalogs, &Arc<Published>),
         clock: &Clock,
         commit_ts: CommitTs,
     ) -> Vec<Leftover> {
@@ -230,12 +241,13 @@ impl Pending {
         }
         let at = clock.now();
         let filled = self.filled();
-        let next = |now: &Snapshot| {
-            let next = self.applied(now).with_filled(&filled, at);
+        let next = |now| {
+            let next = self.applied(now, 0).with_filled(&filled, at);
             let next = super::consumer::with_committed(next, commit_ts);
             stream_history::with_committed(next, self.stream_events(), commit_ts)
         };
-        published.change(next);
+        all.change(published, next);
+        self.seen.take();
         let changes = self.changes.take();
         let steps = changes
             .iter()
@@ -249,7 +261,7 @@ impl Pending {
         let kept = changes.partition_point(|(command, _)| *command < from);
         let undone = changes.split_off(kept);
         if !undone.is_empty() {
-            self.generation.set(self.generation.get() + 1);
+            self.seen.take();
         }
         // The newest first: an index goes before its collection.
         let newest_first = undone.iter().rev();

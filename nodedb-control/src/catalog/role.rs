@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use nodedb_types::DatabaseId;
 use nodedb_types::access_token::AccessToken;
 use nodedb_types::role::{Right, Role};
 use nodedb_types::scram::Verifier;
@@ -12,6 +13,10 @@ use super::{access, system};
 
 pub fn row(role: &Role) -> Result<Vec<Value>> {
     let rights: Vec<&str> = role.rights.iter().map(|right| right.word()).collect();
+    let settings = role
+        .settings
+        .iter()
+        .map(|(of, own)| json!([of.map(|id| id.0), own]));
     let definition = json!({
         "rights": rights,
         "connections_max": role.connections_max,
@@ -20,6 +25,7 @@ pub fn row(role: &Role) -> Result<Vec<Value>> {
         "member_of": access::memberships_json(&role.member_of),
         "defaults": access::defaults_json(&role.defaults),
         "tokens": tokens_json(&role.tokens),
+        "settings": settings.collect::<Json>(),
     });
     Ok(vec![
         Value::Text(role.name.to_string()),
@@ -45,7 +51,15 @@ pub fn read(row: &[Value]) -> Result<Role> {
                 .ok_or_else(bad)?,
         ),
     };
+    let settings = definition["settings"].as_array().into_iter().flatten();
+    let settings = settings.map(|own| {
+        Some((
+            own[0].as_u64().map(|id| DatabaseId(id as u32)),
+            super::database::pairs(&own[1])?,
+        ))
+    });
     Ok(Role {
+        settings: settings.collect::<Option<_>>().ok_or_else(bad)?,
         id: RoleId(system::integer(id)? as u32),
         name: system::text(name)?.into(),
         rights: rights.map(right).collect::<Option<_>>().ok_or_else(bad)?,

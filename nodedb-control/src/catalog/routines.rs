@@ -16,10 +16,10 @@ use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
 use nodedb_types::{Collection, CollectionId, RelationName, Result, RoleId};
 use sqlparser::ast::{Expr, ObjectNamePart};
 
+use super::Snapshot;
 use super::dependency::{Address, Part};
 use super::object::{Kind, Object};
 use super::snapshot::{SessionCatalog, SessionTables};
-use super::{DATABASE, Snapshot};
 
 impl Snapshot {
     /// The overloads of a name.
@@ -127,7 +127,7 @@ pub(super) fn callers(catalog: &Snapshot, id: CollectionId, names: &[&str]) -> V
         user: String::new(),
         role: RoleId::OWNER,
         session_user: String::new(),
-        database: DATABASE.to_owned(),
+        database: catalog.database().name.to_string(),
         server_version: String::new(),
         process_id: 0,
         time_zone: TimeZone::of_offset(0),

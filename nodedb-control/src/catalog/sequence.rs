@@ -12,6 +12,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use nodedb_types::DatabaseId;
 use nodedb_types::limits::{SEQUENCE_RESERVED_MAX, SEQUENCE_RESERVED_MIN};
 use nodedb_types::sequence::{Owner, Position, Sequence};
 use nodedb_types::{CollectionId, DataType, RelationName, Result, SequenceId, Value};
@@ -257,7 +258,7 @@ impl Values {
 }
 
 /// A row of `sys.sequences`.
-pub fn sequence_row(s: &Sequence) -> Result<Vec<Value>> {
+pub fn sequence_row(s: &Sequence, database: DatabaseId) -> Result<Vec<Value>> {
     let mut definition = json!({
         "type": s.data_type.spelling(),
         "start": s.start,
@@ -273,6 +274,7 @@ pub fn sequence_row(s: &Sequence) -> Result<Vec<Value>> {
     });
     if let Json::Object(definition) = &mut definition {
         access::put(definition, &s.access);
+        super::database::put(definition, database);
     }
     Ok(vec![
         Value::Int8(i64::from(s.id.0)),

@@ -1,11 +1,11 @@
-//! One immutable state of the catalog, and the cell that holds the newest.
+//! One immutable state of a database's catalog.
 
+mod shared;
 mod types;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::{Deref, DerefMut};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use nodedb_query::catalog::{Catalog, Files, SequenceState, Setting, SystemTable, VirtualTable};
 use nodedb_query::denied;
@@ -15,8 +15,9 @@ use nodedb_query::routine::Routine;
 use nodedb_query::user_type::UserType;
 use nodedb_sql::name;
 use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
+use nodedb_types::database::Database;
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC, SearchPath};
-use nodedb_types::role::{OWNER, Right, Role};
+use nodedb_types::role::Role;
 use nodedb_types::schema::{Namespace, Reference, Stream, View};
 use nodedb_types::sequence::Sequence;
 use nodedb_types::{
@@ -24,8 +25,6 @@ use nodedb_types::{
     RelationName, Result, RoleId, SequenceId, SqlState, StreamId,
 };
 use sqlparser::ast;
-use tokio::sync::Notify;
-use tokio::sync::futures::Notified;
 
 use super::audit;
 use super::consumer::is_feed;
@@ -52,8 +51,12 @@ impl NodeSequence {
 
 /// The catalog as of one moment, as a session with this search path sees it. Cheap to share; changed by
 /// making another.
-#[derive(Clone, Default, Debug)]
+#[derive(Clone, Debug)]
 pub struct Snapshot {
+    /// It differs between any two catalogs of a node that are published. The plan cache compares it.
+    version: u64,
+    database: DatabaseId,
+    shared: Arc<shared::Shared>,
     objects: Arc<Objects>,
     path: Arc<SearchPath>,
     /// Who looks names up; `None`: the node itself.
@@ -62,19 +65,17 @@ pub struct Snapshot {
 
 #[derive(Clone, Default, Debug)]
 pub struct Objects {
-    /// One up with every change; the plan cache's key.
-    version: u64,
-    /// Those with a row of their own.
-    roles: BTreeMap<Arc<str>, Arc<Role>>,
-    role_names: HashMap<RoleId, Arc<str>>,
-    /// `public` and the database, where something was said of them.
-    fixed: BTreeMap<NamespaceId, Arc<Namespace>>,
+    /// Set once something was said of `public`.
+    public: Option<Arc<Namespace>>,
+    is_public_dropped: bool,
     namespaces: BTreeMap<Arc<str>, Arc<Namespace>>,
     collections: BTreeMap<RelationName, Arc<Collection>>,
     names: HashMap<CollectionId, RelationName>,
     /// Of the constraints of primary keys.
     key_names: BTreeSet<RelationName>,
     indexes: BTreeMap<RelationName, Arc<Index>>,
+    /// The names of each collection's indexes.
+    index_names: BTreeMap<CollectionId, BTreeSet<RelationName>>,
     streams: BTreeMap<String, Arc<Stream>>,
     /// Of the streams whose table has changed.
     histories: BTreeMap<StreamId, History>,
@@ -87,6 +88,19 @@ pub struct Objects {
     referring: BTreeSet<CollectionId>,
     /// Collections that got their rows beside the transaction that made them, and when that committed.
     filled: BTreeMap<CollectionId, CommitTs>,
+}
+
+impl Default for Snapshot {
+    fn default() -> Snapshot {
+        Snapshot {
+            version: 0,
+            database: DatabaseId::DEFAULT,
+            shared: Arc::default(),
+            objects: Arc::default(),
+            path: Arc::default(),
+            role: None,
+        }
+    }
 }
 
 impl Deref for Snapshot {
@@ -127,9 +141,9 @@ impl Snapshot {
     #[must_use]
     pub fn along(&self, path: &Arc<SearchPath>, role: RoleId) -> Snapshot {
         Snapshot {
-            objects: self.objects.clone(),
             path: path.clone(),
             role: Some(role),
+            ..self.clone()
         }
     }
 
@@ -209,120 +223,37 @@ impl Snapshot {
         }
     }
 
-    /// The superuser is there before anything is known of it.
-    pub fn role(&self, name: &str) -> Option<Arc<Role>> {
-        match name {
-            OWNER => Some(self.owner()),
-            _ => self.roles.get(name).cloned(),
-        }
-    }
-
-    /// The superuser that always exists.
-    pub fn owner(&self) -> Arc<Role> {
-        let known = self.roles.get(OWNER).cloned();
-        known.unwrap_or_else(|| Arc::new(Role::owner()))
-    }
-
-    pub fn role_by_id(&self, id: RoleId) -> Option<Arc<Role>> {
-        match id {
-            RoleId::OWNER => Some(self.owner()),
-            id => self.role(self.role_names.get(&id)?),
-        }
-    }
-
-    /// The roles that a role belongs to, itself among them. `inherited`: only those whose rights it has without
-    /// `SET ROLE`.
-    pub fn roles_of(&self, role: RoleId, inherited: bool) -> Vec<RoleId> {
-        let (mut all, mut at) = (vec![role], 0);
-        while let Some(id) = all.get(at) {
-            at += 1;
-            let Some(role) = self.role_by_id(*id) else {
-                continue;
-            };
-            if inherited && !role.has(Right::Inherit) {
-                continue;
-            }
-            for membership in &role.member_of {
-                if !all.contains(&membership.of) {
-                    all.push(membership.of);
-                }
-            }
-        }
-        all
-    }
-
-    /// What a role may do, by itself and by those that it belongs to. One that is gone has the rights of everybody.
-    pub fn authority(&self, id: RoleId) -> Authority {
-        let mut authority = Authority::new(id, self.roles_of(id, true));
-        if let Some(role) = self.role_by_id(id) {
-            authority.is_superuser = role.has(Right::Superuser);
-            authority.bypasses_policies = authority.is_superuser || role.has(Right::BypassRls);
-        }
-        authority
-    }
-
-    /// In the order of their names.
-    pub fn all_roles(&self) -> Vec<Arc<Role>> {
-        let mut all: Vec<Arc<Role>> = self.roles.values().cloned().collect();
-        if !self.roles.contains_key(OWNER) {
-            all.push(self.owner());
-            all.sort_by(|a, b| a.name.cmp(&b.name));
-        }
-        all
-    }
-
-    #[must_use]
-    pub fn with_role(&self, role: Arc<Role>) -> Snapshot {
-        let mut next = self.next();
-        next.role_names.insert(role.id, role.name.clone());
-        next.roles.insert(role.name.clone(), role);
-        next
-    }
-
-    #[must_use]
-    pub fn without_role(&self, name: &str) -> Snapshot {
-        let mut next = self.next();
-        if let Some(role) = next.roles.remove(name) {
-            next.role_names.remove(&role.id);
-        }
-        next
-    }
-
     pub fn has_namespace(&self, name: &str) -> bool {
-        name == PUBLIC || self.namespaces.contains_key(name)
+        name == PUBLIC && !self.is_public_dropped || self.namespaces.contains_key(name)
     }
 
     pub fn namespace(&self, name: &str) -> Option<&Arc<Namespace>> {
         self.namespaces.get(name)
     }
 
-    /// `public`.
-    pub fn public(&self) -> Arc<Namespace> {
-        let known = self.fixed.get(&NamespaceId::PUBLIC).cloned();
-        known.unwrap_or_else(|| Arc::new(Namespace::public()))
-    }
-
-    /// The database, as the schemas are kept.
-    pub fn database(&self) -> Arc<Namespace> {
-        let known = self.fixed.get(&NamespaceId::DATABASE).cloned();
-        known.unwrap_or_else(|| Arc::new(Namespace::database()))
+    /// `public`, unless it was dropped.
+    pub fn public(&self) -> Option<Arc<Namespace>> {
+        let known = || {
+            self.public
+                .clone()
+                .unwrap_or_else(|| Arc::new(Namespace::public()))
+        };
+        (!self.is_public_dropped).then(known)
     }
 
     /// A schema that has a row, or could have one.
     pub fn schema(&self, name: &str) -> Option<Arc<Namespace>> {
         match name {
-            PUBLIC => Some(self.public()),
+            PUBLIC => self.public(),
             name => self.namespaces.get(name).cloned(),
         }
     }
 
     #[must_use]
-    pub fn with_namespace(&self, namespace: Arc<Namespace>) -> Snapshot {
+    pub fn with_namespace(self, namespace: Arc<Namespace>) -> Snapshot {
         let mut next = self.next();
         match namespace.id {
-            NamespaceId::PUBLIC | NamespaceId::DATABASE => {
-                next.fixed.insert(namespace.id, namespace);
-            }
+            NamespaceId::PUBLIC => (next.public, next.is_public_dropped) = (Some(namespace), false),
             _ => {
                 next.namespaces.insert(namespace.name.clone(), namespace);
             }
@@ -331,9 +262,10 @@ impl Snapshot {
     }
 
     #[must_use]
-    pub fn without_namespace(&self, name: &str) -> Snapshot {
+    pub fn without_namespace(self, name: &str) -> Snapshot {
         let mut next = self.next();
         next.namespaces.remove(name);
+        next.is_public_dropped |= name == PUBLIC;
         next
     }
 
@@ -360,16 +292,15 @@ impl Snapshot {
         self
     }
 
-    fn next(&self) -> Snapshot {
-        let mut next = self.clone();
-        next.version += 1;
-        next
+    fn next(mut self) -> Snapshot {
+        self.version += 1;
+        self
     }
 
     #[must_use]
-    pub fn with_collection(&self, collection: Arc<Collection>) -> Snapshot {
+    pub fn with_collection(self, collection: Arc<Collection>) -> Snapshot {
         let mut next = self.next();
-        let collection = self.linked_table(collection);
+        let collection = next.linked_table(collection);
         let (id, name) = (collection.id, collection.name.clone());
         if let Some(old) = next.names.insert(id, name) {
             // It may have got another name, of its key as well.
@@ -391,7 +322,7 @@ impl Snapshot {
 
     /// Without the collection, its indexes and its streams.
     #[must_use]
-    pub fn without_collection(&self, id: CollectionId) -> Snapshot {
+    pub fn without_collection(self, id: CollectionId) -> Snapshot {
         let mut next = self.next();
         let name = next.names.remove(&id);
         if let Some(old) = name.and_then(|name| next.collections.remove(&name)) {
@@ -399,26 +330,27 @@ impl Snapshot {
         }
         next.referring.remove(&id);
         next.filled.remove(&id);
-        next.indexes.retain(|_, index| index.collection != id);
-        let gone: Vec<_> = self
+        for name in next.index_names.remove(&id).unwrap_or_default() {
+            next.indexes.remove(&name);
+        }
+        let gone: Vec<_> = next
             .streams_of(id)
             .map(|stream| stream.first_id())
             .collect();
-        for stream in self
+        let streams = next
             .streams
             .values()
-            .filter(|s| gone.contains(&s.first_id()))
-        {
+            .filter(|stream| gone.contains(&stream.first_id()));
+        for stream in streams.cloned().collect::<Vec<_>>() {
             next.histories.remove(&stream.id);
             next.streams.remove(&stream.name);
         }
         next
     }
 
-    /// A catalog that was read anew, as the successor of another. Plans for that one do not fit it.
+    /// A catalog that was read anew, as the successor of another.
     #[must_use]
     pub fn succeeding(mut self, before: &Snapshot) -> Snapshot {
-        self.version = self.version.max(before.version + 1);
         self.filled = before.filled.clone();
         self
     }
@@ -436,30 +368,50 @@ impl Snapshot {
     }
 
     #[must_use]
-    pub fn with_index(&self, index: Arc<Index>) -> Snapshot {
-        let mut next = self.next();
+    pub fn with_index(self, index: Arc<Index>) -> Snapshot {
         // It may have got another name.
-        next.indexes.retain(|_, known| known.id != index.id);
+        let is_known = self
+            .indexes_of(index.collection)
+            .any(|known| known.id == index.id);
+        let mut next = if is_known {
+            self.without_index(index.id)
+        } else {
+            self.next()
+        };
+        next.index_names
+            .entry(index.collection)
+            .or_default()
+            .insert(index.name.clone());
         next.indexes.insert(index.name.clone(), index);
         next
     }
 
     #[must_use]
-    pub fn without_index(&self, id: IndexId) -> Snapshot {
+    pub fn without_index(self, id: IndexId) -> Snapshot {
         let mut next = self.next();
-        next.indexes.retain(|_, index| index.id != id);
+        let Objects {
+            indexes,
+            index_names,
+            ..
+        } = &mut *next;
+        for (name, index) in indexes.extract_if(.., |_, index| index.id == id) {
+            index_names
+                .entry(index.collection)
+                .or_default()
+                .remove(&name);
+        }
         next
     }
 
     #[must_use]
-    pub fn with_stream(&self, stream: Arc<Stream>) -> Snapshot {
+    pub fn with_stream(self, stream: Arc<Stream>) -> Snapshot {
         let mut next = self.next();
         next.streams.insert(stream.name.clone(), stream);
         next
     }
 
     #[must_use]
-    pub fn without_stream(&self, name: &str) -> Snapshot {
+    pub fn without_stream(self, name: &str) -> Snapshot {
         let mut next = self.next();
         if let Some(stream) = next.streams.remove(name) {
             next.histories.remove(&stream.id);
@@ -480,16 +432,18 @@ impl Snapshot {
 
     /// With a new sequence, or another definition of one.
     #[must_use]
-    pub fn with_sequence(&self, sequence: NodeSequence) -> Snapshot {
+    pub fn with_sequence(self, sequence: NodeSequence) -> Snapshot {
         let mut next = self.next();
         let (id, name) = (sequence.definition.id, &sequence.definition.name);
-        next.sequence_names.insert(id, name.clone());
+        if let Some(old) = next.sequence_names.insert(id, name.clone()) {
+            next.sequences.remove(&old);
+        }
         next.sequences.insert(name.clone(), sequence);
         next
     }
 
     #[must_use]
-    pub fn without_sequence(&self, id: SequenceId) -> Snapshot {
+    pub fn without_sequence(self, id: SequenceId) -> Snapshot {
         let mut next = self.next();
         if let Some(name) = next.sequence_names.remove(&id) {
             next.sequences.remove(&name);
@@ -497,17 +451,12 @@ impl Snapshot {
         next
     }
 
-    /// The database that this catalog describes.
-    pub fn database_id(&self) -> DatabaseId {
-        DatabaseId::DEFAULT
-    }
-
     /// With a new object, or another definition of one.
     #[must_use]
-    pub fn with_object(&self, object: Object) -> Snapshot {
+    pub fn with_object(self, object: Object) -> Snapshot {
         let mut next = self.next();
         let (kind, name) = (object.header().kind, object.header().name.clone());
-        let object = self.linked_object(&object).unwrap_or(object);
+        let object = next.linked_object(&object).unwrap_or(object);
         next.by_kind
             .entry(kind)
             .or_default()
@@ -519,7 +468,7 @@ impl Snapshot {
     }
 
     #[must_use]
-    pub fn without_object(&self, object: &Object) -> Snapshot {
+    pub fn without_object(self, object: &Object) -> Snapshot {
         let mut next = self.next();
         if let Some(of_kind) = next.by_kind.get_mut(&object.header().kind) {
             of_kind.remove(object.header().name);
@@ -575,7 +524,7 @@ impl Snapshot {
         })
     }
 
-    pub fn all_sequences(&self) -> impl Iterator<Item = &NodeSequence> {
+    pub fn all_sequences(&self) -> impl Iterator<Item = &NodeSequence> + Clone {
         self.sequences.values()
     }
 
@@ -635,10 +584,20 @@ impl Snapshot {
         self.indexes.get(name)
     }
 
+    /// The table of an index, which may be that of its primary key.
+    pub fn table_of_index(&self, name: &RelationName) -> Option<&Arc<Collection>> {
+        match self.index(name) {
+            Some(index) => self.collection_by_id(index.collection),
+            None if self.key_names.contains(name) => self.all_collections().find(|table| {
+                table.has_primary_key() && table.name.beside(table.key_name()) == *name
+            }),
+            None => None,
+        }
+    }
+
     pub fn indexes_of(&self, collection: CollectionId) -> impl Iterator<Item = &Arc<Index>> {
-        self.indexes
-            .values()
-            .filter(move |index| index.collection == collection)
+        let names = self.index_names.get(&collection).into_iter().flatten();
+        names.filter_map(|name| self.indexes.get(name))
     }
 
     /// The same, oldest first. Copies are made in this order, because a text search uses the oldest index that fits.
@@ -699,42 +658,6 @@ impl Snapshot {
     }
 }
 
-/// The newest snapshot.
-#[derive(Default, Debug)]
-pub struct Published {
-    newest: RwLock<Arc<Snapshot>>,
-    version: AtomicU64,
-    changed: Notify,
-}
-
-impl Published {
-    pub fn load(&self) -> Arc<Snapshot> {
-        let newest = self.newest.read().unwrap_or_else(PoisonError::into_inner);
-        newest.clone()
-    }
-
-    /// The newest snapshot's version, without taking it.
-    pub fn version(&self) -> u64 {
-        self.version.load(Ordering::Acquire)
-    }
-
-    /// Completes with the first change after this call.
-    pub fn changed(&self) -> Notified<'_> {
-        self.changed.notified()
-    }
-
-    /// Replaces the newest snapshot by what `next` makes of it.
-    pub fn change(&self, next: impl FnOnce(&Snapshot) -> Snapshot) {
-        let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
-        let snapshot = next(&newest);
-        let version = snapshot.version;
-        *newest = Arc::new(snapshot);
-        self.version.store(version, Ordering::Release);
-        drop(newest);
-        self.changed.notify_waiters();
-    }
-}
-
 /// The tables of `pg_catalog` that show the node's sessions.
 pub trait SessionTables: Send + Sync {
     fn table(self: Arc<Self>, name: &str, reader: &SessionCatalog)
@@ -787,8 +710,12 @@ impl Catalog for SessionCatalog {
             .map(|schema| schema.access.clone())
     }
 
-    fn database_access(&self) -> Access {
-        self.snapshot.database().access.clone()
+    fn database(&self) -> Arc<Database> {
+        self.snapshot.database()
+    }
+
+    fn databases(&self) -> Vec<Arc<Database>> {
+        self.snapshot.all_databases().cloned().collect()
     }
 
     fn has_relation(&self, name: &RelationName) -> bool {

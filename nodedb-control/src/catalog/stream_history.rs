@@ -19,10 +19,11 @@ use std::sync::Arc;
 use nodedb_bridge::clock::Clock;
 use nodedb_bridge::port::TableEvent;
 use nodedb_query::user_type::UserType;
+use nodedb_types::DatabaseId;
 use nodedb_types::limits::{STREAM_HISTORY_COLUMNS_MAX, STREAM_TABLE_EVENTS_MAX};
 use nodedb_types::name::RelationName;
 use nodedb_types::schema::Stream;
-use nodedb_types::{Collection, CommitTs, DataType, DatabaseId, Result, StreamId, Value};
+use nodedb_types::{Collection, CommitTs, DataType, Result, StreamId, Value};
 use serde_json::{Value as Json, json};
 use tokio::sync::watch;
 
@@ -98,7 +99,10 @@ pub(crate) fn row(pending: &PendingEvent) -> Result<Vec<Value>> {
         key(pending.stream.id, pending.number),
         Value::Text(pending.event.name().to_owned()),
     ];
-    row.extend(system::collection_row(&pending.before)?);
+    row.extend(system::collection_row(
+        &pending.before,
+        DatabaseId::DEFAULT,
+    )?);
     if let (Some(definition), [_, ..]) = (row.last_mut(), &pending.types[..]) {
         let mut all = match system::json_of(definition)? {
             columns @ Json::Array(_) => json!({ "columns": columns }),

@@ -10,7 +10,7 @@
 //! | 6 | sys.sequences | id | name, definition as jsonb ([`super::sequence`]) |
 //! | 7 | sys.sequence_values | as the definition names it | position that no value given so far is behind |
 //! | 8 | sys.objects | id | name, source, definition as jsonb ([`super::object`]) |
-//! | 9 | sys.schemas | id | name, definition as jsonb ([`super::namespace`]) |
+//! | 9 | sys.schemas | id | name, definition as jsonb ([`super::namespace`], [`super::database`]) |
 //! | 10 | sys.roles | name | id, definition as jsonb ([`super::role`]) |
 //! | 11 | sys.audit | number | who has changed what, and the hash that chains the rows ([`super::audit`]) |
 //! | 12 | sys.stream_history | stream and number | event, and the table's row of sys.collections before it ([`super::stream_history`]) |
@@ -27,6 +27,8 @@
 
 use std::sync::Arc;
 
+use nodedb_types::DatabaseId;
+use nodedb_types::datatype::CatalogType;
 use nodedb_types::schema::{
     Check, ColumnOrder, Identity, IndexState, Reference, ReferenceAction, ReferenceTiming, Stream,
     Unique,
@@ -70,6 +72,7 @@ pub fn part_key(of: CollectionId, number: u32) -> Value {
 
 fn table(id: CollectionId, name: &str, columns: &[(&str, DataType, bool)]) -> Arc<Collection> {
     Arc::new(Collection {
+        properties: Default::default(),
         id,
         name: name.into(),
         engine: Engine::DocumentStrict,
@@ -261,8 +264,10 @@ pub fn collection(id: CollectionId) -> Arc<Collection> {
 /// How the columns' jsonb spells [`Identity`].
 const ALWAYS: &str = "always";
 const BY_DEFAULT: &str = "by default";
+/// Marks a check that older rows may violate.
+const NOT_VALID: &str = "not valid";
 
-pub fn collection_row(c: &Collection) -> Result<Vec<Value>> {
+pub fn collection_row(c: &Collection, database: DatabaseId) -> Result<Vec<Value>> {
     let columns: Vec<Json> = c
         .columns
         .iter()
@@ -284,6 +289,9 @@ pub fn collection_row(c: &Collection) -> Result<Vec<Value>> {
             if let Some(domain) = column.domain {
                 json["domain"] = json!(domain.0);
             }
+            if let Some(shown) = column.shown_as {
+                json["shown_as"] = json!(shown.oid());
+            }
             if column.is_generated {
                 json["generated"] = json!(true);
             }
@@ -295,7 +303,10 @@ pub fn collection_row(c: &Collection) -> Result<Vec<Value>> {
         .collect();
     let checks = c.checks.iter();
     let checks: Vec<Json> = checks
-        .map(|check| json!([check.name, check.condition]))
+        .map(|check| match check.is_valid {
+            true => json!([check.name, check.condition]),
+            false => json!([check.name, check.condition, NOT_VALID]),
+        })
         .collect();
     let mut rest = serde_json::Map::new();
     if !checks.is_empty() {
@@ -315,6 +326,8 @@ pub fn collection_row(c: &Collection) -> Result<Vec<Value>> {
         rest.insert("comments".to_owned(), comment::json(&c.comments));
     }
     access::put(&mut rest, &c.access);
+    super::database::put(&mut rest, database);
+    super::properties::put_of_table(&mut rest, &c.properties);
     access::put_policies(&mut rest, &c.policies);
     super::trigger::put(&mut rest, &c.triggers);
     if let Some(view) = &c.materialized {
@@ -358,6 +371,7 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
     let definition = json_of(columns)?;
     let access = access::member(&definition).ok_or_else(bad)?;
     let policies = access::policies(&definition).ok_or_else(bad)?;
+    let properties = super::properties::of_table(&definition).ok_or_else(bad)?;
     let view = definition.get("materialized");
     let view = view.map(|view| super::materialized::read(view).ok_or_else(bad));
     let materialized = view.transpose()?;
@@ -400,7 +414,8 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
     let checks = checks
         .iter()
         .map(|check| match check.as_array().map(Vec::as_slice) {
-            Some([Json::String(name), Json::String(condition)]) => Ok(Check {
+            Some([Json::String(name), Json::String(condition), marks @ ..]) => Ok(Check {
+                is_valid: marks.is_empty(),
                 name: name.clone(),
                 condition: condition.clone(),
             }),
@@ -418,6 +433,9 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
                     .get("domain")
                     .and_then(Json::as_u64)
                     .map(|id| CollectionId(id as u32)),
+                shown_as: column["shown_as"]
+                    .as_u64()
+                    .and_then(|oid| CatalogType::from_oid(oid as u32)),
                 not_null: column
                     .get("not_null")
                     .and_then(Json::as_bool)
@@ -456,6 +474,7 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
         checks,
         references,
         comments,
+        properties,
     };
     // Earlier versions kept the option when its column was changed.
     super::key_value::drop_void_ttl(&mut collection);
@@ -478,12 +497,21 @@ fn reference_json(reference: &Reference) -> Json {
         on_delete,
         on_update,
         timing,
+        is_valid,
+        is_match_full,
+        set_columns,
     } = reference;
     let actions = (on_delete.name(), on_update.name());
     let mut json = json!([name, columns, to.0, to_columns, actions.0, actions.1]);
-    let is_deferred = *timing == ReferenceTiming::Deferred;
-    if let (Json::Array(fields), false) = (&mut json, *timing == ReferenceTiming::Always) {
-        fields.push(json!(is_deferred));
+    let Json::Array(fields) = &mut json else {
+        unreachable!("it is written as a list");
+    };
+    if *timing != ReferenceTiming::Always {
+        fields.push(json!(*timing == ReferenceTiming::Deferred));
+    }
+    if !is_valid || *is_match_full || !set_columns.is_empty() {
+        fields
+            .push(json!({"not_valid": !is_valid, "match_full": is_match_full, "set": set_columns}));
     }
     json
 }
@@ -501,6 +529,10 @@ fn read_reference(json: &Json) -> Option<Reference> {
     else {
         return None;
     };
+    let (timing, more) = match timing {
+        [timing @ .., more @ Json::Object(_)] => (timing, more),
+        timing => (timing, &Json::Null),
+    };
     let action = |json: &Json| {
         let name = json.as_str()?;
         let mut all = ReferenceAction::ALL.into_iter();
@@ -513,6 +545,11 @@ fn read_reference(json: &Json) -> Option<Reference> {
         to_columns: positions(to_columns.as_array()?)?,
         on_delete: action(on_delete)?,
         on_update: action(on_update)?,
+        is_valid: more["not_valid"] != true,
+        is_match_full: more["match_full"] == true,
+        set_columns: more["set"]
+            .as_array()
+            .map_or(Some(Vec::new()), |columns| positions(columns))?,
         timing: match timing {
             [] => ReferenceTiming::Always,
             [Json::Bool(false)] => ReferenceTiming::Immediate,
@@ -552,6 +589,9 @@ fn index_definition(i: &Index) -> Json {
     if let Some(unique) = i.unique {
         all.insert("entries".to_owned(), json!(unique.entries.0));
         all.insert("constraint".to_owned(), json!(unique.is_constraint));
+        if unique.nulls_are_equal {
+            all.insert("nulls_equal".to_owned(), json!(true));
+        }
         if let Some(guard) = unique.guard {
             all.insert("guard".to_owned(), json!(guard));
         }
@@ -565,6 +605,7 @@ fn index_definition(i: &Index) -> Json {
     if !i.comments.is_empty() {
         all.insert("comments".to_owned(), comment::json(&i.comments));
     }
+    super::properties::put_of_index(&mut all, &i.properties);
     let columns = index_columns(i);
     if all.is_empty() {
         return columns;
@@ -596,6 +637,7 @@ pub fn read_index(row: &[Value]) -> Result<Index> {
     let unique = unique.map(|entries| Unique {
         entries: CollectionId(entries as u32),
         is_constraint: columns.get("constraint") == Some(&Json::Bool(true)),
+        nulls_are_equal: columns["nulls_equal"] == true,
         guard: columns
             .get("guard")
             .and_then(Json::as_u64)
@@ -608,6 +650,7 @@ pub fn read_index(row: &[Value]) -> Result<Index> {
         None => Vec::new(),
     };
     let comments = comment::member(&columns).ok_or_else(bad)?;
+    let properties = super::properties::of_index(&columns).ok_or_else(bad)?;
     let columns = columns.get("columns").unwrap_or(&columns).as_array();
     let columns = columns.ok_or_else(bad)?.iter();
     let columns = columns.map(|column| read_index_column(column).ok_or_else(bad));
@@ -640,6 +683,7 @@ pub fn read_index(row: &[Value]) -> Result<Index> {
         condition,
         included,
         comments,
+        properties,
     })
 }
 
@@ -733,6 +777,7 @@ mod tests {
     #[test]
     fn rows_give_back_what_they_were_made_of() {
         let column = |name: &str, data_type, not_null| Column {
+            shown_as: None,
             name: name.into(),
             data_type,
             not_null,
@@ -743,10 +788,12 @@ mod tests {
             domain: not_null.then_some(CollectionId(7)),
         };
         let collection = Collection {
+            properties: Default::default(),
             id: CollectionId(1024),
             name: "packages".into(),
             engine: Engine::DocumentStrict,
             checks: vec![Check {
+                is_valid: true,
                 name: "positive".into(),
                 condition: "id > 0".into(),
             }],
@@ -768,7 +815,7 @@ mod tests {
             comments: Default::default(),
             key: vec![0],
         };
-        let row = collection_row(&collection).expect("a row");
+        let row = collection_row(&collection, DatabaseId::DEFAULT).expect("a row");
         assert_eq!(read_collection(&row).expect("reads"), collection);
         let described: Comments = [
             (Described::Object, "it's"),
@@ -786,6 +833,9 @@ mod tests {
             key_name: Some("k".into()),
             added: Some([0, 15, 255].into()),
             references: vec![Reference {
+                is_match_full: false,
+                is_valid: true,
+                set_columns: Vec::new(),
                 name: "r".into(),
                 columns: vec![0],
                 to: CollectionId(1030),
@@ -796,9 +846,10 @@ mod tests {
             }],
             ..collection.clone()
         };
-        let row = collection_row(&several).expect("a row");
+        let row = collection_row(&several, DatabaseId::DEFAULT).expect("a row");
         assert_eq!(read_collection(&row).expect("reads"), several);
         let index = Index {
+            properties: Default::default(),
             id: IndexId(7),
             name: "i".into(),
             collection: collection.id,
@@ -817,6 +868,7 @@ mod tests {
         assert_eq!(read_index(&row).expect("reads"), index);
         let unique = Index {
             unique: Some(Unique {
+                nulls_are_equal: false,
                 entries: CollectionId(1031),
                 is_constraint: true,
                 guard: Some(4),

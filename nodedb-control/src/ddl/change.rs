@@ -14,7 +14,9 @@ use std::sync::Arc;
 use nodedb_bridge::plan::{RowWrite, SchemaStep};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
+use nodedb_query::catalog::SessionInfo;
 use nodedb_query::user_type::Body;
+use nodedb_types::DatabaseId;
 use nodedb_types::schema::{IndexState, Reference};
 use nodedb_types::{
     Collection, CollectionId, CommitTs, Failure, Index, IndexId, RelationName, Result, SqlState,
@@ -27,6 +29,7 @@ use super::object::view::{self, Altering};
 use super::stop::Stop;
 use super::table::readers::Readers;
 use super::{cascade, namespace, sequence};
+use crate::catalog::database;
 use crate::catalog::dependency::{Address, Part};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, key_value, system, type_use};
@@ -112,6 +115,35 @@ impl DdlContext {
         &self.caller.worker
     }
 
+    pub(crate) fn database(&self) -> DatabaseId {
+        self.worker().database()
+    }
+
+    /// The key of a row of `sys.schemas` or `sys.objects` in this database.
+    pub(super) fn row_key(&self, id: u32) -> Value {
+        database::key(self.database(), id)
+    }
+
+    /// The key of a row of `sys.names` in this database.
+    pub(super) fn name_key(&self, name: &str) -> Value {
+        Value::Text(database::name_key(self.database(), name))
+    }
+
+    /// The same statement, with other rights or another search path.
+    pub(super) fn with_info(&self, change: impl FnOnce(&mut SessionInfo)) -> DdlContext {
+        let (mut caller, command) = (self.caller.clone(), self.command.clone());
+        change(Arc::make_mut(&mut caller.info));
+        DdlContext { caller, command }
+    }
+
+    /// Stores another definition of an index whose table is locked.
+    pub(super) async fn replace_index(&self, index: Index) -> Result<()> {
+        let row = store::row_replace(system::INDEXES, &system::index_row(&index)?)?;
+        self.write(system::INDEXES, vec![row]).await?;
+        self.note(Change::ChangeIndex(Arc::new(index)));
+        Ok(())
+    }
+
     pub fn catalog(&self) -> Arc<Snapshot> {
         let info = &self.caller.info;
         Arc::new(self.command.open.catalog().along(&info.path, info.role))
@@ -178,7 +210,7 @@ impl DdlContext {
         }
         let rows = names.iter().map(|name| {
             // Its id is not needed to tell names apart.
-            let values = [Value::Text(name.spelling()), Value::Int8(0)];
+            let values = [self.name_key(&name.spelling()), Value::Int8(0)];
             store::row_write(system::NAMES, &values)
         });
         let rows = rows.collect::<Result<Vec<_>>>()?;
@@ -254,8 +286,8 @@ impl DdlContext {
 
     pub(super) async fn unname(&self, names: Vec<RelationName>) -> Result<()> {
         for name in names {
-            let name = Value::Text(name.spelling());
-            self.delete(system::NAMES, name).await?;
+            self.delete(system::NAMES, self.name_key(&name.spelling()))
+                .await?;
         }
         Ok(())
     }
@@ -304,7 +336,7 @@ pub async fn create_collection(
     let collection = Arc::new(collection);
     ddl.note(Change::MakeCollection(collection.clone()));
     everywhere(worker, &SchemaStep::CreateCollection(collection.clone())).await?;
-    let row = system::collection_row(&collection)?;
+    let row = system::collection_row(&collection, ddl.database())?;
     let row = store::row_write(system::COLLECTIONS, &row)?;
     ddl.write(system::COLLECTIONS, vec![row]).await?;
     for mut index in indexes {
@@ -391,7 +423,7 @@ pub async fn create_index(
         let failure = duplicate(SqlState::DuplicateTable, "relation", &index.name);
         return exists(failure, if_not_exists);
     }
-    if index.unique.is_some() {
+    if index.is_enforcing() {
         let alone = ddl.lock_exclusive(index.collection, stop).await?;
         alone.ok_or_else(dropped)?;
     } else {
@@ -439,8 +471,13 @@ fn index_job(caller: &StatementContext, index: &Index) -> Arc<Job> {
     let node = &caller.worker.node;
     let name = index.name.to_string();
     let (now, cores) = (node.clock.now(), node.facts.cores);
-    node.jobs
-        .start("create index", name, now, caller.info.role, cores)
+    node.jobs.start(
+        "create index",
+        name,
+        now,
+        (caller.info.role, caller.worker.database()),
+        cores,
+    )
 }
 
 /// Gives the index an id and builds it; what a failed build leaves behind goes with the transaction.
@@ -538,7 +575,7 @@ pub async fn drop_index(
         }
         return missing(SqlState::UndefinedObject, "index", name, if_exists);
     };
-    if index.unique.is_some_and(|unique| unique.is_constraint) {
+    if index.is_constraint() {
         let of = now.collection_by_id(index.collection);
         let table = of.map_or("", |collection| &collection.name);
         return Err(Failure::new(
@@ -552,7 +589,7 @@ pub async fn drop_index(
         )));
     }
     // Open transactions write the entries of a unique one, and hidden columns.
-    let held = match index.unique.is_some() || computed::uses(&now, &index) {
+    let held = match index.is_enforcing() || computed::uses(&now, &index) {
         true => ddl.lock_exclusive(index.collection, stop).await.map(drop),
         false => ddl.hold(index.collection, stop).await,
     };
@@ -599,17 +636,29 @@ pub(super) async fn remove_index(
             ),
         ));
     }
-    let id = Value::Int8(i64::from(index.id.0));
-    if ddl.delete(system::INDEXES, id).await? == 0 {
+    if !delete_index(ddl, index).await? {
         return missing(SqlState::UndefinedObject, "index", name, true);
     }
     ddl.unname(vec![name.clone()]).await?;
+    computed::forget(ddl, index).await?;
+    super::table::property::follow_index(ddl, index, None).await?;
+    Ok(Outcome::Done)
+}
+
+/// Deletes an index and its entries, but keeps its name and its hidden columns. False if it has gone meanwhile.
+pub(super) async fn delete_index(ddl: &DdlContext, index: &Index) -> Result<bool> {
+    if ddl
+        .delete(system::INDEXES, Value::Int8(i64::from(index.id.0)))
+        .await?
+        == 0
+    {
+        return Ok(false);
+    }
     ddl.note(Change::DropIndex(index.id));
     if let Some(unique) = index.unique {
         ddl.note(Change::DropHidden(unique.entries));
     }
-    computed::forget(ddl, index).await?;
-    Ok(Outcome::Done)
+    Ok(true)
 }
 
 /// Foreign keys that refer to the columns of a unique index, and to no primary key.

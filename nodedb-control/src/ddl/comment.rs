@@ -14,9 +14,7 @@ use super::change::{DdlContext, Outcome};
 use super::object::{routine, user_type, view};
 use super::stop::Stop;
 use super::{locks, namespace, sequence};
-use crate::catalog::pending::Change;
-use crate::catalog::{Snapshot, system};
-use crate::persist::store;
+use crate::catalog::Snapshot;
 
 pub(super) fn set(comments: &mut Comments, what: Described, text: Option<String>) {
     match text {
@@ -108,6 +106,13 @@ pub async fn comment(ddl: &DdlContext, comment: Comment, stop: &mut Stop) -> Res
             super::object::extension::describe(ddl, &fold(name)?, text, stop).await?;
         }
         Subject::Schema(name) => namespace::describe(ddl, &fold(name)?, text, stop).await?,
+        Subject::Database(name) => {
+            let describe = |database: &mut nodedb_types::database::Database| {
+                database.comment.clone_from(&text);
+                ddl.owns(&database.access, "database", &database.name)
+            };
+            super::database::redefine(ddl, &fold(name)?, describe, stop).await?;
+        }
         Subject::Sequence(name) => {
             sequence::describe(ddl, &relation(name)?, text, stop).await?;
         }
@@ -130,6 +135,7 @@ fn check_may(ddl: &DdlContext, catalog: &Snapshot, subject: &Subject) -> Result<
         | Subject::Domain(_)
         | Subject::Extension(_)
         | Subject::Schema(_)
+        | Subject::Database(_)
         | Subject::Routine(_)
         | Subject::Trigger { .. } => {
             return Ok(());
@@ -232,10 +238,7 @@ async fn of_index(
     ddl.may_drop(name)?;
     let mut changed = Index::clone(index);
     set(&mut changed.comments, what, text);
-    let row = store::row_replace(system::INDEXES, &system::index_row(&changed)?)?;
-    ddl.write(system::INDEXES, vec![row]).await?;
-    ddl.note(Change::ChangeIndex(Arc::new(changed)));
-    Ok(())
+    ddl.replace_index(changed).await
 }
 
 async fn constraint(
@@ -260,7 +263,7 @@ async fn constraint(
     }
     let catalog = ddl.catalog();
     let mut unique = catalog.indexes_of(collection.id);
-    let is_meant = |i: &Arc<Index>| *i.name == *name && i.unique.is_some_and(|u| u.is_constraint);
+    let is_meant = |i: &Arc<Index>| *i.name == *name && i.is_constraint();
     match unique.any(is_meant) {
         true => of_index(ddl, &table.beside(name), Described::Key, text).await,
         false => Err(undefined(

@@ -4,7 +4,7 @@ use nodedb_query::array::{is_array, not_an_array};
 use nodedb_query::user_type::UserType;
 use nodedb_sql::name;
 use nodedb_sql::statement::schema::{DropKind, DropStatement};
-use nodedb_types::name::PUBLIC;
+
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast::ObjectName;
 
@@ -191,10 +191,8 @@ async fn schema(
     let (None, name) = name::relation(name)? else {
         return Err(Failure::unsupported("a schema in another database"));
     };
-    if name == PUBLIC {
-        return Err(Failure::unsupported("dropping the schema \"public\""));
-    }
-    if let Some(namespace) = ddl.catalog().namespace(&name) {
+
+    if let Some(namespace) = ddl.catalog().schema(&name) {
         ddl.owns(&namespace.access, "schema", &name)?;
     }
     match namespace::lock(ddl, &name, stop).await? {

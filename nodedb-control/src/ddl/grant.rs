@@ -11,13 +11,14 @@ use nodedb_types::access::{
 };
 use nodedb_types::role::{DefaultGrant, Membership, Right, Role};
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
+use nodedb_types::{DatabaseId, NamespaceId};
 use sqlparser::ast::Ident;
 
 use super::change::{DdlContext, Outcome};
 use super::object::{routine, user_type, view};
 use super::stop::Stop;
 use super::{comment, namespace, owner, role, sequence};
-use crate::catalog::DATABASE;
+
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::grant::{GrantStatement, Objects, Passing, Wanted, privileges};
 
@@ -31,7 +32,7 @@ pub(super) enum Object {
     Sequence(RelationName),
     Routine(Arc<Routine>),
     Schema(String),
-    Database,
+    Database(String),
 }
 
 impl Object {
@@ -41,7 +42,7 @@ impl Object {
             Object::Sequence(_) => ObjectKind::Sequence,
             Object::Routine(_) => ObjectKind::Routine,
             Object::Schema(_) => ObjectKind::Schema,
-            Object::Database => ObjectKind::Database,
+            Object::Database(_) => ObjectKind::Database,
         }
     }
 
@@ -54,7 +55,7 @@ impl Object {
             Object::Sequence(name) => ("sequence", name),
             Object::Routine(routine) => (routine.kind.name(), &routine.name),
             Object::Schema(name) => ("schema", name),
-            Object::Database => ("database", DATABASE),
+            Object::Database(name) => ("database", name),
         }
     }
 }
@@ -116,7 +117,8 @@ impl DdlContext {
                 false => Err(Failure::new(
                     SqlState::InsufficientPrivilege,
                     format!(
-                        "permission denied to create temporary tables in database \"{DATABASE}\""
+                        "permission denied to create temporary tables in database \"{}\"",
+                        catalog.database().name
                     ),
                 )),
             };
@@ -143,8 +145,7 @@ impl DdlContext {
             grant.kind == kind && (grant.schema.is_none() || grant.schema == schema)
         };
         let grants: Vec<Grant> = role
-            .defaults
-            .iter()
+            .defaults_in(self.database())
             .filter(is_for)
             .map(|grant| Grant {
                 part: Part::Whole,
@@ -156,7 +157,9 @@ impl DdlContext {
             .collect();
         if !grants.is_empty() {
             let mut whole = access.whole(kind);
-            whole.retain(|grant| grant.to != RoleId::PUBLIC || !role.withholds(kind));
+            whole.retain(|grant| {
+                grant.to != RoleId::PUBLIC || !role.withholds(self.database(), kind)
+            });
             whole.extend(grants);
             merge(&mut whole);
             access.whole = Some(whole);
@@ -282,8 +285,9 @@ pub(super) async fn change<T>(
         Object::Schema(name) => {
             namespace::redefine(ddl, name, |schema| change(&mut schema.access), stop).await
         }
-        Object::Database => {
-            namespace::redefine(ddl, "", |database| change(&mut database.access), stop).await
+        Object::Database(name) => {
+            super::database::redefine(ddl, name, |database| change(&mut database.access), stop)
+                .await
         }
     }
 }
@@ -296,7 +300,7 @@ pub(super) fn access_of(catalog: &crate::catalog::Snapshot, object: &Object) -> 
         Object::Sequence(name) => catalog.sequence(name)?.definition.access.clone(),
         Object::Routine(routine) => catalog.routine(&routine.key())?.access.clone(),
         Object::Schema(name) => catalog.schema(name)?.access.clone(),
-        Object::Database => catalog.database().access.clone(),
+        Object::Database(name) => catalog.database_named(name).ok()?.access.clone(),
     })
 }
 
@@ -318,13 +322,7 @@ pub(super) fn schema(name: &Ident) -> Result<Object> {
 }
 
 pub(super) fn database(name: &Ident) -> Result<Object> {
-    match fold(name)? {
-        name if name == DATABASE => Ok(Object::Database),
-        name => {
-            let message = format!("database \"{name}\" does not exist");
-            Err(Failure::new(SqlState::InvalidCatalogName, message))
-        }
-    }
+    Ok(Object::Database(fold(name)?))
 }
 
 /// Everything of a kind that lies in schemas.
@@ -769,7 +767,14 @@ async fn defaults(
         let mut changed = maker.clone();
         for schema in &places {
             for to in &to {
-                change_default(&mut changed.defaults, *schema, kind, *to, whole, passing);
+                change_default(
+                    &mut changed.defaults,
+                    (ddl.database(), *schema),
+                    kind,
+                    *to,
+                    whole,
+                    passing,
+                );
             }
         }
         if changed != maker {
@@ -785,14 +790,17 @@ fn gone() -> Failure {
 
 fn change_default(
     all: &mut Vec<DefaultGrant>,
-    schema: Option<nodedb_types::NamespaceId>,
+    (database, schema): (DatabaseId, Option<NamespaceId>),
     kind: ObjectKind,
     to: RoleId,
     what: Privileges,
     passing: &Passing,
 ) {
-    let is_same = |grant: &DefaultGrant| (grant.schema, grant.kind, grant.to) == (schema, kind, to);
+    let is_same = |grant: &DefaultGrant| {
+        (grant.database, grant.schema, grant.kind, grant.to) == (database, schema, kind, to)
+    };
     let mut grant = DefaultGrant {
+        database,
         schema,
         kind,
         to,

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
+use nodedb_types::DatabaseId;
 use nodedb_types::{CollectionId, NamespaceId, RelationName, Result, RoleId, SequenceId, SqlState};
 
 use super::change::DdlContext;
@@ -16,12 +17,14 @@ use crate::catalog::object::Kind;
 use crate::transaction::locks::table;
 
 /// Ids from here on are no collections'.
-const DEFINITIONS: u32 = 1 << 30;
+const DEFINITIONS: u32 = table::OF_DEFINITIONS;
 const SEQUENCES: u32 = DEFINITIONS | 1 << 28;
 const SCHEMAS: u32 = DEFINITIONS | 2 << 28;
 const ROUTINE_NAMES: u32 = DEFINITIONS | 3 << 28;
 const ROLES: u32 = 2 << 30;
 const EXISTING_ROLES: u32 = ROLES | 1 << 28;
+const DATABASES: u32 = ROLES | 2 << 28;
+const DATABASE_SESSIONS: u32 = ROLES | 3 << 28;
 const ID_MASK: u32 = (1 << 28) - 1;
 
 /// The definition of a collection or a view.
@@ -45,6 +48,16 @@ pub(super) fn routine_name(name: &RelationName) -> CollectionId {
 
 pub(super) fn role(id: RoleId) -> CollectionId {
     CollectionId(ROLES | id.0 & ID_MASK)
+}
+
+/// The definition of a database.
+pub(super) fn database(id: DatabaseId) -> CollectionId {
+    CollectionId(DATABASES | id.0 & ID_MASK)
+}
+
+/// While a transaction holds this lock, no client can connect to the database.
+pub(crate) fn sessions_of(id: DatabaseId) -> CollectionId {
+    CollectionId(DATABASE_SESSIONS | id.0 & ID_MASK)
 }
 
 impl DdlContext {

@@ -6,18 +6,22 @@
 use std::sync::Arc;
 
 use nodedb_query::denied;
+use nodedb_types::RoleId;
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::comment::{Comments, Described};
 use nodedb_types::name::PUBLIC;
+use nodedb_types::role::DefaultGrant;
 use nodedb_types::schema::Namespace;
-use nodedb_types::{CollectionId, Failure, NamespaceId, RelationName, Result, SqlState, Value};
+use nodedb_types::{CollectionId, Failure, NamespaceId, RelationName, Result, SqlState};
 
 use super::change::{DdlContext, Outcome, duplicate, exists};
 use super::stop::Stop;
+use super::{cascade, role};
 use super::{comment, locks};
+use crate::catalog::dependency::contents;
 use crate::catalog::namespace::row;
 use crate::catalog::pending::Change;
-use crate::catalog::{DATABASE, system};
+use crate::catalog::system;
 use crate::persist::{boot, store};
 use crate::transaction::locks::table;
 
@@ -28,7 +32,7 @@ fn lock_id(namespace: &Namespace) -> CollectionId {
 
 /// Keeps a schema until the transaction ends, which makes something in it.
 pub(super) async fn share(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Result<()> {
-    let Some(namespace) = ddl.catalog().namespace(name).cloned() else {
+    let Some(namespace) = ddl.catalog().schema(name) else {
         // That of a session's temporary tables stays for as long as the session.
         return Ok(());
     };
@@ -49,6 +53,35 @@ fn undefined(name: &str) -> Failure {
     )
 }
 
+fn check_name(name: &str) -> Result<()> {
+    if name.starts_with("pg_") || ["information_schema", "sys"].contains(&name) {
+        let message = format!("unacceptable schema name \"{name}\"");
+        return Err(Failure::new(SqlState::ReservedName, message)
+            .with_detail("The prefix \"pg_\" is reserved for system schemas."));
+    }
+    Ok(())
+}
+
+/// Writes the row of a schema. `public` has none before something of it is changed.
+pub(super) async fn write(ddl: &DdlContext, schema: &Namespace) -> Result<()> {
+    let values = row(schema, ddl.database())?;
+    if ddl
+        .write(
+            system::NAMESPACES,
+            vec![store::row_replace(system::NAMESPACES, &values)?],
+        )
+        .await?
+        == 0
+    {
+        ddl.write(
+            system::NAMESPACES,
+            vec![store::row_write(system::NAMESPACES, &values)?],
+        )
+        .await?;
+    }
+    Ok(())
+}
+
 pub async fn create(
     ddl: &DdlContext,
     name: String,
@@ -59,13 +92,9 @@ pub async fn create(
     let database = ddl.catalog().database();
     let may = database.access.allows(ObjectKind::Database, &ddl.who());
     if !may.has(Privilege::Create) {
-        return Err(denied("database", DATABASE));
+        return Err(denied("database", &ddl.catalog().database().name));
     }
-    if name.starts_with("pg_") || ["information_schema", "sys"].contains(&&*name) {
-        let message = format!("unacceptable schema name \"{name}\"");
-        return Err(Failure::new(SqlState::ReservedName, message)
-            .with_detail("The prefix \"pg_\" is reserved for system schemas."));
-    }
+    check_name(&name)?;
     if ddl.catalog().has_namespace(&name) {
         return exists(taken(), if_not_exists);
     }
@@ -78,7 +107,10 @@ pub async fn create(
         named => named?,
     }
     let lock = stop.unless(ddl.worker().node.changes.lock()).await?;
-    let id = boot::next_id(ddl.worker(), "schema", 1).await?;
+    let id = match &*name {
+        PUBLIC => NamespaceId::PUBLIC.0,
+        _ => boot::next_id(ddl.worker(), "schema", 1).await?,
+    };
     drop(lock);
     if id >= NamespaceId::MADE_MAX {
         let message = "no schema id is left";
@@ -90,31 +122,41 @@ pub async fn create(
         comments: Comments::new(),
         access: ddl.access_of_new(ObjectKind::Schema, ""),
     };
-    let row = store::row_write(system::NAMESPACES, &row(&made)?)?;
-    ddl.write(system::NAMESPACES, vec![row]).await?;
+    write(ddl, &made).await?;
     ddl.note(Change::MakeNamespace(Arc::new(made)));
     Ok(Outcome::Done)
 }
 
 /// Locks a schema until the transaction ends, so that nothing is created in it. False if it does not exist.
 pub(super) async fn lock(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Result<bool> {
-    let Some(namespace) = ddl.catalog().namespace(name).cloned() else {
+    let Some(namespace) = ddl.catalog().schema(name) else {
         return Ok(false);
     };
     ddl.take(lock_id(&namespace), stop).await?;
     Ok(ddl
         .catalog()
-        .namespace(name)
+        .schema(name)
         .is_some_and(|now| now.id == namespace.id))
 }
 
 /// Deletes a locked schema that is empty.
 pub(super) async fn delete(ddl: &DdlContext, name: &str) -> Result<()> {
-    let Some(namespace) = ddl.catalog().namespace(name).cloned() else {
+    let Some(namespace) = ddl.catalog().schema(name) else {
         return Ok(());
     };
-    let id = Value::Int8(i64::from(namespace.id.0));
-    ddl.delete(system::NAMESPACES, id).await?;
+    if name == PUBLIC {
+        write(
+            ddl,
+            &Namespace {
+                name: "".into(),
+                ..Namespace::public()
+            },
+        )
+        .await?;
+    } else {
+        ddl.delete(system::NAMESPACES, ddl.row_key(namespace.id.0))
+            .await?;
+    }
     ddl.unname(vec![RelationName::new(name, "")]).await?;
     ddl.note(Change::DropNamespace(name.into()));
     Ok(())
@@ -127,9 +169,6 @@ pub(super) async fn describe(
     text: Option<String>,
     stop: &mut Stop,
 ) -> Result<()> {
-    if name == PUBLIC {
-        return Err(Failure::unsupported("a comment on the schema \"public\""));
-    }
     let describe = |namespace: &mut Namespace| {
         ddl.owns(&namespace.access, "schema", name)?;
         comment::set(&mut namespace.comments, Described::Object, text);
@@ -138,7 +177,7 @@ pub(super) async fn describe(
     redefine(ddl, name, describe, stop).await
 }
 
-/// Gives a schema another definition; the empty name stands for the database.
+/// Gives a schema another definition.
 pub(super) async fn redefine<T>(
     ddl: &DdlContext,
     name: &str,
@@ -146,23 +185,57 @@ pub(super) async fn redefine<T>(
     stop: &mut Stop,
 ) -> Result<T> {
     share(ddl, name, stop).await?;
-    let find = || match name {
-        "" => Ok(ddl.catalog().database()),
-        name => ddl.catalog().schema(name).ok_or_else(|| undefined(name)),
-    };
-    let row_id = Value::Int8(i64::from(find()?.id.0));
+    let find = || ddl.catalog().schema(name).ok_or_else(|| undefined(name));
+    let row_id = ddl.row_key(find()?.id.0);
     let held = ddl.write(system::NAMESPACES, vec![store::row_touch(&row_id)?]);
-    let is_there = stop.unless(held).await?? > 0;
+    stop.unless(held).await??;
     ddl.take(locks::schema(find()?.id), stop).await?;
     let mut changed = Namespace::clone(&*find()?);
     let done = change(&mut changed)?;
-    let values = row(&changed)?;
-    // `public` and the database have no row before something of them is changed.
-    let row = match is_there {
-        true => store::row_replace(system::NAMESPACES, &values)?,
-        false => store::row_write(system::NAMESPACES, &values)?,
-    };
-    ddl.write(system::NAMESPACES, vec![row]).await?;
+    write(ddl, &changed).await?;
     ddl.note(Change::MakeNamespace(Arc::new(changed)));
     Ok(done)
+}
+
+/// `ALTER SCHEMA … RENAME TO`: creates the new schema, moves everything into it, and drops the old one.
+pub async fn rename(ddl: &DdlContext, name: &str, to: String, stop: &mut Stop) -> Result<Outcome> {
+    let find = || ddl.catalog().schema(name).ok_or_else(|| undefined(name));
+    ddl.owns(&find()?.access, "schema", name)?;
+    lock(ddl, name, stop).await?;
+    let old = find()?;
+    ddl.owns(&old.access, "schema", name)?;
+    create(ddl, to.clone(), false, stop).await?;
+    // Its owner may move what others own in it. None of their expressions runs.
+    let owner = &ddl.with_info(|info| info.role = RoleId::OWNER);
+    let mut all = cascade::lock_all(owner, || contents(&owner.catalog(), name), stop).await?;
+    while let Some(address) = all.pop() {
+        Box::pin(super::table::rename::move_object(
+            owner, &address, &to, stop,
+        ))
+        .await?;
+        // The key of a routine changes when a type of its arguments moves.
+        all = contents(&owner.catalog(), name);
+    }
+    let keep = |new: &mut Namespace| {
+        (new.comments, new.access) = (old.comments.clone(), old.access.clone());
+        Ok(new.id)
+    };
+    let new = redefine(ddl, &to, keep, stop).await?;
+    let is_in_old =
+        |grant: &DefaultGrant| (grant.database, grant.schema) == (ddl.database(), Some(old.id));
+    for known in ddl
+        .catalog()
+        .all_roles()
+        .iter()
+        .filter(|role| role.defaults.iter().any(is_in_old))
+    {
+        let mut role = role::held(ddl, &known.name, |_| Ok(()), stop).await?;
+        role.defaults
+            .iter_mut()
+            .filter(|grant| is_in_old(grant))
+            .for_each(|grant| grant.schema = Some(new));
+        role::write(ddl, role).await?;
+    }
+    delete(ddl, name).await?;
+    Ok(Outcome::Done)
 }

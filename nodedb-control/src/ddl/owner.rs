@@ -13,11 +13,10 @@ use super::grant::{Object, access_of, change, database, relation, schema, settle
 use super::object::{self, routine};
 use super::stop::Stop;
 use super::{cascade, comment, role};
-use crate::catalog::DATABASE;
+
 use crate::catalog::dependency::Address;
 use crate::catalog::object::Kind;
 use nodedb_sql::statement::grant::Owned;
-use nodedb_types::name::PUBLIC;
 
 /// Fails with 42501 where somebody gives an object to a role that could not have made it.
 fn may_own(ddl: &DdlContext, object: &Object, who: &Authority, to: RoleId) -> Result<()> {
@@ -30,10 +29,12 @@ fn may_own(ddl: &DdlContext, object: &Object, who: &Authority, to: RoleId) -> Re
             let may = catalog.database().access.allows(ObjectKind::Database, who);
             return match may.has(create) {
                 true => Ok(()),
-                false => Err(denied("database", DATABASE)),
+                false => Err(denied("database", &ddl.catalog().database().name)),
             };
         }
-        Object::Database => return Ok(()),
+        Object::Database(_) => {
+            return super::database::check_may_create(ddl, "change the owner of a");
+        }
         Object::Table(name) | Object::View(name) | Object::Type(name) | Object::Sequence(name) => {
             name
         }
@@ -136,28 +137,54 @@ fn all_objects(catalog: &crate::catalog::Snapshot) -> Vec<(Object, Access)> {
     );
     let sequences = catalog.all_sequences().map(|s| &s.definition);
     all.extend(sequences.map(|s| (Object::Sequence(s.name.clone()), s.access.clone())));
-    let schemas = catalog
-        .all_namespaces()
-        .into_iter()
-        .chain([catalog.public()]);
+    let schemas = catalog.all_namespaces().into_iter().chain(catalog.public());
     all.extend(schemas.map(|n| (Object::Schema(n.name.to_string()), n.access.clone())));
-    all.push((Object::Database, catalog.database().access.clone()));
+    all.extend(
+        catalog
+            .all_databases()
+            .map(|d| (Object::Database(d.name.to_string()), d.access.clone())),
+    );
     let is_temporary = |object: &Object| match object {
         Object::Table(name) | Object::View(name) | Object::Type(name) | Object::Sequence(name) => {
             name.is_temporary()
         }
         Object::Schema(name) => RelationName::new(name, "").is_temporary(),
         Object::Routine(routine) => routine.name.is_temporary(),
-        Object::Database => false,
+        Object::Database(_) => false,
     };
     all.retain(|(object, _)| !is_temporary(object));
     all
 }
 
 /// Why a role cannot be dropped: what it owns, and what it was granted.
-pub(super) fn dependents(catalog: &crate::catalog::Snapshot, role: RoleId) -> Vec<String> {
+///
+/// Objects of other databases are only counted.
+pub(super) fn dependents(ddl: &DdlContext, role: RoleId) -> Vec<String> {
+    let mut lines = dependents_in(&ddl.catalog(), role, true);
+    for other in ddl.worker().node.catalogs.snapshots() {
+        if other.database_id() != ddl.database()
+            && let count @ 1.. = dependents_in(&other, role, false).len()
+        {
+            let objects = if count == 1 { "object" } else { "objects" };
+            lines.push(format!(
+                "{count} {objects} in database {}",
+                other.database().name
+            ));
+        }
+    }
+    lines
+}
+
+fn dependents_in(
+    catalog: &crate::catalog::Snapshot,
+    role: RoleId,
+    with_databases: bool,
+) -> Vec<String> {
     let mut lines = Vec::new();
-    for (object, access) in all_objects(catalog) {
+    let objects = all_objects(catalog).into_iter();
+    for (object, access) in
+        objects.filter(|(object, _)| with_databases || !matches!(object, Object::Database(_)))
+    {
         let (kind, name) = object.shown();
         if access.owner == role {
             lines.push(format!("owner of {kind} {name}"));
@@ -178,7 +205,10 @@ pub(super) fn dependents(catalog: &crate::catalog::Snapshot, role: RoleId) -> Ve
     let others = object::owned_without_privileges(catalog, role);
     lines.extend(others.iter().map(|address| format!("owner of {address}")));
     for other in catalog.all_roles() {
-        if other.defaults.iter().any(|grant| grant.to == role) {
+        if other
+            .defaults_in(catalog.database_id())
+            .any(|grant| grant.to == role)
+        {
             lines.push(format!("default privileges of role {}", other.name));
         }
     }
@@ -263,16 +293,14 @@ pub(super) async fn drop_owned(
             Object::Sequence(name) => Some(Address::Sequence(name)),
             Object::Schema(name) => Some(Address::Schema(name)),
             Object::Routine(routine) => Some(Address::Object(Kind::Routine, routine.key())),
-            Object::Database => None,
+            Object::Database(_) => None,
         });
         addresses
             .chain(object::owned_without_privileges(&ddl.catalog(), role))
             .collect()
     };
     let owned = cascade::lock_all(ddl, owned, stop).await?;
-    if owned.contains(&Address::Schema(PUBLIC.to_owned())) {
-        return Err(Failure::unsupported("dropping the schema \"public\""));
-    }
+
     let notices = cascade::drop_all(ddl, &owned, cascade, stop).await?;
     for (object, access) in all_objects(&ddl.catalog()) {
         if access.roles().all(|named| named != role) {
@@ -296,10 +324,9 @@ pub(super) async fn drop_owned(
     leave_policies(ddl, role, stop).await?;
     for other in ddl.catalog().all_roles() {
         let mut changed = Role::clone(&other);
-        changed.defaults.retain(|grant| grant.to != role);
-        if changed.id == role {
-            changed.defaults.clear();
-        }
+        changed.defaults.retain(|grant| {
+            grant.database != ddl.database() || grant.to != role && other.id != role
+        });
         if changed != *other {
             role::write(ddl, changed).await?;
         }

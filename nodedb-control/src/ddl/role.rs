@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use nodedb_sql::statement::database::StoredSetting;
 use nodedb_sql::statement::role::Options;
 use nodedb_types::datetime::parse_timestamptz_in;
 use nodedb_types::role::{OWNER, Right, Role};
@@ -200,6 +201,7 @@ pub async fn create(
         password: None,
         member_of: Vec::new(),
         defaults: Vec::new(),
+        settings: Default::default(),
         tokens: Vec::new(),
     };
     check_may(
@@ -234,6 +236,29 @@ pub async fn alter(
     let notices = apply(ddl, &mut role, options).await?;
     write(ddl, role).await?;
     Ok(Outcome::noted(notices))
+}
+
+/// `ALTER ROLE … SET` and `RESET`. A role may do this for itself.
+pub async fn set(
+    ddl: &DdlContext,
+    name: &str,
+    database: Option<String>,
+    setting: &StoredSetting,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let may = |role: &Role| match role.id == ddl.caller.info.role {
+        true => Ok(()),
+        false => check_may(ddl, role, None, "permission denied"),
+    };
+    let mut role = held(ddl, name, may, stop).await?;
+    let catalog = ddl.catalog();
+    let database = database
+        .map(|name| catalog.database_named(&name).map(|found| found.id))
+        .transpose()?;
+    super::database::store_setting(role.settings.entry(database).or_default(), setting)?;
+    role.settings.retain(|_, own| !own.is_empty());
+    write(ddl, role).await?;
+    Ok(Outcome::Done)
 }
 
 pub async fn rename(ddl: &DdlContext, name: &str, to: String, stop: &mut Stop) -> Result<Outcome> {
@@ -294,7 +319,7 @@ pub async fn drop_roles(
             return Err(Failure::new(SqlState::DependentObjectsStillExist, message));
         }
         ddl.end_role(role.id, stop).await?;
-        let dependents = owner::dependents(&ddl.catalog(), role.id);
+        let dependents = owner::dependents(ddl, role.id);
         if !dependents.is_empty() {
             let message =
                 format!("role \"{name}\" cannot be dropped because some objects depend on it");

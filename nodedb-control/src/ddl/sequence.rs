@@ -20,6 +20,7 @@ use super::table::serial;
 use super::{comment, locks};
 use crate::catalog::dependency::{Address, Part};
 use crate::catalog::pending::Change;
+use crate::catalog::sequence::Values;
 use crate::catalog::sequence::{read_sequence, sequence_row};
 use crate::catalog::snapshot::NodeSequence;
 use crate::catalog::{Snapshot, system};
@@ -61,13 +62,50 @@ async fn make(ddl: &DdlContext, mut sequences: Vec<Sequence>, stop: &mut Stop) -
             sequence.access.give_to(of.access.owner);
         }
     }
+    insert(ddl, sequences, stop).await
+}
+
+/// Makes copies of the sequences of another database, which go on where those stand. `table` gives the copy of a table.
+pub(super) async fn copy(
+    ddl: &DdlContext,
+    all: Vec<&NodeSequence>,
+    table: impl Fn(CollectionId) -> CollectionId,
+    stop: &mut Stop,
+) -> Result<()> {
+    if all.is_empty() {
+        return Ok(());
+    }
+    let first = draw(ddl, all.len() as u32, stop).await?;
+    let mut positions = Vec::new();
+    for (id, old) in (first..).zip(all) {
+        let mut new = Sequence {
+            id: SequenceId(id),
+            values: id,
+            ..Sequence::clone(&old.definition)
+        };
+        new.owner
+            .iter_mut()
+            .for_each(|owner| owner.collection = table(owner.collection));
+        let row = store::row_write(system::SEQUENCES, &sequence_row(&new, ddl.database())?)?;
+        ddl.write(system::SEQUENCES, vec![row]).await?;
+        let position = old.values.position();
+        let values = Values::new(&new, Some(position));
+        positions.push(values.row_at(position));
+        let definition = Arc::new(new);
+        ddl.note(Change::MakeSequence(NodeSequence { definition, values }));
+    }
+    store::put_all(ddl.worker(), system::SEQUENCE_VALUES, &positions).await
+}
+
+/// Stores new sequences whose names are taken.
+async fn insert(ddl: &DdlContext, mut sequences: Vec<Sequence>, stop: &mut Stop) -> Result<()> {
     let first = draw(ddl, sequences.len() as u32, stop).await?;
     let mut rows = Vec::with_capacity(sequences.len());
     for (id, sequence) in (first..).zip(&mut sequences) {
         (sequence.id, sequence.values) = (SequenceId(id), id);
         rows.push(store::row_write(
             system::SEQUENCES,
-            &sequence_row(sequence)?,
+            &sequence_row(sequence, ddl.database())?,
         )?);
     }
     ddl.write(system::SEQUENCES, rows).await?;
@@ -196,7 +234,7 @@ async fn lock(ddl: &DdlContext, sequence: &Sequence) -> Result<bool> {
         return Ok(false);
     }
     let worker = ddl.worker();
-    let published = worker.node.catalog.load();
+    let published = worker.catalog.load();
     let Some(published) = published.sequence_by_id(sequence.id) else {
         // Its own.
         return Ok(true);
@@ -328,7 +366,7 @@ async fn redefine(
     if let Some(first) = restart {
         (sequence.first, sequence.values) = (first, draw(ddl, 1, stop).await?);
     }
-    let row = store::row_replace(system::SEQUENCES, &sequence_row(&sequence)?)?;
+    let row = store::row_replace(system::SEQUENCES, &sequence_row(&sequence, ddl.database())?)?;
     ddl.write(system::SEQUENCES, vec![row]).await?;
     let new = match restart {
         Some(_) => NodeSequence::new(sequence),
@@ -435,7 +473,10 @@ pub(super) async fn delete_default(
     };
     let mut without = Collection::clone(now);
     without.columns[at].default = None;
-    let row = store::row_replace(system::COLLECTIONS, &system::collection_row(&without)?)?;
+    let row = store::row_replace(
+        system::COLLECTIONS,
+        &system::collection_row(&without, ddl.database())?,
+    )?;
     ddl.write(system::COLLECTIONS, vec![row]).await?;
     ddl.note(Change::ChangeCollection(Arc::new(without)));
     Ok(())

@@ -1,8 +1,11 @@
 //! Runs a [`SchemaStatement`] by calling the module of its kind of object.
 
+use std::sync::Arc;
+
 use nodedb_sql::name;
+use nodedb_sql::statement::alter_table::Operation;
 use nodedb_sql::statement::alter_table::{AlterTable, RelationKind};
-use nodedb_sql::statement::grant::{GrantStatement, Owned};
+use nodedb_sql::statement::grant::Owned;
 use nodedb_sql::statement::role::RoleStatement;
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_sql::statement::sequence::{Action, SequenceStatement};
@@ -20,6 +23,7 @@ use super::table::definition::free_key_name;
 use super::table::{
     alter, array, constraint, create, like, materialized, rename, rewrite, serial, topic,
 };
+use super::table::{exclusion, property};
 use super::{comment, drop, grant, namespace, policy, role, sequence};
 
 /// The names of temporary relations must have their session's schema already. `CREATE TABLE AS` runs through
@@ -73,17 +77,31 @@ async fn dispatch(
             name,
             owner,
             if_not_exists,
+            elements,
         } => {
-            let done = namespace::create(ddl, name::fold(&name)?, if_not_exists, stop).await?;
-            let Some(to) = owner.filter(|_| done == Outcome::Done) else {
-                return Ok(done);
-            };
-            let owner = GrantStatement::Owner {
-                object: Owned::Schema(name),
-                to,
-                if_exists: false,
-            };
-            Box::pin(grant::run(ddl, owner, stop)).await
+            Box::pin(create_schema(
+                ddl,
+                (name, owner),
+                if_not_exists,
+                elements,
+                stop,
+            ))
+            .await
+        }
+        SchemaStatement::RenameSchema { name, to } => {
+            Box::pin(namespace::rename(
+                ddl,
+                &name::fold(&name)?,
+                name::fold(&to)?,
+                stop,
+            ))
+            .await
+        }
+        SchemaStatement::Database(statement) => {
+            Box::pin(super::database::run(ddl, statement, stop)).await
+        }
+        SchemaStatement::Reindex(what) => {
+            Box::pin(super::index::reindex::run(ddl, &what, stop)).await
         }
         SchemaStatement::CreateExtension(new) => {
             Box::pin(super::object::extension::create(ddl, &new, stop)).await
@@ -130,6 +148,64 @@ async fn dispatch(
     }
 }
 
+async fn create_schema(
+    ddl: &DdlContext,
+    (name, owner): (ast::Ident, Option<ast::Ident>),
+    if_not_exists: bool,
+    mut elements: Vec<SchemaStatement>,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let role = owner.as_ref().map(|owner| ddl.role(owner)).transpose()?;
+    // `CREATE SCHEMA AUTHORIZATION CURRENT_USER` has the name of the role.
+    let schema = role
+        .as_ref()
+        .filter(|_| owner.as_ref() == Some(&name))
+        .map_or_else(|| name::fold(&name), |role| Ok(role.name.to_string()))?;
+    let done = namespace::create(ddl, schema.clone(), if_not_exists, stop).await?;
+    if let Some(role) = role.as_ref().filter(|_| done == Outcome::Done) {
+        super::owner::give_object(ddl, grant::Object::Schema(schema.clone()), role, stop).await?;
+    }
+    let within = &ddl.with_info(|info| {
+        Arc::make_mut(&mut info.path)
+            .schemas
+            .insert(0, schema.as_str().into());
+        info.role = role.map_or(info.role, |role| role.id);
+    });
+    // Each kind may need those before it.
+    elements.sort_by_key(|element| match element {
+        SchemaStatement::Sequence(_) => 0,
+        SchemaStatement::CreateTable(_) => 1,
+        SchemaStatement::CreateView(_) => 2,
+        _ => 3,
+    });
+    for element in elements {
+        let (name, is_temporary) = match &element {
+            SchemaStatement::CreateTable(table) if table.query.is_some() => {
+                return Err(Failure::unsupported("CREATE TABLE AS within CREATE SCHEMA"));
+            }
+            SchemaStatement::CreateTable(table) => (Some(&table.name), table.is_temporary),
+            SchemaStatement::CreateView(view) => (Some(&view.name), view.is_temporary),
+            SchemaStatement::Sequence(SequenceStatement {
+                name,
+                action: Action::Create { is_temporary, .. },
+                ..
+            }) => (Some(name), *is_temporary),
+            _ => (None, false),
+        };
+        let name = name
+            .map(|name| within.catalog().new_relation(name))
+            .transpose()?;
+        if is_temporary || name.is_some_and(|name| name.schema() != schema) {
+            let message = format!(
+                "CREATE specifies a schema different from the one being created ({schema})"
+            );
+            return Err(Failure::new(SqlState::InvalidTableDefinition, message));
+        }
+        Box::pin(dispatch(within, element, stop)).await?;
+    }
+    Ok(done)
+}
+
 async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) -> Result<Outcome> {
     let (catalog, skip) = (ddl.catalog(), table.if_not_exists);
     let mut expanded = like::expand(table, ddl)?;
@@ -161,6 +237,10 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
         for (index, comments) in copied {
             computed::create_index(ddl, &index, comments, stop).await?;
         }
+        let all = table.columns.iter().flat_map(|column| column.constraints());
+        for constraint in all.chain(&table.constraints) {
+            exclusion::add(ddl, &name, constraint, stop).await?;
+        }
     }
     Ok(made)
 }
@@ -179,6 +259,12 @@ async fn alter_table(ddl: &DdlContext, altered: AlterTable, stop: &mut Stop) -> 
     let is_materialized = catalog
         .collection(&name)
         .is_some_and(|t| t.materialized.is_some());
+    let not_of_kind = |kind| {
+        Failure::new(
+            SqlState::WrongObjectType,
+            format!("\"{name}\" is not {kind}"),
+        )
+    };
     match altered.kind {
         _ if !catalog.has_relation(&name) => {}
         RelationKind::MaterializedView if !is_materialized => {
@@ -192,16 +278,37 @@ async fn alter_table(ddl: &DdlContext, altered: AlterTable, stop: &mut Stop) -> 
             return Err(crate::catalog::topic::not_a_topic(&name));
         }
         RelationKind::View if !is_view => return Err(view::not_a_view(&name)),
-        _ if is_view => return view::alter(ddl, &name, &altered.operations, stop).await,
+        RelationKind::Sequence if catalog.sequence(&name).is_none() => {
+            return Err(not_of_kind("a sequence"));
+        }
+        RelationKind::Index if catalog.table_of_index(&name).is_none() => {
+            return Err(not_of_kind("an index"));
+        }
         _ => {}
     }
     let mut notices = Vec::new();
     for operation in altered.operations {
-        notices.extend(
-            alter::alter(ddl, &name, operation, stop)
-                .await?
-                .into_notices(),
-        );
+        let outcome = match operation {
+            Operation::Owner(to) => {
+                super::owner::give(
+                    ddl,
+                    &Owned::Relation(altered.name.clone(), "ALTER TABLE"),
+                    &to,
+                    false,
+                    stop,
+                )
+                .await
+            }
+            _ if is_view => view::alter(ddl, &name, operation, stop).await,
+            _ if catalog.sequence(&name).is_some() => {
+                rename::alter_sequence(ddl, &name, operation, stop).await
+            }
+            _ if catalog.table_of_index(&name).is_some() => {
+                property::alter_index(ddl, &name, operation, stop).await
+            }
+            _ => alter::alter(ddl, &name, operation, stop).await,
+        };
+        notices.extend(outcome?.into_notices());
     }
     Ok(Outcome::noted(notices))
 }
@@ -221,6 +328,20 @@ async fn change_role(
         }
         RoleStatement::Rename { name, to } => {
             role::rename(ddl, &named(&name)?, name::fold(&to)?, stop).await
+        }
+        RoleStatement::Set {
+            name,
+            database,
+            setting,
+        } => {
+            role::set(
+                ddl,
+                &named(&name)?,
+                database.as_ref().map(name::fold).transpose()?,
+                &setting,
+                stop,
+            )
+            .await
         }
         RoleStatement::Drop { names, if_exists } => {
             let names = names.iter().map(named).collect::<Result<Vec<_>>>()?;

@@ -43,13 +43,13 @@ async fn share_tables(
     find: impl Fn(&Snapshot) -> Vec<CollectionId>,
     stop: &mut Stop,
 ) -> Result<Vec<table::Held>> {
-    let node = &by.caller.worker.node;
+    let catalog = &by.caller.worker.catalog;
     loop {
-        let (ids, mut held) = (find(&node.catalog.load()), Vec::new());
+        let (ids, mut held) = (find(&catalog.load()), Vec::new());
         for id in &ids {
             held.extend(stop.unless(table::share(&by.caller, *id)).await??);
         }
-        let now = node.catalog.load();
+        let now = catalog.load();
         if find(&now) != ids {
             continue;
         }
@@ -210,7 +210,7 @@ pub async fn create(by: &By, new: &NewStream, stop: &mut Stop) -> Result<Outcome
     };
     let held = share_tables(by, tables, stop).await?;
     let _lock = stop.unless(worker.node.changes.lock()).await?;
-    let now = worker.node.catalog.load();
+    let now = worker.catalog.load();
     if now.stream(&new.name).is_some() {
         return exists(
             duplicate(SqlState::DuplicateObject, "change stream", &new.name),
@@ -231,8 +231,8 @@ pub async fn create(by: &By, new: &NewStream, stop: &mut Stop) -> Result<Outcome
     let add = |catalog: Snapshot, stream| catalog.with_stream(Arc::new(stream));
     worker
         .node
-        .catalog
-        .change(|now| streams.into_iter().fold(now.clone(), add));
+        .catalogs
+        .change(&worker.catalog, |now| streams.into_iter().fold(now, add));
     Ok(Outcome::Done)
 }
 
@@ -275,7 +275,7 @@ pub async fn drop(by: &By, name: &str, if_exists: bool, stop: &mut Stop) -> Resu
     let tables = |now: &Snapshot| now.captured(name).iter().map(|one| one.table.id).collect();
     let held = share_tables(by, tables, stop).await?;
     let _lock = stop.unless(worker.node.changes.lock()).await?;
-    let now = worker.node.catalog.load();
+    let now = worker.catalog.load();
     let all = now.captured(name);
     if all.is_empty() || !all.iter().all(|one| is_held(&held, one.table.id)) {
         return missing(SqlState::UndefinedObject, "change stream", name, if_exists);
@@ -307,13 +307,12 @@ pub async fn drop(by: &By, name: &str, if_exists: bool, stop: &mut Stop) -> Resu
     }
     by.autocommit_all("DROP CHANGE STREAM", &format!("change stream {name}"), rows)
         .await?;
-    let without = |now: &Snapshot| {
-        all.iter().fold(now.clone(), |next, one| {
-            next.without_stream(&one.stream.name)
-        })
+    let without = |now: Snapshot| {
+        all.iter()
+            .fold(now, |next, one| next.without_stream(&one.stream.name))
     };
-    let next = without(&now);
-    worker.node.catalog.change(without);
+    let next = without(Snapshot::clone(&now));
+    worker.node.catalogs.change(&worker.catalog, without);
     for one in &all {
         sweep(
             worker,

@@ -75,7 +75,7 @@ async fn append(
     stream: Arc<Stream>,
     event: TableEvent,
 ) -> Result<PendingEvent> {
-    let published = ddl.worker().node.catalog.load();
+    let published = ddl.worker().catalog.load();
     let own = ddl.catalog();
     // A feed can be created in the same transaction as its table.
     let table = published

@@ -148,7 +148,7 @@ impl RunAs {
             Declared::types(&hints),
             &rights,
             &info,
-            catalog.version(),
+            (catalog.database_id(), catalog.version()),
         );
         if let Some(Kind::Bound(bound)) = cached.as_ref().map(|prepared| &prepared.kind) {
             return self.instantiate(catalog, caller, bound, &parameters);
@@ -173,7 +173,12 @@ impl RunAs {
                 row_security: info.row_security,
                 memory: None,
             };
-            cache.put(prepared.parsed.text.clone(), rights, &Rc::new(prepared));
+            cache.put(
+                catalog.database_id(),
+                prepared.parsed.text.clone(),
+                rights,
+                &Rc::new(prepared),
+            );
         }
         self.instantiate(catalog, caller, &bound, &parameters)
     }

@@ -7,6 +7,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nodedb_bridge::clock::Clock;
+use nodedb_types::DatabaseId;
+use nodedb_types::database::Database;
 use nodedb_types::role::Role;
 use nodedb_types::{Failure, RoleId, SessionId, SqlState, Value, text};
 
@@ -33,6 +35,8 @@ pub struct Origin {
     pub client: Option<SocketAddr>,
     /// `None` when the connection is plain.
     pub encryption: Option<Encryption>,
+    /// The database that the client has named, if it is not the one that its worker is in.
+    pub database: Option<DatabaseId>,
 }
 
 /// How a connection is encrypted.
@@ -71,6 +75,8 @@ pub struct Activity {
     pub session: SessionId,
     pub user: Arc<str>,
     pub role: RoleId,
+    pub database: DatabaseId,
+    pub database_name: Arc<str>,
     pub origin: Origin,
     /// When the session began, as all times here in microseconds since 1970.
     pub begun_us: i64,
@@ -96,7 +102,7 @@ pub struct Present {
 impl Activity {
     pub fn new(
         session: SessionId,
-        role: &Role,
+        (role, database): (&Role, &Database),
         origin: Origin,
         clock: Arc<Clock>,
         logging: Logging,
@@ -106,6 +112,8 @@ impl Activity {
             session,
             user: role.name.clone(),
             role: role.id,
+            database: database.id,
+            database_name: database.name.clone(),
             origin,
             begun_us,
             clock,

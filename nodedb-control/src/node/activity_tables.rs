@@ -15,8 +15,8 @@ use super::activity::{Activity, Encryption, cut};
 use super::consumers::ConsumerTable;
 use super::recall_table::RecallTable;
 use super::registry::Registry;
+use crate::catalog::Snapshot;
 use crate::catalog::snapshot::{SessionCatalog, SessionTables};
-use crate::catalog::{DATABASE, Snapshot};
 
 const TEXT: DataType = DataType::Text(None);
 const MOMENT: DataType = DataType::TimestampTz;
@@ -62,9 +62,6 @@ const ENCRYPTION_COLUMNS: [Column; 8] = [
     ("client_serial", (DataType::Numeric(None), None)),
     ("issuer_dn", (TEXT, None)),
 ];
-
-/// As `pg_database` and `pg_roles` have them.
-const DATABASE_OID: i64 = 5;
 
 impl SessionTables for Registry {
     fn table(
@@ -203,8 +200,8 @@ fn activity_row(activity: &Activity) -> [Value; COLUMNS.len()] {
     let only = |shown: bool, value: Value| if shown { value } else { Value::Null };
     let is_idle = !present.is_active;
     [
-        Value::Int8(DATABASE_OID),
-        text(DATABASE),
+        Value::Int8(activity.database.oid().into()),
+        text(&activity.database_name),
         Value::Int4(activity.session.0 as i32),
         Value::Null,
         Value::Int8(i64::from(activity.role.0)),

@@ -176,11 +176,19 @@ impl LogSamples {
         if samples.len() as u64 > CONSUMER_LOG_BYTES_MAX / CONSUMER_SAVE_BYTES + 1 {
             samples.pop_front();
         }
-        let catalog = node.catalog.load();
-        let mut all = consumer::all(&catalog);
-        all.retain(|known| {
-            known.kind.has_task() && !consumer::feeds(&catalog, known.id).is_empty()
-        });
+        let with_feeds = |catalog: Arc<Snapshot>| {
+            let mut own = consumer::all(&catalog);
+            own.retain(|known| {
+                known.kind.has_task() && !consumer::feeds(&catalog, known.id).is_empty()
+            });
+            own
+        };
+        let all: Vec<_> = node
+            .catalogs
+            .snapshots()
+            .into_iter()
+            .flat_map(with_feeds)
+            .collect();
         let oldest = all.iter().filter_map(|known| saved(known.id)).min();
         let from = oldest.map_or(u64::MAX, |oldest| {
             let sample = samples.iter().rfind(|(moment, _)| *moment < oldest);

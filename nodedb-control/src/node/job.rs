@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use nodedb_types::DatabaseId;
 use nodedb_types::{CommitTs, Failure, RoleId};
 
 /// Jobs that are kept after their end, so that their outcome can be read.
@@ -36,6 +37,7 @@ pub struct Job {
     pub started: CommitTs,
     /// Who has asked for it.
     pub role: RoleId,
+    pub database: DatabaseId,
     /// By core.
     progress: Vec<(AtomicU64, AtomicU64)>,
     state: Mutex<JobState>,
@@ -84,7 +86,7 @@ impl Jobs {
         kind: &'static str,
         object: String,
         started: CommitTs,
-        role: RoleId,
+        (role, database): (RoleId, DatabaseId),
         cores: u16,
     ) -> Arc<Job> {
         let job = Arc::new(Job {
@@ -93,6 +95,7 @@ impl Jobs {
             object,
             started,
             role,
+            database,
             progress: (0..cores).map(|_| Default::default()).collect(),
             state: Mutex::new(JobState::Running),
         });

@@ -36,11 +36,14 @@ use nodedb_bridge::port::{Backups, StreamReader};
 use nodedb_bridge::request::Statement;
 use nodedb_query::catalog::{Files, SessionInfo, Sessions, Signal};
 use nodedb_query::plan::{Environment, RowIds};
+use nodedb_types::DatabaseId;
+use nodedb_types::SqlState;
 use nodedb_types::limits::KEPT_SHARE_OF_NODE;
 use nodedb_types::{
     ActorId, CollectionId, CommitTs, Failure, Result, RoleId, SchemaVersion, SessionId, TraceId,
 };
 
+use crate::catalog::Catalogs;
 use crate::catalog::policy_changes::PolicyChanges;
 use crate::catalog::{Published, audit, stream_history};
 use crate::dispatch::Dispatcher;
@@ -83,7 +86,7 @@ pub struct Node {
     /// The part of it that sessions may keep between their statements.
     pub kept: Arc<MemoryPool>,
     pub clock: Arc<Clock>,
-    pub catalog: Published,
+    pub catalogs: Catalogs,
     /// Held by the one schema change that runs.
     pub changes: futures::lock::Mutex<()>,
     pub jobs: Jobs,
@@ -167,7 +170,7 @@ impl Node {
             memory,
             offload: OnceLock::new(),
             facts,
-            catalog: Published::default(),
+            catalogs: Catalogs::default(),
             changes: futures::lock::Mutex::new(()),
             jobs: Jobs::default(),
             audit: audit::Log::default(),
@@ -201,8 +204,8 @@ impl Sessions for Node {
     }
 
     fn signal(&self, by: RoleId, process_id: i32, signal: Signal) -> Result<bool> {
-        let who = self.catalog.load().authority(by);
-        let is_superuser = |role| self.catalog.load().authority(role).is_superuser;
+        let who = self.catalogs.shared().authority(by);
+        let is_superuser = |role| self.catalogs.shared().authority(role).is_superuser;
         let may = |of| who.is_superuser || who.has_role(of) && !is_superuser(of);
         self.sessions.signal(process_id, signal, may)
     }
@@ -236,8 +239,22 @@ impl Node {
     }
 }
 
-/// One worker's context; shared by its sessions, never by threads.
+/// One worker's context for one database; shared by its sessions, never by threads.
 pub struct Worker {
+    pub catalog: Arc<Published>,
+    state: Rc<WorkerState>,
+}
+
+impl std::ops::Deref for Worker {
+    type Target = WorkerState;
+
+    fn deref(&self) -> &WorkerState {
+        &self.state
+    }
+}
+
+/// What a worker has for all databases.
+pub struct WorkerState {
     pub node: Arc<Node>,
     pub dispatcher: Dispatcher,
     pub slot: SnapshotSlot,
@@ -252,13 +269,15 @@ pub struct Worker {
 }
 
 impl Worker {
+    /// A worker in the default database.
     pub fn new(
         node: Arc<Node>,
         index: u16,
         dispatcher: Dispatcher,
         slot: SnapshotSlot,
     ) -> Rc<Worker> {
-        Rc::new(Worker {
+        let catalog = node.catalogs.default_database().clone();
+        let state = Rc::new(WorkerState {
             runtime: dispatcher.runtime().clone(),
             node,
             dispatcher,
@@ -268,7 +287,34 @@ impl Worker {
             routines: std::cell::OnceCell::new(),
             batches: Batches::default(),
             traces: Cell::new(u64::from(index) << 48),
-        })
+        });
+        Rc::new(Worker { catalog, state })
+    }
+
+    /// The same worker in the database of this catalog.
+    pub fn with_catalog(&self, catalog: Arc<Published>) -> Rc<Worker> {
+        let state = self.state.clone();
+        Rc::new(Worker { catalog, state })
+    }
+
+    /// The same worker in another database. Fails with 3D000 if there is none of this name.
+    pub fn in_database(&self, name: &str) -> Result<Rc<Worker>> {
+        self.with_database(self.node.catalogs.shared().database_named(name)?.id)
+    }
+
+    /// The same by the database's id.
+    pub fn with_database(&self, id: DatabaseId) -> Result<Rc<Worker>> {
+        let dropped = || {
+            Failure::new(
+                SqlState::InvalidCatalogName,
+                "the database has just been dropped",
+            )
+        };
+        Ok(self.with_catalog(self.node.catalogs.get(id).ok_or_else(dropped)?))
+    }
+
+    pub fn database(&self) -> DatabaseId {
+        self.catalog.database
     }
 
     /// A number that follows one statement across the planes.

@@ -18,6 +18,7 @@ use std::task::Poll;
 use futures::channel::oneshot;
 use futures::task::AtomicWaker;
 use nodedb_bridge::clock::Clock;
+use nodedb_types::DatabaseId;
 use nodedb_types::limits::NOTIFY_QUEUE_BYTES_MAX;
 use nodedb_types::{CommitTs, Failure, SessionId, SqlState};
 
@@ -50,6 +51,8 @@ pub enum Subscription {
 /// What one transaction publishes.
 pub struct Publication {
     pub session: SessionId,
+    /// Only listeners in this database get the notifications.
+    pub database: DatabaseId,
     /// Applied to the session's listener first, so it gets its own notifications.
     pub subscriptions: Vec<(Arc<Listener>, Subscription)>,
     pub notifications: Vec<Arc<Notification>>,
@@ -73,6 +76,7 @@ impl Drop for Batch {
 /// A session's subscriptions and its unread notifications.
 pub struct Listener {
     session: SessionId,
+    database: DatabaseId,
     cancel: Arc<Cancel>,
     /// Whether it has a channel. A connection reads this for every message, so it is outside of the lock.
     is_listening: AtomicBool,
@@ -120,9 +124,14 @@ impl Inbox {
 }
 
 impl Listener {
-    pub(super) fn new(session: SessionId, cancel: Arc<Cancel>) -> Arc<Listener> {
+    pub(super) fn new(
+        session: SessionId,
+        database: DatabaseId,
+        cancel: Arc<Cancel>,
+    ) -> Arc<Listener> {
         Arc::new(Listener {
             session,
+            database,
             cancel,
             is_listening: AtomicBool::new(false),
             inbox: Mutex::default(),
@@ -250,13 +259,22 @@ impl Queue {
             for (listener, subscription) in publication.subscriptions {
                 state.subscribe(&listener, subscription);
             }
-            self.deliver(state, publication.session, publication.notifications);
+            self.deliver(
+                state,
+                (publication.session, publication.database),
+                publication.notifications,
+            );
             // The sender may have gone.
             let _ = published.send(());
         }
     }
 
-    fn deliver(&self, state: &mut State, from: SessionId, notifications: Vec<Arc<Notification>>) {
+    fn deliver(
+        &self,
+        state: &mut State,
+        (from, database): (SessionId, DatabaseId),
+        notifications: Vec<Arc<Notification>>,
+    ) {
         let bytes = notifications.iter().map(|one| one.bytes()).sum();
         self.used.fetch_add(bytes, Ordering::Relaxed);
         let batch = Arc::new(Batch {
@@ -272,7 +290,7 @@ impl Queue {
                 true => channels.iter().any(|name| inbox.channels.contains(*name)),
                 false => inbox.channels.iter().any(|name| channels.contains(&**name)),
             };
-            if is_wanted {
+            if is_wanted && listener.database == database {
                 inbox.push(&batch);
                 listener.waker.wake();
             }

@@ -1,6 +1,6 @@
 //! Prepared statements and the plan cache.
 //!
-//! The key is the text, the declared parameter types or variables, and the session's role, time zone and search path. An entry is
+//! The key is the database, the text, the declared parameter types or variables, and the session's role, time zone and search path. An entry is
 //! valid for one version of the catalog. Each worker has its own cache, which is bounded in entries and bytes and
 //! evicts the least recently used entry. A statement is cached from its second use on, so statements that run once
 //! evict nothing (the doorkeeper of TinyLFU: Einziger, Friedman and Manes, 2017).
@@ -14,6 +14,7 @@ use std::sync::Arc;
 use nodedb_bridge::account::Charge;
 use nodedb_query::catalog::{CatalogType, ResultColumn, SessionInfo};
 use nodedb_query::{Bound, VariableUse, Variables};
+use nodedb_types::DatabaseId;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::limits::{
     PLAN_CACHE_BYTES, PLAN_CACHE_ENTRIES, PLAN_CACHE_ENTRY_BYTES_MAX, PLAN_CACHE_SEEN_MAX,
@@ -185,6 +186,7 @@ impl Prepared {
 
 #[derive(PartialEq, Eq, Hash)]
 struct Key {
+    database: DatabaseId,
     text: Arc<str>,
     hints: Vec<Option<DataType>>,
     variables: Option<Arc<Variables>>,
@@ -256,9 +258,10 @@ impl PlanCache {
         declared: Declared<'_>,
         user: &Arc<str>,
         session: &SessionInfo,
-        catalog_version: u64,
+        (database, catalog_version): (DatabaseId, u64),
     ) -> Option<Rc<Prepared>> {
         let key = Key {
+            database,
             text: text.clone(),
             hints: declared.hints.to_vec(),
             variables: declared.variables.cloned(),
@@ -277,9 +280,16 @@ impl PlanCache {
     }
 
     /// Keeps a statement, unless this is its first use or it is too heavy.
-    pub fn put(&self, text: Arc<str>, user: Arc<str>, prepared: &Rc<Prepared>) {
+    pub fn put(
+        &self,
+        database: DatabaseId,
+        text: Arc<str>,
+        user: Arc<str>,
+        prepared: &Rc<Prepared>,
+    ) {
         let mut entries = self.entries.borrow_mut();
         let key = Key {
+            database,
             text,
             hints: prepared.hints.clone(),
             variables: prepared.declared().variables.cloned(),
@@ -340,7 +350,12 @@ mod tests {
             row_security: true,
             memory: None,
         };
-        cache.put(text.into(), "u".into(), &Rc::new(prepared));
+        cache.put(
+            DatabaseId::DEFAULT,
+            text.into(),
+            "u".into(),
+            &Rc::new(prepared),
+        );
     }
 
     fn has(cache: &PlanCache, text: &str) -> bool {
@@ -356,7 +371,13 @@ mod tests {
             row_security: true,
         };
         cache
-            .get(&text.into(), Declared::types(&[]), &"u".into(), &session, 1)
+            .get(
+                &text.into(),
+                Declared::types(&[]),
+                &"u".into(),
+                &session,
+                (DatabaseId::DEFAULT, 1),
+            )
             .is_some()
     }
 

@@ -73,7 +73,7 @@ impl Registry {
         open.insert(id, entry);
         Ok(Registered {
             id: SessionId(id),
-            listener: Listener::new(SessionId(id), cancel.clone()),
+            listener: Listener::new(SessionId(id), activity.database, cancel.clone()),
             cancel,
             activity,
             registry: self.clone(),
@@ -99,10 +99,10 @@ impl Registry {
         }
     }
 
-    /// Ends the sessions of users who may have none any more.
-    pub fn end_those_of(&self, is_gone: impl Fn(&str) -> bool) {
+    /// Ends the sessions that may not go on.
+    pub fn end_those(&self, is_gone: impl Fn(&Activity) -> bool) {
         for entry in self.entries().values() {
-            if is_gone(&entry.activity.user) {
+            if is_gone(&entry.activity) {
                 entry.cancel.terminate();
             }
         }
@@ -200,7 +200,16 @@ mod tests {
         let clock = Arc::new(Clock::new(time));
         let activity = |id| {
             let (origin, logging) = Default::default();
-            Activity::new(id, &Role::owner(), origin, clock, logging)
+            Activity::new(
+                id,
+                (
+                    &Role::owner(),
+                    &nodedb_types::database::Database::built_in()[0],
+                ),
+                origin,
+                clock,
+                logging,
+            )
         };
         let session = registry.enter(vec![1, 2, 3, 4], activity);
         let session = session.expect("there is room");

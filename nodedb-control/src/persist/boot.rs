@@ -13,15 +13,18 @@ use std::sync::Arc;
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::request::{CoreReport, Op};
 use nodedb_sql::upgrade::upgrade;
+use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::Stream;
 use nodedb_types::{
     Collection, CollectionId, CommitTs, CoreId, Failure, IndexId, RelationName, Result, SqlState,
     Value,
 };
+use nodedb_types::{DatabaseId, NamespaceId};
 
 use super::cores::{emit_step, sweep};
 use super::{audit, sequence, store, stream_history};
 use crate::catalog::consumer::AT_COMMIT;
+use crate::catalog::database;
 use crate::catalog::object::Object;
 use crate::catalog::snapshot::Snapshot;
 use crate::catalog::{namespace, role, serial, stream, system};
@@ -31,15 +34,14 @@ use crate::node::Worker;
 pub async fn boot(worker: &Rc<Worker>) -> Result<()> {
     let reports = reports(worker).await?;
     make_system_collections(worker, &reports).await?;
-    let catalog = read(worker).await?;
-    drop_orphans(worker, &reports, &catalog).await?;
-    reconcile_streams(worker, &reports, &catalog).await?;
-    reconcile_names(worker, &catalog).await?;
+    let catalogs = read(worker).await?;
+    drop_orphans(worker, &reports, &catalogs).await?;
+    for catalog in &catalogs {
+        reconcile_streams(worker, &reports, catalog).await?;
+    }
+    reconcile_names(worker, &catalogs).await?;
     super::consumer::load_all(worker).await?;
-    worker
-        .node
-        .catalog
-        .change(|before| catalog.succeeding(before));
+    worker.node.catalogs.replace(catalogs, Snapshot::succeeding);
     // What a crash has left.
     audit::seal_soon(worker);
     Ok(())
@@ -80,10 +82,75 @@ async fn make_system_collections(worker: &Worker, reports: &[CoreReport]) -> Res
     Ok(())
 }
 
-/// The catalog as its rows say. Rows of indexes and streams whose collection is gone are left
-/// from a `DROP` that was cut short after its commit point; they are deleted.
-pub(super) async fn read(worker: &Worker) -> Result<Snapshot> {
-    let mut collections = Vec::new();
+/// The catalog of each database as its rows say.
+pub(super) async fn read(worker: &Worker) -> Result<Vec<Snapshot>> {
+    let mut shared = Snapshot::default();
+    for row in store::scan(worker, system::ROLES).await? {
+        shared = shared.with_role(Arc::new(role::read(&row)?));
+    }
+    let mut schemas = Vec::new();
+    for row in store::scan(worker, system::NAMESPACES).await? {
+        match database::split_key(&row[0])? {
+            (_, id) if id == NamespaceId::DATABASE.0 => {
+                shared = shared.with_database(Arc::new(database::read(&row)?))
+            }
+            (of, _) => schemas.push((of, namespace::read(&row)?)),
+        }
+    }
+    let empty = shared
+        .all_databases()
+        .map(|known| (known.id, shared.empty_beside(known.id)));
+    let mut all = Loading(empty.collect());
+    for (of, schema) in schemas {
+        all.add(of, |catalog| match schema.name.is_empty() {
+            true => catalog.without_namespace(PUBLIC),
+            false => catalog.with_namespace(Arc::new(schema)),
+        })?;
+    }
+    let tables = read_tables(worker, &mut all).await?;
+    for (of, sequence) in sequence::read(worker, |id| tables.contains_key(&id)).await? {
+        all.add(of, |catalog| catalog.with_sequence(sequence))?;
+    }
+    let mut catalogs: Vec<Snapshot> = all.0.into_values().collect();
+    stream_history::load(worker, &mut catalogs).await?;
+    let mut all = Loading(
+        catalogs
+            .into_iter()
+            .map(|catalog| (catalog.database_id(), catalog))
+            .collect(),
+    );
+    for row in store::scan(worker, system::OBJECTS).await? {
+        match Object::from_row(&row)? {
+            (_, object) if object.header().name.is_temporary() => {
+                forget(worker, system::OBJECTS, &row[0]).await?
+            }
+            (of, object) => all.add(of, |catalog| catalog.with_object(object))?,
+        }
+    }
+    Ok(all.0.into_values().collect())
+}
+
+/// The catalogs while they are read.
+struct Loading(BTreeMap<DatabaseId, Snapshot>);
+
+impl Loading {
+    fn add(&mut self, to: DatabaseId, add: impl FnOnce(Snapshot) -> Snapshot) -> Result<()> {
+        let catalog = self
+            .0
+            .remove(&to)
+            .ok_or_else(|| system::corrupt("a dropped database"))?;
+        self.0.insert(to, add(catalog));
+        Ok(())
+    }
+}
+
+/// Adds the tables with their indexes and streams, and returns the database of each. Rows of indexes and streams whose
+/// table is gone are left from a `DROP` that was cut short after its commit point; they are deleted.
+async fn read_tables(
+    worker: &Worker,
+    all: &mut Loading,
+) -> Result<BTreeMap<CollectionId, DatabaseId>> {
+    let mut tables = BTreeMap::new();
     for row in store::scan(worker, system::COLLECTIONS).await? {
         let mut collection = system::read_collection(&row)?;
         upgrade_definitions(&mut collection);
@@ -96,18 +163,21 @@ pub(super) async fn read(worker: &Worker) -> Result<Snapshot> {
         }
         // Temporary tables end with their session, however that has ended.
         match collection.name.is_temporary() {
-            false => collections.push(collection),
+            false => {
+                let of = database::of_row(&row)?;
+                tables.insert(collection.id, of);
+                all.add(of, |catalog| catalog.with_collection(Arc::new(collection)))?;
+            }
             true => forget(worker, system::COLLECTIONS, &row[0]).await?,
         }
     }
-    let exists = |id: CollectionId| collections.iter().any(|c| c.id == id);
-    let mut indexes = Vec::new();
+
     for row in store::scan(worker, system::INDEXES).await? {
         let mut index = system::read_index(&row)?;
         index.condition.iter_mut().for_each(upgrade);
-        match exists(index.collection) {
-            true => indexes.push(index),
-            false => forget(worker, system::INDEXES, &row[0]).await?,
+        match tables.get(&index.collection) {
+            Some(of) => all.add(*of, |catalog| catalog.with_index(Arc::new(index)))?,
+            None => forget(worker, system::INDEXES, &row[0]).await?,
         }
     }
     let mut streams = Vec::new();
@@ -117,32 +187,17 @@ pub(super) async fn read(worker: &Worker) -> Result<Snapshot> {
         if stream.created == AT_COMMIT {
             stream.created = CommitTs(system::integer(&commit_ts[0])? as u64);
         }
-        match exists(stream.collection) {
+        match tables.contains_key(&stream.collection) {
             true => streams.push(stream),
             false => forget(worker, system::STREAMS, &row[0]).await?,
         }
     }
-    let streams = with_options(worker, streams).await?;
-    let sequences = sequence::read(worker, exists).await?;
-    let mut catalog = Snapshot::new(collections, indexes, streams);
-    catalog = stream_history::load(worker, catalog).await?;
-    for row in store::scan(worker, system::OBJECTS).await? {
-        let (database, object) = Object::from_row(&row)?;
-        if object.header().name.is_temporary() {
-            forget(worker, system::OBJECTS, &row[0]).await?;
-        } else if database == catalog.database_id() {
-            catalog = catalog.with_object(object);
-        }
+    for stream in with_options(worker, streams).await? {
+        all.add(tables[&stream.collection], |catalog| {
+            catalog.with_stream(Arc::new(stream))
+        })?;
     }
-    for row in store::scan(worker, system::NAMESPACES).await? {
-        catalog = catalog.with_namespace(Arc::new(namespace::read(&row)?));
-    }
-    for row in store::scan(worker, system::ROLES).await? {
-        catalog = catalog.with_role(Arc::new(role::read(&row)?));
-    }
-    Ok(sequences
-        .into_iter()
-        .fold(catalog, |catalog, sequence| catalog.with_sequence(sequence)))
+    Ok(tables)
 }
 
 /// Gives streams their options. A stream that has lost one of its tables is deleted.
@@ -210,26 +265,29 @@ async fn undo(worker: &Rc<Worker>, core: CoreId, undone: SchemaStep) -> Result<(
 async fn drop_orphans(
     worker: &Rc<Worker>,
     reports: &[CoreReport],
-    catalog: &Snapshot,
+    catalogs: &[Snapshot],
 ) -> Result<()> {
-    let indexes: BTreeSet<IndexId> = catalog.all_indexes().map(|i| i.id).collect();
-    let unique = catalog.all_indexes().filter_map(|i| i.unique);
+    let all_indexes = || catalogs.iter().flat_map(Snapshot::all_indexes);
+    let tables = catalogs.iter().flat_map(Snapshot::all_collections);
+    let tables: BTreeMap<_, _> = tables.map(|table| (table.id, table)).collect();
+    let indexes: BTreeSet<IndexId> = all_indexes().map(|i| i.id).collect();
+    let unique = all_indexes().filter_map(|i| i.unique);
     let entries: BTreeSet<CollectionId> = unique.map(|unique| unique.entries).collect();
     for (core, report) in reports.iter().enumerate() {
         let core = CoreId(core as u16);
         for index in &report.indexes {
             let orphan = !indexes.contains(&index.id);
-            if orphan && catalog.collection_by_id(index.collection).is_some() {
+            if orphan && tables.contains_key(&index.collection) {
                 undo(worker, core, SchemaStep::DropIndex(index.id)).await?;
             }
         }
         for collection in &report.collections {
             let user = !collection.id.is_system() && !entries.contains(&collection.id);
-            if user && catalog.collection_by_id(collection.id).is_none() {
+            if user && !tables.contains_key(&collection.id) {
                 undo(worker, core, SchemaStep::DropCollection(collection.id)).await?;
             }
         }
-        for collection in catalog.all_collections() {
+        for collection in tables.values() {
             let known = report.collections.iter();
             let mut known = known.filter(|c| c.id == collection.id).peekable();
             known.peek().ok_or_else(|| {
@@ -275,8 +333,8 @@ async fn reconcile_streams(
     Ok(())
 }
 
-/// Names are written with their relations. A release before there were any has left none.
-async fn reconcile_names(worker: &Worker, catalog: &Snapshot) -> Result<()> {
+/// The names that a catalog has taken, with the ids of their objects.
+fn names_of(catalog: &Snapshot) -> impl Iterator<Item = (String, u32)> {
     let mut wanted = BTreeMap::new();
     for collection in catalog.all_collections() {
         for name in collection.relation_names() {
@@ -298,9 +356,16 @@ async fn reconcile_names(worker: &Worker, catalog: &Snapshot) -> Result<()> {
         let definition = &sequence.definition;
         wanted.insert(definition.name.clone(), definition.id.0);
     }
+    let key = |name: RelationName| database::name_key(catalog.database_id(), &name.spelling());
+    wanted.into_iter().map(move |(name, id)| (key(name), id))
+}
+
+/// Names are written with their relations. A release before there were any has left none.
+async fn reconcile_names(worker: &Worker, catalogs: &[Snapshot]) -> Result<()> {
+    let mut wanted: BTreeMap<String, u32> = catalogs.iter().flat_map(names_of).collect();
     for row in store::scan(worker, system::NAMES).await? {
         let is_wanted = match &row[0] {
-            Value::Text(name) => wanted.remove(&RelationName::from_spelling(name)).is_some(),
+            Value::Text(name) => wanted.remove(name).is_some(),
             _ => false,
         };
         if !is_wanted {
@@ -308,7 +373,7 @@ async fn reconcile_names(worker: &Worker, catalog: &Snapshot) -> Result<()> {
         }
     }
     for (name, id) in wanted {
-        let row = vec![Value::Text(name.spelling()), Value::Int8(i64::from(id))];
+        let row = vec![Value::Text(name), Value::Int8(i64::from(id))];
         match store::put(worker, system::NAMES, row).await {
             // The next start has space.
             Err(failure) if failure.code() != SqlState::DiskFull => return Err(failure),

@@ -63,7 +63,7 @@ pub(crate) async fn remove(worker: &Rc<Worker>, leftover: Leftover) {
     match leftover {
         Leftover::OfCores(step) => sweep(worker, step).await,
         Leftover::Events(table) => {
-            let retention_bytes = worker.node.catalog.load().retention_of(table);
+            let retention_bytes = worker.catalog.load().retention_of(table);
             sweep(worker, emit_step(table, retention_bytes)).await;
         }
         Leftover::Values(values) => sequence::delete(worker, &values).await,

@@ -42,7 +42,7 @@ struct Outdated<'a>(Option<&'a Arc<Node>>);
 impl Drop for Outdated<'_> {
     fn drop(&mut self) {
         if let Some(node) = self.0 {
-            node.sessions.end_those_of(|_| true);
+            node.sessions.end_those(|_| true);
         }
     }
 }
@@ -76,20 +76,23 @@ async fn advance(worker: &Worker, cluster: &Cluster, closed: CommitTs) -> Result
     let _policies = node.policy_changes.announce(None);
     node.clock.observe(closed);
     *read_at = None;
-    let mut outdated = Outdated(Some(node).filter(|node| node.catalog.version() > 0));
-    let catalog = boot::read(worker).await?;
+    let mut outdated = Outdated(Some(node).filter(|node| node.catalogs.shared().version() > 0));
+    let catalogs = boot::read(worker).await?;
     outdated.0 = None;
-    node.catalog.change(|before| {
+    node.catalogs.replace(catalogs, |catalog, before| {
         // A rewritten table has its rows from before its commit, and an older snapshot must not read it.
         let all = catalog.all_collections().map(|collection| collection.id);
         let new: Vec<_> = all
             .filter(|id| before.collection_by_id(*id).is_none())
             .collect();
-        catalog.clone().succeeding(before).with_filled(&new, closed)
+        catalog.succeeding(before).with_filled(&new, closed)
     });
     *read_at = Some(closed);
-    let may_log_in = |user: &str| catalog.role(user).is_some_and(|r| r.has(Right::Login));
-    node.sessions.end_those_of(|user| !may_log_in(user));
+    let shared = node.catalogs.shared();
+    let may_log_in = |user: &str| shared.role(user).is_some_and(|r| r.has(Right::Login));
+    node.sessions.end_those(|session| {
+        !may_log_in(&session.user) || shared.database_by_id(session.database).is_none()
+    });
     Ok(())
 }
 
@@ -123,7 +126,7 @@ pub async fn has_catalog(cluster: &Cluster) -> bool {
 /// Waits a while for the successor of this version of the catalog. The cores apply a schema change before it is closed,
 /// and refuse older plans from then on.
 pub async fn later_catalog(worker: &Worker, version: u64) {
-    let (catalog, runtime) = (&worker.node.catalog, &*worker.runtime);
+    let (catalog, runtime) = (&worker.catalog, &*worker.runtime);
     let changed = catalog.changed();
     if catalog.version() == version {
         runtime::until(runtime, Some(runtime.now_ns() + CLOSING_NS_MAX), changed).await;
@@ -157,7 +160,11 @@ async fn hold_log(worker: &Worker, cluster: &Cluster, samples: &mut LogSamples) 
         return;
     }
     let node = &worker.node;
-    let rows = match catalog::consumer::all(&node.catalog.load()).is_empty() {
+    let catalogs = node.catalogs.snapshots();
+    let rows = match catalogs
+        .iter()
+        .all(|catalog| catalog::consumer::all(catalog).is_empty())
+    {
         true => Ok(Default::default()),
         false => consumer::read_all(worker).await,
     };
@@ -177,5 +184,5 @@ async fn hold_log(worker: &Worker, cluster: &Cluster, samples: &mut LogSamples) 
 pub async fn stop_following(worker: &Worker, cluster: &Cluster) {
     cluster.advance(Role::Promoting);
     let _idle = cluster.catalog_read_at.lock().await;
-    worker.node.sessions.end_those_of(|_| true);
+    worker.node.sessions.end_those(|_| true);
 }

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_types::DatabaseId;
 use nodedb_types::sequence::Position;
 use nodedb_types::{CollectionId, Result, Value};
 
 use super::{boot, store};
+use crate::catalog::database;
 use crate::catalog::sequence::{Row, Values, read_sequence};
 use crate::catalog::snapshot::NodeSequence;
 use crate::catalog::system;
@@ -19,29 +21,27 @@ use crate::{runtime, shutdown};
 pub(crate) async fn read(
     worker: &Worker,
     exists: impl Fn(CollectionId) -> bool,
-) -> Result<Vec<NodeSequence>> {
+) -> Result<Vec<(DatabaseId, NodeSequence)>> {
     let mut definitions = Vec::new();
     for row in store::scan(worker, system::SEQUENCES).await? {
         let sequence = read_sequence(&row)?;
         let has_owner = sequence.owner.is_none_or(|owner| exists(owner.collection));
         match has_owner && !sequence.name.is_temporary() {
-            true => definitions.push(sequence),
+            true => definitions.push((database::of_row(&row)?, sequence)),
             false => boot::forget(worker, system::SEQUENCES, &row[0]).await?,
         }
     }
     let positions = positions(worker).await?;
     for key in positions.keys() {
-        if !definitions.iter().any(|s| s.values == *key) {
+        if !definitions.iter().any(|(_, s)| s.values == *key) {
             let id = Value::Int8(i64::from(*key));
             boot::forget(worker, system::SEQUENCE_VALUES, &id).await?;
         }
     }
-    let with_values = definitions.into_iter().map(|definition| {
-        let position = positions.get(&definition.values).copied();
-        NodeSequence {
-            values: Values::new(&definition, position),
-            definition: Arc::new(definition),
-        }
+    let with_values = definitions.into_iter().map(|(of, definition)| {
+        let values = Values::new(&definition, positions.get(&definition.values).copied());
+        let definition = Arc::new(definition);
+        (of, NodeSequence { definition, values })
     });
     Ok(with_values.collect())
 }
@@ -65,7 +65,8 @@ async fn positions(worker: &Worker) -> Result<BTreeMap<u32, Position>> {
 /// Moves a follower's sequences to the leader's reservations. These are not behind any value that was given out.
 pub(super) async fn follow(worker: &Worker) -> Result<()> {
     let positions = positions(worker).await?;
-    for NodeSequence { values, .. } in worker.node.catalog.load().all_sequences() {
+    let catalogs = worker.node.catalogs.snapshots();
+    for NodeSequence { values, .. } in catalogs.iter().flat_map(|catalog| catalog.all_sequences()) {
         if let Some(position) = positions.get(&values.id) {
             values.set(*position);
         }
@@ -130,9 +131,9 @@ pub(super) async fn delete(worker: &Worker, values: &Values) {
 
 /// Writes where each sequence stands. The node stops, and its sessions have ended.
 pub async fn close(worker: &Worker) {
-    let catalog = worker.node.catalog.load();
+    let catalogs = worker.node.catalogs.snapshots();
     let (mut held, mut rows) = (Vec::new(), Vec::new());
-    for NodeSequence { values, .. } in catalog.all_sequences() {
+    for NodeSequence { values, .. } in catalogs.iter().flat_map(|catalog| catalog.all_sequences()) {
         let row = values.row.lock().await;
         if *row != Row::Gone
             && let Some(position) = values.release()

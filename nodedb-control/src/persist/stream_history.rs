@@ -12,13 +12,18 @@ use crate::catalog::system::{self, STREAM_HISTORY};
 use crate::node::Worker;
 
 /// Adds the histories to the catalog at a start. Rows of dropped streams are deleted.
-pub(super) async fn load(worker: &Worker, mut catalog: Snapshot) -> Result<Snapshot> {
+pub(super) async fn load(worker: &Worker, catalogs: &mut [Snapshot]) -> Result<()> {
     let corrupt = || system::corrupt("sys.stream_history");
-    let streams = catalog
-        .all_streams()
-        .chain(catalog.all_feeds())
-        .map(|stream| (stream.id, Vec::new()));
-    let mut histories: BTreeMap<StreamId, Vec<Entry>> = streams.collect();
+    let streams_of = |catalog: &Snapshot| -> Vec<StreamId> {
+        catalog
+            .all_streams()
+            .chain(catalog.all_feeds())
+            .map(|stream| stream.id)
+            .collect()
+    };
+    let streams = catalogs.iter().flat_map(streams_of);
+    let mut histories: BTreeMap<StreamId, Vec<Entry>> =
+        streams.map(|id| (id, Vec::new())).collect();
     for row in store::scan_with_commits(worker, STREAM_HISTORY).await? {
         let [key, event, table @ .., commit_ts] = &row[..] else {
             return Err(corrupt());
@@ -39,8 +44,11 @@ pub(super) async fn load(worker: &Worker, mut catalog: Snapshot) -> Result<Snaps
             types,
         });
     }
-    for (stream, history) in histories {
-        catalog = catalog.with_history(stream, history.into());
+    for catalog in catalogs {
+        for stream in streams_of(catalog) {
+            let history = histories.remove(&stream).unwrap_or_default();
+            *catalog = std::mem::take(catalog).with_history(stream, history.into());
+        }
     }
-    Ok(catalog)
+    Ok(())
 }

@@ -19,7 +19,8 @@ use nodedb_types::role::Role;
 use nodedb_types::{ActorId, Collection, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::Session;
-use crate::catalog::DATABASE;
+use super::settings::SESSION_USER;
+
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::node::Worker;
@@ -33,7 +34,7 @@ pub(super) fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {
     match may.has(Privilege::Connect) {
         true => Ok(()),
         false => {
-            let failure = denied("database", &format!("\"{DATABASE}\""));
+            let failure = denied("database", &format!("\"{}\"", catalog.database().name));
             Err(failure.with_detail("User does not have CONNECT privilege."))
         }
     }
@@ -80,7 +81,7 @@ impl Session {
     /// A session for the node's own maintenance. It has all rights on tables, and none on sequences and routines: a user may
     /// replace a table by a view that calls them (S2). It waits only briefly for locks.
     pub fn of_node(worker: &Rc<Worker>, origin: Origin) -> Result<Session> {
-        let owner = worker.node.catalog.load().owner();
+        let owner = worker.catalog.load().owner();
         let lock_wait = RETENTION_LOCK_WAIT_MS.to_string();
         let settings = [("lock_timeout", &*lock_wait)];
         let mut session = Session::new(worker, origin, &owner, settings, Vec::new())?;
@@ -147,7 +148,13 @@ impl Session {
 
     /// Takes over the role that the settings name.
     pub(super) fn take_role(&mut self) {
-        let catalog = self.worker.node.catalog.load();
+        let catalog = self.worker.catalog.load();
+        if *self.login.name != *self.settings.session_user() {
+            let name = self.settings.session_user().to_owned();
+            self.login.id = self.may_become(&name).unwrap_or(NOBODY);
+            self.login.name = name.as_str().into();
+            Arc::make_mut(&mut self.info).session_user = name;
+        }
         let (id, name) = match self.settings.role() {
             _ if let Some(definer) = &self.definer => definer.clone(),
             None => (self.login.id, self.login.name.clone()),
@@ -187,8 +194,28 @@ impl Session {
         }
     }
 
+    /// The role that `SET SESSION AUTHORIZATION` names. Fails with 42501 unless the client has logged in as that role or
+    /// as a superuser.
+    fn may_become(&self, name: &str) -> Result<RoleId> {
+        let (catalog, first) = (self.catalog(), self.activity().role);
+        let role = catalog.role(name).ok_or_else(|| {
+            Failure::new(
+                SqlState::InvalidParameterValue,
+                format!("role \"{name}\" does not exist"),
+            )
+        })?;
+        match role.id == first || catalog.authority(first).is_superuser && !self.login.is_of_node {
+            true => Ok(role.id),
+            false => Err(Failure::new(
+                SqlState::InsufficientPrivilege,
+                "permission denied to set session authorization",
+            )),
+        }
+    }
+
     /// Fails where the client has begun with a role that it may not take.
     pub(super) fn check_role(&self) -> Result<()> {
+        self.may_become(self.settings.session_user())?;
         match self.settings.role() {
             Some(name) => self.may_take(name).map(drop),
             None => Ok(()),
@@ -197,8 +224,9 @@ impl Session {
 
     /// Fails with 42501 for the role while a `SECURITY DEFINER` routine runs.
     fn may_change(&self, name: &str) -> Result<()> {
-        if name.eq_ignore_ascii_case("role") && self.definer.is_some() {
-            let message = "cannot set parameter \"role\" within security-definer function";
+        if ["role", SESSION_USER].contains(&&*name.to_lowercase()) && self.definer.is_some() {
+            let message =
+                format!("cannot set parameter \"{name}\" within security-definer function");
             return Err(Failure::new(SqlState::InsufficientPrivilege, message));
         }
         Ok(())
@@ -207,6 +235,9 @@ impl Session {
     /// Gives a setting its default.
     pub(super) fn reset_setting(&mut self, name: &str) -> Result<()> {
         self.may_change(name)?;
+        if name.eq_ignore_ascii_case(SESSION_USER) {
+            self.settings.reset("role")?;
+        }
         self.settings.reset(name)
     }
 
@@ -215,6 +246,10 @@ impl Session {
         self.may_change(name)?;
         if name.eq_ignore_ascii_case("role") && value != "none" {
             self.may_take(value)?;
+        }
+        if name.eq_ignore_ascii_case(SESSION_USER) {
+            self.may_become(value)?;
+            self.settings.set("role", "none")?;
         }
         self.settings.set(name, value)
     }

@@ -246,6 +246,10 @@ impl Session {
         let mut caller = self.caller(bound.schema_versions().clone(), &limits);
         caller.sequences = self.sequence_calls(&bound, false);
         environment.sequences = caller.sequences.clone().map(|calls| calls as _);
+        let has_exclusion = self
+            .catalog()
+            .indexes_of(collection.id)
+            .any(|index| index.properties.exclusion.is_some());
         Ok(CopyIn {
             running: self.activity().run(text, &Arc::default()),
             settings,
@@ -264,7 +268,8 @@ impl Session {
             },
             held: Held::new(&self.worker),
             load: None,
-            is_held: bound.has_triggers(),
+            // A load has no exclusion stage.
+            is_held: bound.has_triggers() || has_exclusion,
             triggering: bound.has_triggers().then_some(bound),
             expects_duplicates: false,
         })
@@ -383,7 +388,7 @@ impl CopyIn {
 
     /// A failure without values that the role may not read, such as defaults and generated columns.
     fn redacted(&self, failure: Failure) -> Failure {
-        let catalog = self.caller.worker.node.catalog.load();
+        let catalog = self.caller.worker.catalog.load();
         redacted(&catalog, self.caller.info.role, failure)
     }
 
@@ -600,7 +605,7 @@ impl CopyIn {
     fn is_current(&self) -> bool {
         let version = match &self.caller.command {
             Some(command) => command.open.catalog_version(),
-            None => self.caller.worker.node.catalog.version(),
+            None => self.caller.worker.catalog.version(),
         };
         version == self.caller.catalog_version
     }
@@ -612,7 +617,7 @@ impl CopyIn {
         }
         let catalog = match &self.caller.command {
             Some(command) => command.open.catalog(),
-            None => self.caller.worker.node.catalog.load(),
+            None => self.caller.worker.catalog.load(),
         };
         let version = catalog.version();
         let (worker, info) = (&self.caller.worker, &self.caller.info);

@@ -74,7 +74,7 @@ impl Session {
                 || table.is_audited
                 || catalog
                     .indexes_of(table.id)
-                    .any(|index| index.unique.is_some())
+                    .any(|index| index.is_enforcing())
                 || catalog.references_to(table.id).next().is_some();
             if has_others {
                 return Err(other_definition(&shape.name));

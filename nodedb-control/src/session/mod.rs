@@ -30,6 +30,7 @@
 //! | [`compute`] | parsing, binding and planning |
 //! | `policy_changes` | plans that a change of row policies has overtaken |
 //! | [`kept`] | memory that stays between statements |
+//! | `database` | admission to a database, and creating and dropping one |
 //! | [`authority`] | the current role, `SET ROLE` |
 
 pub mod access_token;
@@ -41,6 +42,7 @@ pub mod compute;
 pub mod consumer;
 pub mod copy;
 mod cursor;
+mod database;
 mod document;
 pub mod execution;
 pub mod explain;
@@ -85,12 +87,12 @@ use nodedb_sql::statement::maintenance::Maintenance;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
 use nodedb_types::name::SearchPath;
-use nodedb_types::role::{Right, Role};
+use nodedb_types::role::Role;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use crate::catalog::policy_changes::Epoch;
-use crate::catalog::{DATABASE, Snapshot, system};
+use crate::catalog::{Snapshot, system};
 use crate::execute::read;
 use crate::node::activity::{Activity, Origin};
 use crate::node::cancel::{self, Deadline};
@@ -158,30 +160,30 @@ impl Session {
         parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
         secret: Vec<u8>,
     ) -> Result<Session> {
-        authority::may_connect(&worker.node.catalog.load(), role)?;
-        let mut session = Session::without_connect_check(worker, origin, role, parameters, secret)?;
-        session.check_connection_limit(role, origin)?;
+        let worker = &origin
+            .database
+            .map_or_else(|| Ok(worker.clone()), |id| worker.with_database(id))?;
+        let catalog = worker.catalog.load();
+        authority::may_connect(&catalog, role)?;
+        let stored = origin
+            .client
+            .map(|_| database::stored_settings(&catalog, role))
+            .unwrap_or_default();
+        let mut settings: Vec<(&str, &str)> = stored
+            .iter()
+            .map(|(name, value)| (&**name, &**value))
+            .collect();
+        for (name, value) in parameters {
+            settings.push((name, value));
+        }
+        let mut session = Session::without_connect_check(worker, origin, role, settings, secret)?;
+        if origin.client.is_some() {
+            session.check_admitted(role)?;
+        }
         if worker.node.is_following() {
             session.settings.set_on_follower();
         }
         Ok(session)
-    }
-
-    /// Fails with 53300 if a client's role has more sessions than its `CONNECTION LIMIT`, counting this one.
-    fn check_connection_limit(&self, role: &Role, origin: Origin) -> Result<()> {
-        let is_limited = origin.client.is_some() && !role.has(Right::Superuser);
-        let Some(most) = role.connections_max.filter(|_| is_limited) else {
-            return Ok(());
-        };
-        let all = self.worker.node.sessions.activities();
-        let own = all
-            .iter()
-            .filter(|of| of.role == role.id && of.origin.client.is_some());
-        if own.count() <= most as usize {
-            return Ok(());
-        }
-        let message = format!("too many connections for role \"{}\"", role.name);
-        Err(Failure::new(SqlState::TooManyConnections, message))
     }
 
     /// The same for work that a table's definition causes. Like a synchronous trigger, it needs no `CONNECT`.
@@ -196,20 +198,26 @@ impl Session {
         let node = &worker.node;
         let place = node.sessions.enter(secret, |id| {
             let (clock, logging) = (node.clock.clone(), node.facts.logging);
-            Activity::new(id, role, origin, clock, logging)
+            Activity::new(
+                id,
+                (role, &worker.catalog.load().database()),
+                origin,
+                clock,
+                logging,
+            )
         })?;
         let info = SessionInfo {
             user: role.name.to_string(),
             role: role.id,
             session_user: role.name.to_string(),
-            database: DATABASE.to_owned(),
+            database: worker.catalog.load().database().name.to_string(),
             server_version: settings::SERVER_VERSION.to_owned(),
             process_id: place.id.0 as i32,
             time_zone: settings.time_zone().clone(),
             path: settings.path().clone(),
             row_security: true,
         };
-        let locks = SessionLocks::new(node.clone(), place.id);
+        let locks = SessionLocks::new(node.clone(), worker.database(), place.id);
         let is_read_only = node.is_following() || settings.follower_reads() != FollowerReads::Off;
         let mut session = Session {
             worker: worker.clone(),
@@ -317,7 +325,13 @@ impl Session {
         let key: Arc<str> = text.into();
         let version = self.catalog_version();
         let (plans, declared) = (&self.worker.plans, Declared::types(hints));
-        if let Some(found) = plans.get(&key, declared, &self.role, &self.info, version) {
+        if let Some(found) = plans.get(
+            &key,
+            declared,
+            &self.role,
+            &self.info,
+            (self.worker.database(), version),
+        ) {
             return Ok(Some(found));
         }
         let Some(parsed) = compute::only_one(parse::parse(text)?)? else {
@@ -332,7 +346,13 @@ impl Session {
         let version = self.catalog_version();
         let plans = &self.worker.plans;
         let text = &parsed.text;
-        if let Some(found) = plans.get(text, declared, &self.role, &self.info, version) {
+        if let Some(found) = plans.get(
+            text,
+            declared,
+            &self.role,
+            &self.info,
+            (self.worker.database(), version),
+        ) {
             return Ok(found);
         }
         let prepared = self.bind(parsed.clone(), declared, None)?;
@@ -350,7 +370,9 @@ impl Session {
                 || bound.calls_routines())
             && !bound.is_of_session()
         {
-            self.worker.plans.put(text, self.role.clone(), prepared);
+            self.worker
+                .plans
+                .put(self.worker.database(), text, self.role.clone(), prepared);
         }
     }
 
@@ -787,7 +809,7 @@ impl Session {
     pub fn catalog(&self) -> Arc<Snapshot> {
         let catalog = match self.transaction() {
             Some(open) => open.catalog(),
-            None => self.worker.node.catalog.load(),
+            None => self.worker.catalog.load(),
         };
         Arc::new(catalog.along(&self.info.path, self.info.role))
     }
@@ -795,7 +817,7 @@ impl Session {
     fn catalog_version(&self) -> u64 {
         match self.transaction() {
             Some(open) => open.catalog_version(),
-            None => self.worker.node.catalog.version(),
+            None => self.worker.catalog.version(),
         }
     }
 

@@ -63,7 +63,7 @@ pub struct Retention {
 impl BackgroundJob for Retention {
     fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let catalog = context.worker.node.catalog.load();
+            let catalog = context.worker.catalog.load();
             let tables = catalog.all_collections();
             let tables = tables.filter(|table| table.engine == Engine::Timeseries);
             // With another definition the rows of a span may not be too old.

@@ -47,11 +47,13 @@ pub struct Schedules {
     runs_of: HashMap<RoleId, Arc<Semaphore>>,
 }
 
-impl Default for Schedules {
-    fn default() -> Schedules {
-        Schedules {
+impl Schedules {
+    /// Makes the job of each database. They share the node's limit of runs.
+    pub fn factory() -> impl Fn() -> Schedules + Send {
+        let all_runs = Arc::new(Semaphore::new(SCHEDULE_RUNS_MAX));
+        move || Schedules {
             known: HashMap::new(),
-            all_runs: Arc::new(Semaphore::new(SCHEDULE_RUNS_MAX)),
+            all_runs: all_runs.clone(),
             runs_of: HashMap::new(),
         }
     }
@@ -63,7 +65,7 @@ fn now_us(worker: &Worker) -> i64 {
 
 impl BackgroundJob for Schedules {
     fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
-        let (catalog, now_us) = (context.worker.node.catalog.load(), now_us(&context.worker));
+        let (catalog, now_us) = (context.worker.catalog.load(), now_us(&context.worker));
         let has_task = |due: &Arc<AtomicI64>| Arc::strong_count(due) > 1;
         self.known.retain(|_, (schedule, due)| {
             has_task(due)
@@ -132,7 +134,7 @@ impl Task {
     /// Whether the schedule still has this definition, and may run.
     fn goes_on(&self) -> bool {
         let worker = &self.context.worker;
-        let catalog = worker.node.catalog.load();
+        let catalog = worker.catalog.load();
         let is_same = catalog
             .schedule(&self.schedule.name)
             .is_some_and(|now| Arc::ptr_eq(now, &self.schedule));
@@ -230,7 +232,7 @@ impl Task {
 
     fn session(&self, due: i64) -> Result<Session> {
         let (worker, schedule) = (&self.context.worker, &self.schedule);
-        let owner = worker.node.catalog.load().role_by_id(schedule.access.owner);
+        let owner = worker.catalog.load().role_by_id(schedule.access.owner);
         let owner = owner.ok_or_else(|| Failure::internal("a schedule without its owner"))?;
         let zone = match &schedule.timing {
             Timing::Cron(cron) => cron.zone.name(),
@@ -256,7 +258,7 @@ impl Task {
     /// Deletes the runs beyond the history, and all if the schedule was dropped during the run.
     async fn prune(&self) -> Result<()> {
         let (worker, schedule) = (&self.context.worker, &self.schedule);
-        let catalog = worker.node.catalog.load();
+        let catalog = worker.catalog.load();
         let now = catalog
             .schedule(&schedule.name)
             .filter(|now| now.id == schedule.id);

@@ -9,6 +9,7 @@ use crate::transaction::sequence_calls::not_with_follower_reads;
 use futures::future::LocalBoxFuture;
 use nodedb_sql::build::cache_key;
 use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_sql::statement::database;
 use nodedb_sql::statement::grant::GrantStatement;
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_sql::statement::table::CreateTable;
@@ -74,7 +75,7 @@ impl Session {
     }
 
     /// The change, as a future that does not borrow the session.
-    fn schema_change<T>(
+    pub(super) fn schema_change<T>(
         &self,
         mut caller: StatementContext,
         tag: &'static str,
@@ -88,7 +89,7 @@ impl Session {
         let command = match caller.command.take() {
             Some(command) => command,
             None => {
-                Transaction::new(&self.worker, Isolation::ReadCommitted).command(caller.patience)
+                Transaction::new(&caller.worker, Isolation::ReadCommitted).command(caller.patience)
             }
         };
         let open = command.open.clone();
@@ -177,7 +178,8 @@ impl Session {
         limits: &Deadline,
     ) -> Result<Execution> {
         let tag = prepared.parsed.syntax.tag;
-        let statement = self.with_temporary_name(statement.clone())?;
+        let mut statement = self.with_temporary_name(statement.clone())?;
+        self.check_stored_setting(&mut statement)?;
         let acts_at_commit =
             matches!(&statement, SchemaStatement::CreateTable(table) if table.at_commit.is_some());
         let tag = match &statement {
@@ -190,6 +192,14 @@ impl Session {
         let starts_later = self.is_in_transaction()
             && matches!(&statement, SchemaStatement::Trigger(TriggerStatement { action: Action::Create(new), .. }) if new.is_async);
         let mut done = match statement {
+            SchemaStatement::Database(of)
+                if matches!(
+                    of.action,
+                    database::Action::Create(_) | database::Action::Drop { .. }
+                ) =>
+            {
+                Box::pin(self.create_or_drop_database(of, tag, limits)).await?
+            }
             SchemaStatement::CreateTable(table) if !parameters.is_empty() => {
                 Box::pin(self.create_table_of_variables(table, prepared, parameters)).await?
             }
@@ -249,6 +259,8 @@ impl Session {
         let tree = ast::Statement::Query(query.clone());
         let prepared = self.prepare_tree(shape, tree, &[]).await?;
         let shown = prepared.columns.as_deref().unwrap_or_default();
+        let query = plain.with_data.then_some(query);
+        let is_filled = query.is_some();
         let collection = create::collection_as(plain, shown, &self.catalog())?;
         let rows = Rc::new(Cell::new(0));
         let counted = rows.clone();
@@ -261,7 +273,7 @@ impl Session {
         };
         let change = self.change_schema_calling("CREATE TABLE AS", limits, task);
         let mut done = Box::pin(change).await?;
-        if done.notices.is_empty() {
+        if done.notices.is_empty() && is_filled {
             done.tag = Tag::Changed("SELECT", rows.get());
         }
         Ok(done)
@@ -274,7 +286,7 @@ impl Session {
         of: &Prepared,
         parameters: &Arc<[Value]>,
     ) -> Result<Execution> {
-        let (skip, limits) = (plain.if_not_exists, self.limits());
+        let (skip, with_data, limits) = (plain.if_not_exists, plain.with_data, self.limits());
         let query = plain
             .query
             .take()
@@ -296,7 +308,7 @@ impl Session {
             change::create_collection(&ddl, table, Vec::new(), skip, &mut stop).await
         };
         let mut done = self.change_schema("CREATE TABLE AS", &limits, task).await?;
-        if done.notices.is_empty() {
+        if done.notices.is_empty() && with_data {
             let insert = self.prepare_part(&insert, of).await?;
             if let Tag::Changed(_, rows) = self.run_inner(&insert, parameters).await?.tag {
                 done.tag = Tag::Changed("SELECT", rows);

@@ -23,6 +23,7 @@ use nodedb_sql::statement::transaction::Isolation;
 /// PostgreSQL's release that we speak like, and our own.
 pub const SERVER_VERSION: &str = concat!("15.0 (NodeDB ", env!("CARGO_PKG_VERSION"), ")");
 
+pub(super) const SESSION_USER: &str = "session_authorization";
 const EF_SEARCH: &str = "hnsw.ef_search";
 const VECTOR_RECALL: &str = "vector_recall";
 /// Settings that applications make up in one session.
@@ -100,7 +101,7 @@ const TABLE: &[Definition] = &[
     setting("server_encoding", "UTF8", true, None, "Encoding of stored text."),
     setting("server_version", SERVER_VERSION, true, None, "PostgreSQL's release that the server speaks like."),
     setting("server_version_num", "150000", false, None, "The same as a number."),
-    setting("session_authorization", "", true, None, "The session's user."),
+    setting(SESSION_USER, "", true, Some(any), "The session's user."),
     setting("standard_conforming_strings", "on", true, Some(on), "Backslashes in plain strings are ordinary."),
     setting("statement_timeout", "0", false, Some(duration), "Longest run of a statement; 0 is no limit."),
     setting("synchronize_seqscans", "off", false, Some(on_or_off), "Scans do not depend on one another."),
@@ -359,7 +360,7 @@ impl Settings {
         {
             self.time_zone = zone;
         }
-        if definition.name == "search_path" {
+        if ["search_path", SESSION_USER].contains(&definition.name) {
             self.path = Arc::new(self.search_path());
         }
         if definition.name == "statement_timeout" {
@@ -453,6 +454,11 @@ impl Settings {
     /// Isolation and access mode of the transaction that runs; `None` outside of one.
     pub fn show_transaction(&mut self, modes: Option<(&'static str, &'static str)>) {
         self.transaction = modes;
+    }
+
+    /// The role as which the client has logged in, or the one that `SET SESSION AUTHORIZATION` has named.
+    pub fn session_user(&self) -> &str {
+        self.values.get(SESSION_USER).map_or("", String::as_str)
     }
 
     /// The role that `SET ROLE` has named.

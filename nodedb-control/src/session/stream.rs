@@ -24,7 +24,7 @@ use sqlparser::ast;
 
 use super::execution::{Execution, Tag};
 use super::{Session, utility};
-use crate::node::Node;
+use crate::catalog::Snapshot;
 use crate::node::cancel::Deadline;
 use nodedb_sql::statement::stream::StreamRead;
 
@@ -105,8 +105,7 @@ fn placeholder(written: &ast::Expr) -> Option<usize> {
 }
 
 /// Every stream with its collection, by name.
-pub fn list(node: &Node) -> Vec<(Arc<Stream>, Arc<Collection>)> {
-    let catalog = node.catalog.load();
+pub fn list(catalog: &Snapshot) -> Vec<(Arc<Stream>, Arc<Collection>)> {
     let with_collection = |stream: &Arc<Stream>| {
         let collection = catalog.collection_by_id(stream.collection)?;
         Some((stream.clone(), collection.clone()))

@@ -201,7 +201,7 @@ impl BackgroundJob for TopicRetention {
     fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let node = &context.worker.node;
-            let (catalog, now_us) = (node.catalog.load(), node.clock.time().unix_us());
+            let (catalog, now_us) = (context.worker.catalog.load(), node.clock.time().unix_us());
             let current = |id: &CollectionId| Topic::of(catalog.collection_by_id(*id)?);
             self.visited
                 .retain(|id, known| current(id) == Some(known.topic));

@@ -346,7 +346,9 @@ impl Session {
                     None => {
                         // As in PostgreSQL, only `RESET ROLE` and `DISCARD ALL` end a role.
                         let role = self.settings.role().unwrap_or("none").to_owned();
+                        let user = self.settings.session_user().to_owned();
                         self.settings.reset_all();
+                        self.settings.set(super::settings::SESSION_USER, &user)?;
                         self.settings.set("role", &role)?;
                     }
                 }
@@ -418,6 +420,7 @@ impl Session {
         let (jobs, who) = (self.worker.node.jobs.list(), self.who());
         let values = jobs
             .iter()
+            .filter(|job| job.database == self.worker.database())
             .filter(|job| who.is_superuser || who.has_role(job.role))
             .map(|job| {
                 let (done, total) = job.progress();
@@ -466,7 +469,7 @@ impl Session {
     }
 
     fn show_streams(&self) -> Result<Execution> {
-        let values = stream::list(&self.worker.node)
+        let values = stream::list(&self.worker.catalog.load())
             .into_iter()
             .map(|(stream, collection)| {
                 vec![

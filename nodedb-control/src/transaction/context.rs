@@ -198,7 +198,7 @@ impl StatementContext {
         }
         let catalog = match &self.command {
             Some(command) => command.open.catalog(),
-            None => self.worker.node.catalog.load(),
+            None => self.worker.catalog.load(),
         };
         self.schema_versions.iter().any(|(id, version)| {
             !id.is_system() && catalog.collection_by_id(*id).map(|c| c.version) != Some(*version)

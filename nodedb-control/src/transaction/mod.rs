@@ -188,14 +188,14 @@ impl Transaction {
 
     /// The catalog as its statements see it.
     pub fn catalog(&self) -> Arc<Snapshot> {
-        let node = &self.worker.node;
-        self.schema.catalog(&node.catalog, &node.clock)
+        self.schema
+            .catalog(&self.worker.catalog, &self.worker.node.clock)
     }
 
     /// The version of [`Transaction::catalog`].
     pub fn catalog_version(&self) -> u64 {
         match self.schema.is_empty() {
-            true => self.worker.node.catalog.version(),
+            true => self.worker.catalog.version(),
             false => self.catalog().version(),
         }
     }
@@ -472,7 +472,12 @@ impl Transaction {
             let (ticket, now) = (self.ticket(), self.worker.node.clock.now());
             Box::pin(self.roll_back()).await;
             if let Some(ticket) = ticket {
-                Box::pin(self.outbox.publish(ticket, now, caller.session)).await;
+                Box::pin(self.outbox.publish(
+                    ticket,
+                    now,
+                    (caller.session, self.worker.database()),
+                ))
+                .await;
             }
             return Ok(());
         }
@@ -494,9 +499,9 @@ impl Transaction {
             let node = &open.worker.node;
             let announced =
                 stream_history::announce(&node.stream_commits, &node.clock, &open.schema);
-            let tables = open.schema.tables_with_other_policies(&node.catalog);
+            let tables = open.schema.tables_with_other_policies(&open.worker.catalog);
             let policies = (!tables.is_empty()).then(|| node.policy_changes.announce(Some(tables)));
-            let (ticket, session) = (open.ticket(), by.session);
+            let (ticket, session) = (open.ticket(), (by.session, open.worker.database()));
             let committed = two_phase::end(by, open.id, shards, check, is_small).await;
             let steps = match &committed {
                 Ok(commit_ts) => open.publish(*commit_ts),
@@ -529,11 +534,16 @@ impl Transaction {
     fn publish(&self, commit_ts: CommitTs) -> Vec<Leftover> {
         let node = &self.worker.node;
         let changes_roles = self.schema.changes_roles();
-        let leftovers = self.schema.commit(&node.catalog, &node.clock, commit_ts);
+        let leftovers = self.schema.commit(
+            (&node.catalogs, &self.worker.catalog),
+            &node.clock,
+            commit_ts,
+        );
         if changes_roles {
-            let now = node.catalog.load();
+            let now = node.catalogs.shared();
             let may_log_in = |user: &str| now.role(user).is_some_and(|r| r.has(Right::Login));
-            node.sessions.end_those_of(|user| !may_log_in(user));
+            node.sessions
+                .end_those(|session| !may_log_in(&session.user));
         }
         leftovers
     }

@@ -8,6 +8,7 @@ use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nodedb_bridge::plan::CommandNumber;
+use nodedb_types::DatabaseId;
 use nodedb_types::limits::{
     LISTEN_CHANNELS_MAX, NAME_BYTES_MAX, NOTIFY_PAYLOAD_BYTES_MAX, NOTIFY_TRANSACTION_BYTES_MAX,
 };
@@ -128,13 +129,19 @@ impl Outbox {
     }
 
     /// Publishes all of it for a transaction that has committed, and waits until the listeners have it.
-    pub(super) async fn publish(&self, ticket: Ticket<'_>, at: CommitTs, session: SessionId) {
+    pub(super) async fn publish(
+        &self,
+        ticket: Ticket<'_>,
+        at: CommitTs,
+        (session, database): (SessionId, DatabaseId),
+    ) {
         let Some(queued) = self.0.take() else {
             return;
         };
         let subscriptions = queued.subscriptions.into_iter();
         let publication = Publication {
             session,
+            database,
             subscriptions: subscriptions.map(|(_, to, change)| (to, change)).collect(),
             notifications: queued.notifications.into_list(),
         };

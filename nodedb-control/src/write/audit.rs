@@ -5,7 +5,7 @@ use std::sync::Arc;
 use nodedb_bridge::plan::RowWrite;
 use nodedb_query::plan;
 use nodedb_sql::statement::transaction::Isolation;
-use nodedb_types::{Collection, CollectionId, NamespaceId, RelationName, Result, Value};
+use nodedb_types::{Collection, CollectionId, DatabaseId, RelationName, Result, Value};
 
 use super::{word, write_system};
 use crate::catalog::Snapshot;
@@ -58,6 +58,11 @@ impl By {
         let statement = self.statement.trim_start_matches('\0');
         // No other row gets it.
         let timestamp = self.caller.worker.node.clock.next();
+        let objects = match self.caller.worker.database() {
+            DatabaseId::DEFAULT => objects.to_owned(),
+            _ if command.ends_with(" DATABASE") => objects.to_owned(),
+            _ => format!("in database {}: {objects}", info.database),
+        };
         let objects_end = objects.floor_char_boundary(OBJECTS_BYTES_MAX);
         let row = [
             Value::Int8(i64::MIN + timestamp.0 as i64),
@@ -85,6 +90,12 @@ impl By {
         for change in &changes {
             let object = match command {
                 TRUNCATE => emptied(change),
+                // What they copy or delete is not listed.
+                "CREATE DATABASE" | "DROP DATABASE"
+                    if !matches!(change, Change::PutDatabase(_) | Change::DropDatabase(_)) =>
+                {
+                    None
+                }
                 _ => object(change, before),
             };
             objects.extend(object.filter(|object| !objects.contains(object)));
@@ -180,9 +191,8 @@ fn object(change: &Change, before: &Snapshot) -> Option<String> {
         Change::PutObject(object) | Change::DropObject(object) => {
             named(object.header().kind.name(), object.header().name)
         }
-        Change::MakeNamespace(made) if made.id == NamespaceId::DATABASE => {
-            format!("database {}", crate::catalog::DATABASE)
-        }
+        Change::PutDatabase(database) => format!("database {}", database.name),
+        Change::DropDatabase(id) => format!("database {}", before.database_by_id(*id)?.name),
         Change::MakeNamespace(made) => format!("schema {}", made.name),
         Change::DropNamespace(name) => format!("schema {name}"),
         Change::MakeRole(role) => format!("role {}", role.name),

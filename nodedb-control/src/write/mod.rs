@@ -12,6 +12,7 @@ pub mod audit;
 mod autocommit;
 pub mod batch;
 mod check_queries;
+pub(crate) mod exclusion;
 mod foreign_key;
 pub mod key_operation;
 pub mod load;
@@ -48,7 +49,7 @@ use crate::node::activity::now_us;
 use crate::transaction::locks::table;
 use crate::transaction::{StatementContext, two_phase};
 
-pub(crate) use foreign_key::not_present;
+pub(crate) use foreign_key::{mixes_nulls, not_present};
 pub use staged::write_system;
 pub(crate) use unique::put as put_hidden;
 

@@ -8,7 +8,7 @@
 //! | 4. foreign key | the same; referential actions are new writes, which join the queue | [`Pipeline::finish`] |
 //! | 5. audit | the same | [`Pipeline::finish`] |
 //! | 6. `AFTER` triggers | the same, after the checks that are collected so far | [`Pipeline::finish`] |
-//! | 7. checks | once, when the queue is empty | [`Pipeline::finish`] |
+//! | 7. checks of foreign keys and exclusion constraints | once, when the queue is empty | [`Pipeline::finish`] |
 //!
 //! [`is_needed`] must know about each stage: other writes pass only stage 2, and may run without a transaction.
 //!
@@ -26,6 +26,7 @@ use nodedb_query::plan::{self, Returning, WritePlan, WriteSource};
 use nodedb_types::trigger::{Event, Timing};
 use nodedb_types::{Collection, CollectionId, Result};
 
+use super::exclusion;
 use super::tracked::{self, Written};
 use super::{Done, audit, foreign_key, staged, trigger, unique};
 use crate::execute::nested::Writer;
@@ -215,7 +216,7 @@ impl Pipeline {
 
     /// Stages 3 to 7.
     pub async fn finish(mut self, caller: &StatementContext, command: &Command) -> Result<()> {
-        let mut checks = Vec::new();
+        let (mut checks, mut exclusions) = (Vec::new(), Vec::new());
         while let Some(written) = self.queue.pop_front() {
             let table = &written.collection;
             command
@@ -235,6 +236,7 @@ impl Pipeline {
                     .as_deref()
                     .is_some_and(Triggers::are_instead)
             {
+                exclusions.extend(exclusion::checks(command, &written));
                 foreign_key::enforce(caller, command, &written, &mut checks, &mut self).await?;
             }
             if table.is_audited && written.affected > 0 {
@@ -243,6 +245,9 @@ impl Pipeline {
                 Box::pin(entry).await?;
             }
             if let Some(triggers) = &written.triggers {
+                for check in std::mem::take(&mut exclusions) {
+                    Box::pin(exclusion::check_or_defer(caller, command, check)).await?;
+                }
                 for check in std::mem::take(&mut checks) {
                     Box::pin(foreign_key::check_or_defer(caller, command, check)).await?;
                 }
@@ -255,6 +260,9 @@ impl Pipeline {
         }
         let caller = &*caller.after_routines();
         let command = caller.command.as_ref().unwrap_or(command);
+        for check in exclusions {
+            Box::pin(exclusion::check_or_defer(caller, command, check)).await?;
+        }
         for check in checks {
             Box::pin(foreign_key::check_or_defer(caller, command, check)).await?;
         }

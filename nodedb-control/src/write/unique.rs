@@ -52,24 +52,30 @@ async fn update(
     let columns = index.entry_columns();
     let types: Vec<_> = entries.columns.iter().map(|c| c.data_type).collect();
     let (mut old, mut new) = (Vec::new(), Vec::new());
-    let entry = |row: &Option<Watched>| match row {
-        Some(row) => row.key_of(watched, &columns),
-        None => Ok(None),
+    let entry = |row: &Option<Watched>| -> Result<Option<(Box<[u8]>, Vec<Value>)>> {
+        let values = row
+            .as_ref()
+            .map(|row| index.entry(row.of(watched, &columns)))
+            .transpose()?;
+        values
+            .flatten()
+            .map(|values| Ok((key::of_all(&values)?.into(), values)))
+            .transpose()
     };
     for change in changes {
         let (before, after) = (entry(&change.before)?, entry(&change.after)?);
         let key = |row: &Option<Watched>| row.as_ref().map(|row| row.key.clone());
-        if before == after && key(&change.before) == key(&change.after) {
+        if before.as_ref().map(|(key, _)| key) == after.as_ref().map(|(key, _)| key)
+            && key(&change.before) == key(&change.after)
+        {
             continue;
         }
-        if let Some(before) = before {
+        if let Some((before, _)) = before {
             old.push(store::deletion(shard_of(caller, &before), before));
         }
-        if let (Some(after), Some(row)) = (after, &change.after) {
+        if let (Some((after, mut values)), Some(row)) = (after, &change.after) {
             key::check_length(&after)?;
-            let values = row.known(watched, &columns).unwrap_or_default();
-            let values = values.into_iter().cloned();
-            let values: Vec<Value> = values.chain([Value::Bytea(row.key.to_vec())]).collect();
+            values.push(Value::Bytea(row.key.to_vec()));
             new.push(RowWrite {
                 shard: shard_of(caller, &after),
                 key: after,
@@ -88,7 +94,10 @@ async fn update(
                 if failure.retry() {
                     duplicate = duplicate.retryable();
                 }
-                match failure.detail() {
+                // The key of an entry with NULLs is not that of the columns.
+                match failure.detail().filter(|_| {
+                    entries.key.len() == columns.len() && !entries.columns[0].name.is_empty()
+                }) {
                     Some(detail) => duplicate.with_detail(detail),
                     None => duplicate,
                 }

@@ -457,6 +457,7 @@ mod tests {
 
     fn manifest() -> Manifest {
         let collection = Arc::new(Collection {
+            properties: Default::default(),
             id: CollectionId(1024),
             name: "things".into(),
             engine: Engine::DocumentStrict,
@@ -477,6 +478,7 @@ mod tests {
             key: Vec::new(),
         });
         let definition = Arc::new(Index {
+            properties: Default::default(),
             id: IndexId(4),
             name: "i".into(),
             collection: CollectionId(1024),

@@ -189,6 +189,7 @@ fn collection(fields: &mut Fields<'_>) -> Result<Collection> {
         });
     }
     Ok(Collection {
+        properties: Default::default(),
         checks: Vec::new(),
         references: Vec::new(),
         key_name: None,
@@ -275,6 +276,7 @@ fn index(fields: &mut Fields<'_>) -> Result<Index> {
         options.push((fields.text()?, fields.text()?));
     }
     Ok(Index {
+        properties: Default::default(),
         id,
         name,
         collection,
@@ -475,6 +477,7 @@ mod tests {
                 ..Column::new(format!("c{n}"), data_type)
             });
         let collection = Collection {
+            properties: Default::default(),
             id: CollectionId(1024),
             name: "packages".into(),
             engine: Engine::DocumentStrict,
@@ -508,6 +511,7 @@ mod tests {
             ..collection.clone()
         };
         let index = Index {
+            properties: Default::default(),
             id: IndexId(9),
             name: "packages_meaning".into(),
             collection: CollectionId(1024),

@@ -41,6 +41,7 @@ impl TimeSource for Stopped {
 pub fn collection() -> Arc<Collection> {
     let column = |name: &str, data_type| Column::new(name, data_type);
     Arc::new(Collection {
+        properties: Default::default(),
         id: COLLECTION,
         name: "c".into(),
         engine: Engine::DocumentStrict,

@@ -39,8 +39,16 @@ const HEARTBEAT: Duration = Duration::from_secs(15);
 const WAITING: usize = 1;
 
 /// The change streams, by name, and where their events are.
-pub(super) async fn list(State(server): State<Server>) -> Response {
-    let streams: Vec<_> = stream::list(&server.node)
+pub(super) async fn list(
+    State(server): State<Server>,
+    ConnectInfo(origin): ConnectInfo<Origin>,
+) -> Response {
+    let catalog = server
+        .node
+        .catalogs
+        .get(origin.database.unwrap_or(nodedb_types::DatabaseId::DEFAULT));
+    let streams: Vec<_> = catalog
+        .map_or_else(Vec::new, |catalog| stream::list(&catalog.load()))
         .into_iter()
         .map(|(stream, collection)| {
             serde_json::json!({

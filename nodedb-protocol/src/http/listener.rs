@@ -160,6 +160,7 @@ pub(super) async fn serve(
             }
         };
         let origin = Origin {
+            database: None,
             protocol: Protocol::Http,
             client: stream.client(),
             encryption: stream.encryption(),

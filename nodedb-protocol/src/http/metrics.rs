@@ -174,7 +174,19 @@ fn consumers(out: &mut String, worker: &Worker) {
         ("ndb_consumer_dropped_total", "counter", "Changes that came too late for a frozen bucket of a view.", |p, _| p.dropped as f64),
     ];
     let node = &worker.node;
-    let all = node.sessions.consumers.list(&node.catalog.load());
+    let catalogs = node.catalogs.snapshots();
+    let all: Vec<_> = catalogs
+        .iter()
+        .flat_map(|catalog| {
+            let mut own = node.sessions.consumers.list(catalog);
+            if catalog.database_id() != nodedb_types::DatabaseId::DEFAULT {
+                for (consumer, _) in &mut own {
+                    consumer.name = format!("{}/{}", catalog.database().name, consumer.name);
+                }
+            }
+            own
+        })
+        .collect();
     let now_ms = node.clock.time().unix_ms();
     for (name, kind, help, value) in METRICS {
         head(out, name, kind, help);

@@ -38,6 +38,7 @@ use axum::{Extension, Router};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::channel::oneshot;
+use nodedb_types::DatabaseId;
 use nodedb_types::limits::STATEMENT_TEXT_BYTES_MAX;
 use nodedb_types::role::{OWNER, Right, Role};
 use nodedb_types::{Failure, SqlState};
@@ -66,6 +67,8 @@ use transactions::Transactions;
 /// Pieces of a body that wait for a slow client.
 const PIECES: usize = 4;
 
+/// Names the database of a request.
+const DATABASE_HEADER: &str = "database";
 /// Largest body: a statement and its parameters.
 const BODY_BYTES_MAX: usize = 2 * STATEMENT_TEXT_BYTES_MAX;
 
@@ -303,6 +306,11 @@ async fn authenticate(
     };
     match role {
         Ok(role) => {
+            let origin = match database_of(&server.node, request.headers()) {
+                Ok(database) => Origin { database, ..origin },
+                Err(failure) => return failed(&failure),
+            };
+            request.extensions_mut().insert(ConnectInfo(origin));
             request.extensions_mut().insert(role);
             next.run(request).await
         }
@@ -316,6 +324,19 @@ async fn authenticate(
             response
         }
     }
+}
+
+/// The database that a request names. 3D000 if there is none of that name.
+fn database_of(node: &Node, headers: &HeaderMap) -> Result<Option<DatabaseId>, Failure> {
+    let id_of = |name: &header::HeaderValue| {
+        Ok(node
+            .catalogs
+            .shared()
+            .database_named(&String::from_utf8_lossy(name.as_bytes()))?
+            .id)
+    };
+    let named = headers.get(DATABASE_HEADER).map(id_of).transpose()?;
+    Ok(named.filter(|id| *id != DatabaseId::DEFAULT))
 }
 
 /// Whether a proxy says that it sends the request for somebody else.
@@ -458,7 +479,7 @@ async fn query(
         .with_hint("Accept application/json or application/x-ndjson.");
         return problem(StatusCode::NOT_ACCEPTABLE, &failure);
     };
-    let key = match key(&server, &headers, &role, shape, &body) {
+    let key = match key(&server, &headers, (&role, origin), shape, &body) {
         Ok(key) => key,
         Err((status, failure)) => return problem(status, &failure),
     };
@@ -502,7 +523,7 @@ async fn query(
 fn key(
     server: &Server,
     headers: &HeaderMap,
-    role: &Role,
+    (role, origin): (&Role, Origin),
     shape: Shape,
     body: &[u8],
 ) -> Result<Option<Key>, (StatusCode, Failure)> {
@@ -519,6 +540,9 @@ fn key(
             .with_hint("accept application/json");
         return Err((StatusCode::NOT_ACCEPTABLE, failure));
     }
+    // The same body in another database is another request.
+    let database = origin.database.map(|id| id.0.to_be_bytes());
+    let body = &[database.as_ref().map_or(&[][..], |id| id), body].concat();
     let key = Key::read(header.as_bytes(), role.id, body, server.replies_kept);
     key.map(Some)
         .map_err(|failure| (StatusCode::BAD_REQUEST, failure))

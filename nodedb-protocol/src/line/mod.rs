@@ -34,9 +34,9 @@ use nodedb_types::name::PUBLIC;
 use nodedb_types::{Failure, Result, SqlState};
 
 pub use decode::complete;
-use nodedb_control::catalog::DATABASE;
 use nodedb_control::session::Session;
 use nodedb_sql::statement::transaction::Modes;
+use nodedb_types::database::DEFAULT_DATABASE;
 
 /// How often tables may be changed by others while a text is written.
 const ATTEMPTS_MAX: usize = 20;
@@ -97,7 +97,7 @@ impl Target {
     /// For the name of a database or a bucket, which is a schema here.
     pub fn new(database: &str, precision: Precision) -> Target {
         let schema = match database {
-            "" | DATABASE => PUBLIC,
+            "" | DEFAULT_DATABASE => PUBLIC,
             other => other,
         };
         Target {

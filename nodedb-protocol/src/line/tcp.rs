@@ -102,6 +102,7 @@ async fn run(stream: Stream, worker: &Rc<Worker>, idle: &Cell<bool>) -> Result<(
         return Ok(());
     };
     let origin = Origin {
+        database: None,
         protocol: Protocol::Points,
         client,
         encryption: incoming.stream.encryption(),

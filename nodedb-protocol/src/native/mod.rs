@@ -17,6 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use nodedb_types::access_token;
+use nodedb_types::database::DEFAULT_DATABASE;
 use nodedb_types::role::{OWNER, Role};
 use nodedb_types::wire::{
     self, Challenge, Done, HEADER_BYTES, Header, Hello, Kind, Login, Request, Writer,
@@ -74,6 +75,7 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
         return;
     }
     let origin = Origin {
+        database: None,
         protocol: Protocol::Native,
         client,
         encryption: stream.encryption(),
@@ -81,6 +83,7 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
     let certified = stream.certified();
     let (read, write) = tokio::io::split(stream);
     let mut connection = Connection {
+        database: None,
         write: BufWriter::new(write),
         origin,
         certified,
@@ -150,6 +153,8 @@ struct Connection {
     certified: Option<String>,
     /// Of the protocol, once it is agreed on.
     version: u16,
+    /// The one that the client has asked for.
+    database: Option<String>,
     buffers: Arc<Buffers>,
 }
 
@@ -161,6 +166,9 @@ impl Connection {
         idle: &Cell<bool>,
     ) -> Result<(), End> {
         let role = self.known(read, worker).await?;
+        let worker = &worker
+            .in_database(self.database.as_deref().unwrap_or(DEFAULT_DATABASE))
+            .map_err(End::Broken)?;
         let session = Session::new(worker, self.origin, &role, [], Vec::new());
         let mut session = session.map_err(End::Broken)?;
         Counters::add(&worker.node.counters.connections, 1);
@@ -334,7 +342,9 @@ impl Connection {
         let chosen = Hello {
             version: hello.version.min(wire::VERSION),
             agent,
+            database: None,
         };
+        self.database = hello.database;
         self.send(0, Kind::Hello, &chosen.encode()).await?;
         self.write.flush().await?;
         Ok(chosen.version)

@@ -549,6 +549,7 @@ mod tests {
     fn notes() -> Collection {
         let column = |name: &str, data_type| Column::new(name.to_owned(), data_type);
         Collection {
+            properties: Default::default(),
             id: CollectionId(2000),
             name: "notes".into(),
             engine: Engine::DocumentStrict,

@@ -28,7 +28,7 @@ use crate::login::{self, Demand};
 use crate::relay::{self, Upstream};
 use crate::shared::Listening;
 use crate::stream::Stream;
-use nodedb_control::catalog::DATABASE;
+
 use nodedb_control::node::activity::{Origin, Protocol};
 use nodedb_control::node::cluster;
 use nodedb_control::node::{Counters, Worker};
@@ -56,6 +56,7 @@ pub async fn serve(stream: Stream, worker: Rc<Worker>) {
         return;
     };
     let origin = Origin {
+        database: None,
         protocol: Protocol::Postgres,
         client: stream.client(),
         encryption: None,
@@ -183,6 +184,7 @@ async fn start(
         }
     };
     let origin = Origin {
+        database: None,
         encryption: socket.stream.encryption(),
         ..origin
     };
@@ -320,13 +322,11 @@ fn open(
     let of = |wanted: &str| parameter(parameters, wanted);
     let user = user(parameters)?;
     let database = of("database").filter(|d| !d.is_empty()).unwrap_or(user);
-    if ![DATABASE, "postgres", user].contains(&database) {
-        return Err(Failure::new(
-            SqlState::InvalidCatalogName,
-            format!("database \"{database}\" does not exist"),
-        )
-        .with_hint(format!("The only database is \"{DATABASE}\".")));
-    }
+    let worker = &match worker.in_database(database) {
+        // Clients name the database after their user by default. That name is no role's on a node without passwords.
+        Err(_) if database == user && *role.name != *user => worker.clone(),
+        found => found?,
+    };
     if of("replication").is_some_and(|r| !matches!(r, "false" | "off" | "no" | "0")) {
         return Err(Failure::unsupported("the replication protocol"));
     }

@@ -57,7 +57,7 @@ pub fn decode_shown(
     zone: &TimeZone,
 ) -> Result<Value> {
     match (shown, format, bytes) {
-        (Some(CatalogType::Oid), Format::Binary, Some(bytes)) => {
+        (Some(CatalogType::Oid | CatalogType::Registered(_)), Format::Binary, Some(bytes)) => {
             let n = u32::from_be_bytes(fixed(bytes, data_type)?);
             Value::Int8(i64::from(n)).coerce(data_type)
         }

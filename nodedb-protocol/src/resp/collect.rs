@@ -82,6 +82,7 @@ async fn dropped(context: &JobContext, catalog: &Snapshot) -> Result<()> {
         return Ok(());
     }
     let origin = Origin {
+        database: None,
         protocol: Protocol::Resp,
         ..Origin::default()
     };

@@ -542,7 +542,7 @@ impl Client {
         };
         let node = &self.worker.node;
         // What clients call the user of a server that has one password.
-        let is_default = user == "default" && node.catalog.load().role(user).is_none();
+        let is_default = user == "default" && node.catalogs.shared().role(user).is_none();
         let user = if is_default { OWNER } else { user };
         let certified = self.certified.as_deref();
         let role = login::with_password(node, user, password, self.origin, certified).await;

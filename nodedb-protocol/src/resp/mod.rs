@@ -97,6 +97,7 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
         return;
     };
     let origin = Origin {
+        database: None,
         protocol: Protocol::Resp,
         client,
         encryption: stream.encryption(),

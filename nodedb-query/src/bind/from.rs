@@ -658,6 +658,7 @@ pub(super) fn named(
         scalar: false,
         document: None,
         renamed: Default::default(),
+        system: Vec::new(),
     })
 }
 

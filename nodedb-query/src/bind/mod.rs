@@ -48,6 +48,7 @@ mod shared;
 mod special;
 mod start;
 mod stored;
+mod system_column;
 mod time;
 mod trial;
 mod type_name;
@@ -77,7 +78,7 @@ use nodedb_types::{
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
-use crate::catalog::{Catalog, CatalogType, Registry, ResultColumn, SessionInfo, VirtualTable};
+use crate::catalog::{Catalog, CatalogType, ResultColumn, SessionInfo, VirtualTable};
 use crate::expr::fold::{Given, Preparation};
 use crate::expr::simple::SimpleExpression;
 use crate::expr::types::plain;
@@ -108,7 +109,7 @@ pub use routine::body::{check_body, result_of};
 pub use routine::callers::CallSite;
 pub use routine::define::{declared_type, routine_of};
 pub use routine::is_built_in;
-pub use special::{data_type, digits as numeric_digits};
+pub use special::{catalog_type, data_type, digits as numeric_digits};
 pub use stored::{Place, rebound};
 pub use trial::Trial;
 pub use type_name::{check_column_type, resolve_type};
@@ -470,9 +471,7 @@ impl<'a> Binder<'a> {
                 self.shown_in_common(&mut values.chain([&**otherwise]))
             }
             Expr::Coalesce(values, _) => self.shown_in_common(&mut values.iter()),
-            Expr::Call { function, .. } => {
-                Registry::named(function.name).map(CatalogType::Registered)
-            }
+            Expr::Call { function, .. } => CatalogType::named(function.name),
             _ => None,
         }
     }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::Binder;
 use super::resolve::Renamed;
+use super::system_column;
 use crate::catalog::similar;
 use crate::expr::Expr;
 use crate::rel::{ColumnId, Scan};
@@ -38,6 +39,8 @@ pub(super) struct NamedRelation {
     /// The column of its documents' fields: a name that is no column is one of them.
     pub document: Option<ColumnId>,
     pub renamed: Renamed,
+    /// System columns such as `tableoid`, if it has no scan: `*` leaves them out.
+    pub system: Vec<NamedColumn>,
 }
 
 /// What a query's own FROM clause brings.
@@ -167,6 +170,7 @@ impl Scope {
             scalar: false,
             document: None,
             renamed: Renamed::default(),
+            system: Vec::new(),
         });
         Ok(())
     }
@@ -228,6 +232,20 @@ impl Binder<'_> {
                 let message = format!("table reference \"{wanted}\" is ambiguous");
                 return Err(self.at(Failure::new(SqlState::AmbiguousAlias, message), span));
             }
+            if system_column::NAMES.contains(&&*name) && scope.find(wanted, &name).is_empty() {
+                let owners = scope
+                    .relations
+                    .iter()
+                    .filter(|r| wanted.is_none() || is_called(r));
+                let owners = owners.cloned().collect::<Vec<_>>();
+                let found = self
+                    .system_column(&owners, &name, depth)
+                    .map_err(|f| self.at(f, span))?;
+                if let Some(found) = found {
+                    return Ok(found);
+                }
+            }
+            let scope = &self.scopes[self.scopes.len() - 1 - depth];
             let mut found = scope.find(wanted, &name);
             let point_ids = match found.is_empty() && name == POINT_ID {
                 true => scope.point_ids(wanted),

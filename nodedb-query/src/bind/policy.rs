@@ -201,6 +201,7 @@ impl Binder<'_> {
             scan: None,
             scalar: false,
             renamed: self.renamed_own(collection, columns),
+            system: Vec::new(),
             document: collection.document().map(|at| columns[at]),
         };
         let ctes = std::mem::take(&mut self.ctes);

@@ -12,6 +12,7 @@ use sqlparser::tokenizer::Span;
 use super::{Binder, Query, type_of};
 use crate::catalog::{CatalogType, Registry};
 use crate::catalog_tables as tables;
+use crate::expr::types::casts_on_assignment;
 use crate::expr::types::is_integer;
 use crate::expr::{Expr, Unknown};
 use crate::function::registry::{LOOKUP, NAME, oid_of};
@@ -78,6 +79,22 @@ impl Binder<'_> {
             ("char", _) => self.call(name, vec![bound], Span::empty()),
             // Built-in functions and plain names show as they are.
             _ => self.convert(bound, TEXT, true),
+        }
+    }
+
+    /// A value on its way into a column of such a type.
+    pub(super) fn as_catalog_type(&mut self, e: Expr, to: CatalogType) -> Result<Expr> {
+        self.show_parameter(&e, Some(to));
+        match to {
+            _ if self.shown_as(&e) == Some(to) => Ok(e),
+            CatalogType::Registered(registry) => self.registered(e, registry, true),
+            CatalogType::Oid | CatalogType::Char | CatalogType::Name
+                if type_of(&e).is_none_or(|from| casts_on_assignment(from, to.computed_as())) =>
+            {
+                let stored = self.coerce(e, to.computed_as())?;
+                self.call(to.catalog_name(), vec![stored], Span::empty())
+            }
+            _ => Ok(e),
         }
     }
 

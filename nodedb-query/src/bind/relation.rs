@@ -295,13 +295,17 @@ impl Binder<'_> {
 
     /// The columns of a collection as another relation of the statement has them.
     pub(super) fn columns_of(&mut self, collection: &Collection) -> Vec<NamedColumn> {
-        let columns = collection.columns.iter();
-        let named = columns.map(|c| NamedColumn {
-            name: c.name.clone(),
-            id: self.column_id(),
-            data_type: c.data_type.unrounded(),
-        });
-        named.collect()
+        let named = |c: &nodedb_types::schema::Column| {
+            let id = self.column_id();
+            self.catalog_types
+                .extend(c.shown_as.map(|shown| (id, shown)));
+            NamedColumn {
+                name: c.name.clone(),
+                id,
+                data_type: c.data_type.unrounded(),
+            }
+        };
+        collection.columns.iter().map(named).collect()
     }
 
     /// A scan of a collection under the name that the statement gives it.

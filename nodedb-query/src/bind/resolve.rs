@@ -39,6 +39,28 @@ pub struct Rename {
     /// The column's position. `None`: the table itself is renamed.
     pub column: Option<usize>,
     pub to: String,
+    /// The schema that the table moves to.
+    pub schema: Option<String>,
+}
+
+impl Rename {
+    /// A new name or schema for a table, a view or a sequence.
+    pub fn of_relation(from: &RelationName, to: &RelationName) -> Rename {
+        Rename {
+            table: from.clone(),
+            column: None,
+            to: to.to_string(),
+            schema: (to.schema() != from.schema()).then(|| to.schema().to_owned()),
+        }
+    }
+
+    /// The name of the renamed relation afterwards.
+    fn relation(&self) -> RelationName {
+        RelationName::new(
+            self.schema.as_deref().unwrap_or(self.table.schema()),
+            &*self.to,
+        )
+    }
 }
 
 /// How a rename affects the names of one `FROM` item.
@@ -103,9 +125,7 @@ impl Resolver {
     /// The name that a relation has from now on.
     pub(super) fn name_afterwards(&self, name: &RelationName) -> RelationName {
         match &self.rename {
-            Some(rename) if rename.table == *name && rename.column.is_none() => {
-                name.beside(&*rename.to)
-            }
+            Some(rename) if rename.table == *name && rename.column.is_none() => rename.relation(),
             _ => name.clone(),
         }
     }
@@ -229,7 +249,7 @@ fn follow(
 
 fn renamed_reads(reads: &[(RelationName, usize)], rename: &Rename) -> Vec<(RelationName, usize)> {
     let renamed = |(name, width): &(RelationName, usize)| match rename.column {
-        None if *name == rename.table => (name.beside(&*rename.to), *width),
+        None if *name == rename.table => (rename.relation(), *width),
         _ => (name.clone(), *width),
     };
     reads.iter().map(renamed).collect()
@@ -278,9 +298,16 @@ impl Binder<'_> {
         let own = new.map_or(&**name, |rename| &*rename.to);
         // A new name could be that of a WITH query, or of a table of the system.
         let is_taken = own.starts_with("pg_") || self.ctes.iter().any(|cte| cte.name == own);
-        let is_needed = name.schema() != PUBLIC || is_taken || resolver.qualifies_public;
-        let needs_schema = parts.len() == 1 && is_needed;
-        let schema = needs_schema.then(|| ident(name.schema()));
+        let moved = new.and_then(|rename| rename.schema.as_deref());
+        let schema = moved.unwrap_or(name.schema());
+        let is_needed = schema != PUBLIC || is_taken || resolver.qualifies_public;
+        if let (Some(schema), [.., written, _]) = (moved, &parts[..]) {
+            resolver
+                .edits
+                .names
+                .insert(written.span.start, vec![ident(schema)]);
+        }
+        let schema = (parts.len() == 1 && is_needed).then(|| ident(schema));
         resolver
             .edits
             .names
@@ -297,8 +324,10 @@ impl Binder<'_> {
             resolver.edits.aliases.insert(at, is_needed.then_some(kept));
             return Ok(());
         }
-        let column =
-            rename.and_then(|rename| Some(relation.scan.as_ref()?.columns[rename.column?]));
+        let column = rename.and_then(|rename| match &relation.scan {
+            Some(scan) => Some(scan.columns[rename.column?]),
+            None => Some(relation.columns.get(rename.column?)?.id),
+        });
         let position = relation.columns.iter().position(|c| Some(c.id) == column);
         match position.filter(|position| *position >= kept.columns.len()) {
             Some(position) if resolver.keeps_name => {
@@ -333,7 +362,7 @@ impl Binder<'_> {
         };
         let is_renamed = |rename: &&Rename| rename.table == name && rename.column.is_none();
         let name = match resolver.rename.as_ref().filter(is_renamed) {
-            Some(rename) => name.beside(&*rename.to),
+            Some(rename) => rename.relation(),
             None if resolver.qualifies_public => name,
             None => return,
         };
@@ -381,6 +410,9 @@ impl Binder<'_> {
         names.insert(written.span.start, new);
         match (relation.renamed.table, &resolver.rename, given) {
             (Some(RenamedTable::Own), Some(rename), Some(at)) => {
+                if let (Some(schema), 1..) = (&rename.schema, at) {
+                    names.insert(parts[at - 1].span.start, vec![ident(schema)]);
+                }
                 names.insert(parts[at].span.start, vec![ident(&rename.to)]);
             }
             (Some(RenamedTable::Aliased), _, Some(1)) => {

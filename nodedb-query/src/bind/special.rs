@@ -16,7 +16,7 @@ use super::start::Start;
 use super::time::with_precision;
 use super::{Binder, type_of};
 use crate::aggregate::Aggregate;
-use crate::catalog::CatalogType;
+use crate::catalog::{CatalogType, Registry};
 use crate::expr::types::{casts_explicitly, common_type};
 use crate::expr::{CompareOp, Expr};
 use crate::function::compare::require_comparison;
@@ -71,6 +71,7 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
         } => with_precision(DataType::Interval, *precision),
         T::JSON => json::JSON,
         T::JSONB => DataType::Jsonb,
+        T::Regclass => DataType::Int8,
         T::Trigger => nodedb_types::datatype::table::pseudo::TRIGGER,
         T::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
             super::array::of(match data_type(element)? {
@@ -139,7 +140,7 @@ fn custom(name: &ast::ObjectName, modifiers: &[String]) -> Result<DataType> {
         }
         ("geometry", modifiers) => shape(modifiers, false)?,
         ("geography", modifiers) => shape(modifiers, true)?,
-        ("oid", []) => DataType::Int8,
+        (name, []) if let Some(shown) = CatalogType::named(name) => shown.computed_as(),
         ("nchar", []) => DataType::Char(1),
         ("nchar" | "bpchar", [length]) => {
             let length = length.parse().map_err(|_| bad_modifier("character"))?;
@@ -151,7 +152,7 @@ fn custom(name: &ast::ObjectName, modifiers: &[String]) -> Result<DataType> {
             let of = DataType::from_spelling(name).ok_or_else(|| bad_modifier(name))?;
             with_precision(of, Some(digits))
         }
-        ("name" | "varchar" | "char", []) => DataType::Text(None),
+
         (
             "money" | "xml" | "inet" | "cidr" | "macaddr" | "point" | "tsvector" | "tsquery"
             | "hstore" | "citext",
@@ -226,7 +227,7 @@ impl Binder<'_> {
             return self.interval_cast(e, fields.map(super::duration::range), *precision);
         }
         let span = e.start();
-        let shown = shown_type(to);
+        let shown = catalog_type(to);
         let declared = self.declared_type(to).map_err(|f| self.at(f, span))?;
         let to = declared.data_type;
         let bound = match (to, super::array::items_of(e)) {
@@ -713,14 +714,20 @@ fn registered(declared: &ast::DataType) -> Option<String> {
     .then_some(name)
 }
 
-/// What clients see `name` and `oid[]` as; `None` for other types.
-fn shown_type(declared: &ast::DataType) -> Option<CatalogType> {
+/// The type that a declaration names, if it is stored as another one: `name`, `oid`, `varchar` without a length.
+pub fn catalog_type(declared: &ast::DataType) -> Option<CatalogType> {
+    use ast::DataType as T;
     match declared {
-        ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
-            (registered(element)? == "oid").then_some(CatalogType::Oids)
+        T::Varchar(None) | T::CharacterVarying(None) | T::CharVarying(None) => {
+            Some(CatalogType::Varchar)
         }
-        ast::DataType::Custom(name, _) => {
-            (fold_case(name_parts(name).ok()?.last()?) == "name").then_some(CatalogType::Name)
+        T::Regclass => Some(CatalogType::Registered(Registry::Relation)),
+        T::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
+            catalog_type(element)?.array()
+        }
+        T::Custom(name, modifiers) if modifiers.is_empty() => {
+            let (schema, name, _) = schema_and_name(name).ok()?;
+            CatalogType::named(&name).filter(|_| schema.is_none_or(|schema| schema == "pg_catalog"))
         }
         _ => None,
     }

@@ -245,7 +245,7 @@ impl Binder<'_> {
         }
         let catalog = &self.context.catalog;
         let indexes = catalog.indexes(collection.id);
-        let unique = indexes.iter().filter(|index| index.unique.is_some());
+        let unique = indexes.iter().filter(|index| index.is_enforcing());
         let unique: BTreeSet<usize> = unique.flat_map(|i| i.entry_columns()).collect();
         let references = collection.references.iter();
         let referring: BTreeSet<usize> = references.flat_map(|r| r.columns.clone()).collect();
@@ -466,6 +466,10 @@ impl Binder<'_> {
         e: Expr,
     ) -> Result<Expr> {
         let column = &collection.columns[target];
+        let e = match column.shown_as {
+            Some(shown) => self.as_catalog_type(e, shown)?,
+            None => e,
+        };
         if self.is_field(&e) {
             return self.field_into(e, column.data_type, false);
         }

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use nodedb_types::DatabaseId;
 use nodedb_types::access::{
     Access, Grant, ObjectKind, Part, Policy, PolicyCommand, Privilege, Privileges, merge,
 };
@@ -142,15 +143,20 @@ fn memberships(snapshot: &Snapshot) -> Vec<Row> {
 }
 
 /// What a role has granted beforehand for one kind of objects, in one schema or everywhere.
-fn defaults_of(role: &Role, kind: ObjectKind, schema: Option<NamespaceId>) -> Vec<Grant> {
+fn defaults_of(
+    role: &Role,
+    database: DatabaseId,
+    kind: ObjectKind,
+    schema: Option<NamespaceId>,
+) -> Vec<Grant> {
     // Global default privileges replace the built-in defaults.
     let mut grants = match schema {
         None => Access::of(role.id).whole(kind),
         Some(_) => Vec::new(),
     };
-    grants.retain(|grant| grant.to != RoleId::PUBLIC || !role.withholds(kind));
+    grants.retain(|grant| grant.to != RoleId::PUBLIC || !role.withholds(database, kind));
     let is_own = |grant: &&DefaultGrant| (grant.kind, grant.schema) == (kind, schema);
-    let own = role.defaults.iter().filter(is_own);
+    let own = role.defaults_in(database).filter(is_own);
     grants.extend(own.map(|grant| Grant {
         part: Part::Whole,
         to: grant.to,
@@ -164,6 +170,7 @@ fn defaults_of(role: &Role, kind: ObjectKind, schema: Option<NamespaceId>) -> Ve
 
 fn defaults(snapshot: &Snapshot) -> Vec<Row> {
     let names = Roles::of(snapshot);
+    let database = snapshot.catalog.database().id;
     let kinds = [
         (ObjectKind::Table, "r"),
         (ObjectKind::Sequence, "S"),
@@ -173,7 +180,9 @@ fn defaults(snapshot: &Snapshot) -> Vec<Row> {
     let mut rows: Vec<Row> = Vec::new();
     for role in snapshot.catalog.roles() {
         for (kind, letter) in kinds {
-            let own = role.defaults.iter().filter(|grant| grant.kind == kind);
+            let own = role
+                .defaults_in(database)
+                .filter(|grant| grant.kind == kind);
             let mut schemas: Vec<Option<NamespaceId>> = own.map(|grant| grant.schema).collect();
             schemas.sort_unstable();
             schemas.dedup();
@@ -184,7 +193,7 @@ fn defaults(snapshot: &Snapshot) -> Vec<Row> {
                     oid(i64::from(role.id.0)),
                     oid(schema.map_or(0, namespace_id_oid)),
                     text(letter),
-                    names.list(&defaults_of(&role, kind, schema)),
+                    names.list(&defaults_of(&role, database, kind, schema)),
                 ]);
             }
         }

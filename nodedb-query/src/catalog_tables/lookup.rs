@@ -43,6 +43,11 @@ pub fn collection_oid(id: CollectionId) -> i64 {
     COLLECTION_OIDS + i64::from(id.0)
 }
 
+/// It stays the same when the table is rewritten.
+pub fn table_oid(table: &Collection) -> i64 {
+    collection_oid(table.id)
+}
+
 /// The OID of the row type of a table, a view or a composite type, by that of the relation.
 pub(super) fn row_type_oid(relation: i64) -> Option<i64> {
     let id = u32::try_from(relation - COLLECTION_OIDS)

@@ -37,7 +37,7 @@ pub(crate) use lookup::{
     index_definitions, namespace_names, relation_names, role_names, type_names, view_definitions,
 };
 pub use lookup::{
-    collection_oid, index_definition, names_in, no_relation, qualified, relation_name,
+    collection_oid, index_definition, names_in, no_relation, qualified, relation_name, table_oid,
 };
 pub(crate) use privilege::{AccessLookup, Relation};
 pub(crate) use routine::{RoutineName, routine_oid, routine_texts};

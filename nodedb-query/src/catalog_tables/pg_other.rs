@@ -344,7 +344,7 @@ fn methods(_: &Snapshot) -> Vec<Row> {
 pub(super) const DATABASE_OID: i64 = 5;
 
 fn databases(snapshot: &Snapshot) -> Vec<Row> {
-    let access = snapshot.catalog.database_access();
+    let access = snapshot.catalog.database().access.clone();
     vec![vec![
         oid(DATABASE_OID),
         text(&snapshot.session.database),

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
 use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
+use nodedb_types::database::Database;
 use nodedb_types::schema::View;
 use nodedb_types::sequence::Sequence;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState, Value};
@@ -282,20 +283,21 @@ impl AccessLookup {
         Ok(found.map(|(_, name)| self.snapshot.schema_access(&name)))
     }
 
-    /// The same for the database; 3D000 for another name.
+    /// The same for a database; 3D000 for an unknown name.
     pub(crate) fn database(&self, named: &Value) -> Result<Option<Access>> {
-        let is_own = match named {
-            Value::Int8(oid) => *oid == super::pg_other::DATABASE_OID,
-            Value::Text(name) if *name == self.snapshot.session.database => true,
-            other => {
-                let name = match other {
-                    Value::Text(name) => name,
-                    _ => "",
-                };
-                let message = format!("database \"{name}\" does not exist");
-                return Err(Failure::new(SqlState::InvalidCatalogName, message));
-            }
+        let is_it = |database: &Arc<Database>| match named {
+            Value::Text(name) => **name == *database.name,
+            oid => *oid == Value::Int8(database.id.oid().into()),
         };
-        Ok(is_own.then(|| self.snapshot.catalog.database_access()))
+        match (
+            self.snapshot.catalog.databases().into_iter().find(is_it),
+            named,
+        ) {
+            (None, Value::Text(name)) => Err(Failure::new(
+                SqlState::InvalidCatalogName,
+                format!("database \"{name}\" does not exist"),
+            )),
+            (found, _) => Ok(found.map(|database| database.access.clone())),
+        }
     }
 }

@@ -3,6 +3,7 @@
 //! A value of such a type is an OID. A call of the function that has the type's name marks it, so that the
 //! binder can show it as a name (`bind/registry.rs`).
 
+use nodedb_types::datatype::table::tid;
 use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -195,3 +196,12 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "the name of an object by its OID",
     ),
 ];
+
+/// The value of `ctid`, from a row's surrogate.
+pub(crate) static TID_OF_ROW: Function = row(
+    "ctid",
+    &[INT8],
+    tid::TID,
+    |v| arguments!(v, Value::Int8(id) => Ok(tid::of_row_id(*id))),
+    "the position of a row",
+);

@@ -41,11 +41,17 @@ impl Watched {
         columns.iter().map(value).collect()
     }
 
-    /// The key bytes of these values.
-    pub fn key_of(&self, watched: &[usize], columns: &[usize]) -> Result<Option<Box<[u8]>>> {
-        let known = self.known(watched, columns);
-        let key = known.map(|values| Ok(key::of_all(values)?.into()));
-        key.transpose()
+    /// The values of some of the columns that are watched.
+    pub fn of(&self, watched: &[usize], columns: &[usize]) -> Vec<Value> {
+        let value = |column: &usize| {
+            self.values
+                .get(watched.iter().position(|w| w == column)?)
+                .cloned()
+        };
+        columns
+            .iter()
+            .map(|column| value(column).unwrap_or(Value::Null))
+            .collect()
     }
 }
 
@@ -62,15 +68,14 @@ pub type Taken = HashMap<Box<[u8]>, Box<[u8]>>;
 /// The key of a row's entry in a unique index; `None` when a value is NULL.
 fn entry_of(row: &[u8], index: &Index, types: &[DataType]) -> Result<Option<Box<[u8]>>> {
     let view = RowView::new(row)?;
-    let mut entry = Vec::new();
-    for column in index.entry_columns() {
-        let value = view.column(column, &types[column])?.to_owned();
-        if value.is_null() {
-            return Ok(None);
-        }
-        key::encode(&value, &mut entry)?;
-    }
-    Ok(Some(entry.into()))
+    let values = index
+        .entry_columns()
+        .into_iter()
+        .map(|column| Ok(view.column(column, &types[column])?.to_owned()));
+    let entry = index.entry(values.collect::<Result<_>>()?)?;
+    entry
+        .map(|values| Ok(key::of_all(&values)?.into()))
+        .transpose()
 }
 
 impl Arbiters {

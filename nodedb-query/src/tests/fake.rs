@@ -53,8 +53,9 @@ impl Catalog for Fake {
     fn schema_access(&self, _: &str) -> Option<Access> {
         None
     }
-    fn database_access(&self) -> Access {
-        Access::default()
+    fn database(&self) -> Arc<nodedb_types::database::Database> {
+        let [default, ..] = nodedb_types::database::Database::built_in();
+        Arc::new(default)
     }
     fn has_relation(&self, name: &RelationName) -> bool {
         self.collection(name).is_some()
@@ -100,6 +101,7 @@ fn collection(
     key: Option<usize>,
 ) -> Arc<Collection> {
     Arc::new(Collection {
+        properties: Default::default(),
         id: CollectionId(id),
         name: name.into(),
         engine: Engine::DocumentStrict,
@@ -133,6 +135,7 @@ fn index(
     class: Option<&str>,
 ) -> Arc<Index> {
     Arc::new(Index {
+        properties: Default::default(),
         id: IndexId(id),
         name: name.into(),
         collection: CollectionId(on),

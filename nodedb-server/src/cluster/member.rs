@@ -299,7 +299,7 @@ impl Supervisor {
         let config = &self.setup.config;
         planes.activate(config)?;
         // An election may come long after the start, and must not undo a change of the password.
-        let has_none = planes.node.catalog.load().owner().password.is_none();
+        let has_none = planes.node.catalogs.shared().owner().password.is_none();
         if let Some(password) = self.password.clone().filter(|_| has_none) {
             planes.set_superuser_password(password)?;
         }

@@ -292,7 +292,7 @@ impl Server {
     }
 
     pub fn collection(&self, table: &str) -> CollectionId {
-        let catalog = self.worker.node.catalog.load();
+        let catalog = self.worker.catalog.load();
         catalog.collection(&table.into()).expect("the table").id
     }
 

@@ -22,7 +22,7 @@ pub const TILE_EXTENTS: &str = "tile_extents";
 pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("create")?;
     parser.refuse(&["or replace"], " for an array")?;
-    let is_temporary = table::persistence(parser)?;
+    let is_temporary = table::persistence(parser)? == table::Persistence::Temporary;
     parser.need("array")?;
     let mut array = CreateTable {
         is_temporary,
@@ -34,6 +34,7 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     let (columns, bounds): (Vec<_>, Vec<_>) = dimensions.into_iter().unzip();
     array.constraints.push(Constraint {
         name: None,
+        attributes: Default::default(),
         kind: ConstraintKind::PrimaryKey(columns.iter().map(|c| c.name.clone()).collect()),
     });
     array.columns = columns;

@@ -19,6 +19,7 @@ pub enum Subject {
     Index(ObjectName),
     Sequence(ObjectName),
     Schema(Ident),
+    Database(Ident),
     Type(ObjectName),
     Domain(ObjectName),
     Extension(Ident),
@@ -58,6 +59,7 @@ pub(super) fn comment(parser: &mut Parser) -> ParseResult<Statement> {
         "index" => Subject::Index(parser.qualified_name()?),
         "sequence" => Subject::Sequence(parser.qualified_name()?),
         "schema" => Subject::Schema(parser.name()?),
+        "database" => Subject::Database(parser.name()?),
         "type" => Subject::Type(parser.qualified_name()?),
         "domain" => Subject::Domain(parser.qualified_name()?),
         "trigger" => {
@@ -104,6 +106,7 @@ impl Print for Comment {
             Subject::Index(name) => out.put(("INDEX ", name)),
             Subject::Sequence(name) => out.put(("SEQUENCE ", name)),
             Subject::Schema(name) => out.put(("SCHEMA ", name)),
+            Subject::Database(name) => out.put(("DATABASE ", name)),
             Subject::Routine(routine) => out.put((routine.word(), " ", routine)),
             Subject::Type(name) => out.put(("TYPE ", name)),
             Subject::Domain(name) => out.put(("DOMAIN ", name)),

@@ -127,27 +127,6 @@ pub(super) fn drop_owned(parser: &mut Parser) -> ParseResult<Statement> {
     .into())
 }
 
-/// `ALTER VIEW`, `ALTER SCHEMA` and `ALTER DATABASE`, which can only change the owner.
-pub(super) fn owner(parser: &mut Parser) -> ParseResult<Statement> {
-    parser.need("alter")?;
-    let kind = parser.choose(&[("schema", "ALTER SCHEMA"), ("database", "ALTER DATABASE")]);
-    let (kind, if_exists) = (kind.unwrap_or_default(), parser.eat("if exists"));
-    let object = match kind {
-        "ALTER SCHEMA" => Owned::Schema(parser.name()?),
-        _ => Owned::Database(parser.name()?),
-    };
-    if !parser.sees("owner") && matches!(parser.ahead(0), Token::Word(_)) {
-        return unsupported(format!("{kind} without OWNER TO"));
-    }
-    parser.need("owner to")?;
-    Ok(GrantStatement::Owner {
-        object,
-        to: parser.name()?,
-        if_exists,
-    }
-    .into())
-}
-
 /// What follows `GRANT` or `REVOKE`.
 fn granting(parser: &mut Parser, is_grant: bool) -> ParseResult<GrantStatement> {
     let only_option =

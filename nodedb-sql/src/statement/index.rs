@@ -1,11 +1,13 @@
-//! `CREATE INDEX` and `ALTER INDEX`.
+//! `CREATE INDEX`, `ALTER INDEX`, `REINDEX` and `CLUSTER`.
 
 use sqlparser::ast::{Expr, Ident, ObjectName};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::Statement;
+use super::alter_table::{self, AlterTable, Operation, RelationKind};
 use super::schema::SchemaStatement;
+use super::table;
 use super::table::{Options, options, put_options};
 use crate::grammar::{Grammar, ParseResult, invalid, is_any, unsupported};
 use crate::print::{Print, Printer, clause, items, when};
@@ -15,6 +17,8 @@ pub struct CreateIndex {
     pub name: Option<Ident>,
     pub table: ObjectName,
     pub is_unique: bool,
+    /// `NULLS NOT DISTINCT`.
+    pub nulls_are_equal: bool,
     pub if_not_exists: bool,
     pub method: Option<Ident>,
     pub elements: Vec<Element>,
@@ -30,6 +34,18 @@ pub struct Element {
     pub operator_class: Option<ObjectName>,
     pub is_descending: Option<bool>,
     pub are_nulls_first: Option<bool>,
+}
+
+impl Element {
+    /// One without an operator class or an order.
+    pub fn of(value: Expr) -> Element {
+        Element {
+            value,
+            operator_class: None,
+            is_descending: None,
+            are_nulls_first: None,
+        }
+    }
 }
 
 pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
@@ -48,15 +64,15 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     let method = parser.after("using", Grammar::name)?;
     let elements = parser.in_parentheses(|parser| parser.list(element))?;
     let included = parser.after("include", Grammar::names)?.unwrap_or_default();
-    parser.refuse(&["nulls not distinct"], "")?;
-    parser.eat("nulls distinct");
+    let nulls_are_equal = table::nulls_are_equal(parser);
     let options = parser.after("with", options)?.unwrap_or_default();
-    parser.refuse(&["tablespace"], "")?;
+    parser.after("tablespace", table::tablespace)?;
     let condition = parser.after("where", Grammar::expr)?;
     let index = CreateIndex {
         name,
         table,
         is_unique,
+        nulls_are_equal,
         if_not_exists,
         method,
         elements,
@@ -69,8 +85,8 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
 
 pub(super) fn element(parser: &mut Parser) -> ParseResult<Element> {
     let value = parser.expr()?;
-    let has_class =
-        matches!(parser.ahead(0), Token::Word(_)) && !is_any(parser.ahead(0), "asc desc nulls");
+    let has_class = matches!(parser.ahead(0), Token::Word(_))
+        && !is_any(parser.ahead(0), "asc desc nulls with");
     let operator_class = has_class.then(|| parser.qualified_name()).transpose()?;
     if has_class && parser.sees("(") {
         return unsupported("a parameter of an operator class");
@@ -87,25 +103,78 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("alter index")?;
     parser.refuse(&["all in tablespace"], "")?;
     let (if_exists, name) = (parser.eat("if exists"), parser.qualified_name()?);
-    parser.refuse(
-        &[
-            "alter",
-            "attach",
-            "depends",
-            "no depends",
-            "owner to",
-            "reset",
-            "set",
-        ],
-        " in ALTER INDEX",
-    )?;
-    parser.need("rename to")?;
+    parser.refuse(&["depends", "no depends"], " in ALTER INDEX")?;
+    if !parser.eat("rename to") {
+        return alter_table::operations(parser, RelationKind::Index, name, if_exists);
+    }
     Ok(SchemaStatement::RenameIndex {
         name,
         to: parser.name()?,
         if_exists,
     }
     .into())
+}
+
+/// What `REINDEX` builds again.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Reindex {
+    Index(ObjectName),
+    Table(ObjectName),
+    Schema(Ident),
+    Database(Ident),
+}
+
+pub(super) fn reindex(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("reindex")?;
+    if parser.sees("(") {
+        options(parser)?;
+    }
+    parser.refuse(&["system"], " in REINDEX")?;
+    let Some(kind) = ["index", "table", "schema", "database"]
+        .into_iter()
+        .find(|kind| parser.eat(kind))
+    else {
+        return parser.unexpected("INDEX, TABLE, SCHEMA or DATABASE");
+    };
+    parser.eat("concurrently");
+    Ok(SchemaStatement::Reindex(match kind {
+        "index" => Reindex::Index(parser.qualified_name()?),
+        "table" => Reindex::Table(parser.qualified_name()?),
+        "schema" => Reindex::Schema(parser.name()?),
+        _ => Reindex::Database(parser.name()?),
+    })
+    .into())
+}
+
+/// `CLUSTER table USING index` is `ALTER TABLE … CLUSTER ON`. Without an index there is nothing to do.
+pub(super) fn cluster(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("cluster")?;
+    if !parser.eat("verbose") && parser.sees("(") {
+        options(parser)?;
+    }
+    if parser.is_at_end() {
+        return unsupported("CLUSTER without a table");
+    }
+    let name = parser.qualified_name()?;
+    let index = parser.after("using", Grammar::name)?;
+    Ok(SchemaStatement::AlterTable(AlterTable {
+        kind: RelationKind::Table,
+        name,
+        if_exists: false,
+        operations: vec![index.map_or(Operation::Keep, |index| Operation::ClusterOn(Some(index)))],
+    })
+    .into())
+}
+
+impl Print for Reindex {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            Reindex::Index(name) => out.put(("REINDEX INDEX ", name)),
+            Reindex::Table(name) => out.put(("REINDEX TABLE ", name)),
+            Reindex::Schema(name) => out.put(("REINDEX SCHEMA ", name)),
+            Reindex::Database(name) => out.put(("REINDEX DATABASE ", name)),
+        }
+    }
 }
 
 impl Print for CreateIndex {
@@ -124,6 +193,7 @@ impl Print for CreateIndex {
             ")",
         ));
         out.put(items(" INCLUDE (", &self.included, ")"));
+        out.put(when(self.nulls_are_equal, " NULLS NOT DISTINCT"));
         put_options(" WITH (", &self.options, out);
         out.put(clause(" WHERE ", &self.condition));
     }

@@ -14,6 +14,7 @@ pub mod copy;
 pub mod create_extension;
 pub mod cursor;
 mod data;
+pub mod database;
 pub mod grant;
 pub mod index;
 pub mod maintenance;

@@ -9,16 +9,36 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::Statement;
+use super::database::{StoredSetting, stored_setting};
 use super::schema::SchemaStatement;
 use crate::grammar::{Grammar, ParseResult, invalid, is_any, unsupported};
+use crate::print::clause;
 use crate::print::{Literal, Print, Printer, Words, items, when};
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum RoleStatement {
-    Create { name: Ident, options: Options },
-    Alter { name: Ident, options: Options },
-    Rename { name: Ident, to: Ident },
-    Drop { names: Vec<Ident>, if_exists: bool },
+    Create {
+        name: Ident,
+        options: Options,
+    },
+    Alter {
+        name: Ident,
+        options: Options,
+    },
+    Rename {
+        name: Ident,
+        to: Ident,
+    },
+    /// `database`: `IN DATABASE`.
+    Set {
+        name: Ident,
+        database: Option<Ident>,
+        setting: StoredSetting,
+    },
+    Drop {
+        names: Vec<Ident>,
+        if_exists: bool,
+    },
 }
 
 /// The attributes that a statement gives. What it omits stays as it is.
@@ -88,10 +108,22 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     if let Some(to) = parser.after("rename to", Grammar::name)? {
         return Ok(SchemaStatement::Role(RoleStatement::Rename { name, to }).into());
     }
-    parser.refuse(
-        &["set", "reset", "in database", "add", "drop"],
-        " in ALTER ROLE",
-    )?;
+    let database = parser.after("in database", Grammar::name)?;
+    match stored_setting(parser)? {
+        Some(_) if name.quote_style.is_none() && name.value.eq_ignore_ascii_case("all") => {
+            return unsupported("ALTER ROLE ALL");
+        }
+        Some(setting) => {
+            return Ok(SchemaStatement::Role(RoleStatement::Set {
+                name,
+                database,
+                setting,
+            })
+            .into());
+        }
+        None if database.is_some() => return parser.unexpected("SET or RESET"),
+        None => parser.refuse(&["add", "drop"], " in ALTER ROLE")?,
+    }
     let options = options(parser)?;
     if !options.in_roles.is_empty() {
         return invalid("syntax error at or near \"IN\"");
@@ -161,6 +193,17 @@ impl Print for RoleStatement {
             RoleStatement::Create { name, options } => out.put(("CREATE ROLE ", name, options)),
             RoleStatement::Alter { name, options } => out.put(("ALTER ROLE ", name, options)),
             RoleStatement::Rename { name, to } => out.put(("ALTER ROLE ", name, " RENAME TO ", to)),
+            RoleStatement::Set {
+                name,
+                database,
+                setting,
+            } => out.put((
+                "ALTER ROLE ",
+                name,
+                clause(" IN DATABASE ", database),
+                " ",
+                setting,
+            )),
             RoleStatement::Drop { names, if_exists } => {
                 out.put(("DROP ROLE ", when(*if_exists, "IF EXISTS "), names));
             }

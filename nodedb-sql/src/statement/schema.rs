@@ -8,6 +8,7 @@ use super::alter_table::AlterTable;
 use super::comment::Comment;
 use super::create_extension::CreateExtension;
 use super::grant::GrantStatement;
+use super::grant::Owned;
 use super::index::CreateIndex;
 use super::policy::PolicyStatement;
 use super::role::RoleStatement;
@@ -16,6 +17,8 @@ use super::table::{CreateTable, phrase_of};
 use super::user_type::TypeStatement;
 use super::view::{CreateMaterializedView, CreateView, Refresh};
 use crate::grammar::{Grammar, ParseResult};
+use crate::grammar::{is_any, unsupported};
+use crate::print::Spaced;
 use crate::print::{Print, Printer, clause, when};
 
 #[derive(Debug, Clone, PartialEq)]
@@ -40,7 +43,15 @@ pub enum SchemaStatement {
         name: Ident,
         owner: Option<Ident>,
         if_not_exists: bool,
+        /// The statements that create its contents.
+        elements: Vec<SchemaStatement>,
     },
+    RenameSchema {
+        name: Ident,
+        to: Ident,
+    },
+    Database(super::database::DatabaseStatement),
+    Reindex(super::index::Reindex),
     CreateExtension(CreateExtension),
     Drop(DropStatement),
     Truncate {
@@ -128,24 +139,63 @@ pub(super) fn create_schema(parser: &mut Parser) -> ParseResult<Statement> {
         .then(|| parser.name())
         .transpose()?;
     let owner = parser.after("authorization", Grammar::name)?;
-    parser.refuse(&["create", "grant"], " within CREATE SCHEMA")?;
+    let mut elements = Vec::new();
+    while is_any(parser.ahead(0), "create grant") {
+        if if_not_exists {
+            return unsupported("CREATE SCHEMA IF NOT EXISTS with elements");
+        }
+        let syntax = super::find(parser)?;
+        if ![
+            "create table",
+            "create view",
+            "create index",
+            "create sequence",
+            "create trigger",
+            "grant",
+        ]
+        .contains(&syntax.words)
+        {
+            return parser.unexpected("an element of a schema");
+        }
+        if let (_, Statement::Schema(element)) = super::statement(parser)? {
+            elements.push(*element);
+        }
+    }
     match name.or(owner.clone()) {
         Some(name) => Ok(SchemaStatement::CreateSchema {
             name,
             owner,
             if_not_exists,
+            elements,
         }
         .into()),
         None => parser.unexpected("a name"),
     }
 }
 
+pub(super) fn alter_schema(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("alter schema")?;
+    let name = parser.name()?;
+    if let Some(to) = parser.after("rename to", Grammar::name)? {
+        return Ok(SchemaStatement::RenameSchema { name, to }.into());
+    }
+    parser.need("owner to")?;
+    let (object, to, if_exists) = (Owned::Schema(name), parser.name()?, false);
+    Ok(GrantStatement::Owner {
+        object,
+        to,
+        if_exists,
+    }
+    .into())
+}
+
 pub(super) fn drop(parser: &mut Parser) -> ParseResult<Statement> {
-    parser.refuse(&["drop index concurrently"], "")?;
     parser.need("drop")?;
     let Some(kind) = parser.choose(&DROP_KINDS) else {
         return parser.unexpected("a kind of object");
     };
+    // It asks that reads and writes go on meanwhile. They do, unless the index enforces a constraint or has expressions.
+    let _ = kind == DropKind::Index && parser.eat("concurrently");
     let (if_exists, names) = (
         parser.eat("if exists"),
         parser.list(Grammar::qualified_name)?,
@@ -212,6 +262,7 @@ impl Print for SchemaStatement {
                 name,
                 owner,
                 if_not_exists,
+                elements,
             } => {
                 let condition = when(*if_not_exists, "IF NOT EXISTS ");
                 out.put((
@@ -219,8 +270,14 @@ impl Print for SchemaStatement {
                     condition,
                     name,
                     clause(" AUTHORIZATION ", owner),
+                    Spaced(elements),
                 ));
             }
+            SchemaStatement::RenameSchema { name, to } => {
+                out.put(("ALTER SCHEMA ", name, " RENAME TO ", to))
+            }
+            SchemaStatement::Database(statement) => out.put(statement),
+            SchemaStatement::Reindex(statement) => out.put(statement),
             SchemaStatement::Drop(drop) => {
                 out.put((
                     "DROP ",

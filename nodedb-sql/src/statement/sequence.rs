@@ -9,7 +9,9 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::Statement;
-use super::grant::{GrantStatement, Owned};
+use super::alter_table::{self, RelationKind};
+use super::table::Persistence;
+
 use super::schema::SchemaStatement;
 use crate::grammar::{Grammar, ParseResult};
 use crate::print::{Print, Printer, Spaced, Words, clause, when};
@@ -58,7 +60,7 @@ pub struct Options(pub Vec<SequenceOption>);
 
 pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("create")?;
-    let is_temporary = super::table::persistence(parser)?;
+    let is_temporary = super::table::persistence(parser)? == Persistence::Temporary;
     parser.need("sequence")?;
     let action = Action::Create {
         is_temporary,
@@ -76,15 +78,11 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
 pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("alter sequence")?;
     let (if_exists, name) = (parser.eat("if exists"), parser.qualified_name()?);
-    parser.refuse(&["rename to", "set"], " in ALTER SEQUENCE")?;
-    if let Some(to) = parser.after("owner to", Grammar::name)? {
-        let object = Owned::Relation(name, "ALTER SEQUENCE");
-        return Ok(GrantStatement::Owner {
-            object,
-            to,
-            if_exists,
-        }
-        .into());
+    if ["rename to", "set", "owner to"]
+        .iter()
+        .any(|words| parser.sees(words))
+    {
+        return alter_table::operations(parser, RelationKind::Sequence, name, if_exists);
     }
     let (options, action) = (options(parser)?, Action::Alter { if_exists });
     if options.0.is_empty() {
@@ -107,7 +105,7 @@ pub(super) fn options(parser: &mut Parser) -> ParseResult<Options> {
     Ok(Options(options))
 }
 
-fn option(parser: &mut Parser) -> ParseResult<Option<SequenceOption>> {
+pub(super) fn option(parser: &mut Parser) -> ParseResult<Option<SequenceOption>> {
     use SequenceOption as O;
     let is_number = |parser: &Parser| {
         let token = &parser.peek_token_ref().token;

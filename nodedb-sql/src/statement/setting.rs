@@ -168,12 +168,16 @@ pub(super) fn set(parser: &mut Parser) -> ParseResult<Statement> {
     if !is_named(parser) && !parser.sees("session authorization") {
         is_local = parser.choose(&[("local", true), ("session", false)]) == Some(true);
     }
-    parser.refuse(&["session authorization", "xml option"], " in SET")?;
+    parser.refuse(&["xml option"], " in SET")?;
     // Settings with words of their own, and the word that means their default.
     let special = [
         ("time zone", ("timezone", "local")),
         ("names", ("client_encoding", "default")),
         ("role", ("role", "none")),
+        (
+            "session authorization",
+            ("session_authorization", "default"),
+        ),
         ("schema", (SEARCH_PATH, "default")),
     ];
     let (name, default) = match (!is_named(parser))
@@ -239,7 +243,6 @@ fn named(parser: &mut Parser) -> ParseResult<Option<String>> {
 }
 
 pub(super) fn reset(parser: &mut Parser) -> ParseResult<Statement> {
-    parser.refuse(&["reset session authorization"], "")?;
     parser.need("reset")?;
     Ok(SettingStatement::Reset(named(parser)?).into())
 }

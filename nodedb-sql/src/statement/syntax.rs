@@ -113,10 +113,12 @@ pub const STATEMENTS: &[Syntax] = &[
     row("drop array", schema::drop, "DROP ARRAY", Schema, "Drops arrays."),
     row("truncate", schema::truncate, "TRUNCATE TABLE", Schema, "Deletes all rows of tables."),
     row("create index", index::create, "CREATE INDEX", Schema, "Creates an index over columns or expressions."),
-    row("alter index", index::alter, "ALTER INDEX", Schema, "Renames an index."),
+    row("alter index", index::alter, "ALTER INDEX", Schema, "Changes the name or the storage parameters of an index."),
+    row("reindex", index::reindex, "REINDEX", Schema, "Builds indexes again."),
+    row("cluster", index::cluster, "CLUSTER", Schema, "Only records the index: rows have no order."),
     row("drop index", schema::drop, "DROP INDEX", Schema, "Drops indexes."),
     row("create view", view::create, "CREATE VIEW", Schema, "Creates or replaces a view."),
-    row("alter view", alter_table::alter, "ALTER VIEW", Schema, "Changes the options or the owner of a view."),
+    row("alter view", alter_table::alter, "ALTER VIEW", Schema, "Changes the name, the schema, the options or the owner of a view."),
     row("drop view", schema::drop, "DROP VIEW", Schema, "Drops views."),
     row("create materialized view", view::create_materialized, "CREATE MATERIALIZED VIEW", Schema, "Stores the rows of a query."),
     row("refresh materialized view", view::refresh, "REFRESH MATERIALIZED VIEW", Schema, "Computes these rows again."),
@@ -143,11 +145,13 @@ pub const STATEMENTS: &[Syntax] = &[
     row("alter domain", user_type::alter, "ALTER DOMAIN", Schema, "Changes the default, the constraints, the name or the owner of a domain."),
     row("drop domain", schema::drop, "DROP DOMAIN", Schema, "Drops domains."),
     row("create schema", schema::create_schema, "CREATE SCHEMA", Schema, "Creates a schema."),
-    row("alter schema", grant::owner, "ALTER SCHEMA", Schema, "Changes the owner of a schema."),
+    row("alter schema", schema::alter_schema, "ALTER SCHEMA", Schema, "Changes the name or the owner of a schema."),
     row("drop schema", schema::drop, "DROP SCHEMA", Schema, "Drops schemas."),
     row("create extension", super::create_extension::create, "CREATE EXTENSION", Schema, "Installs one of the extensions that are part of the server."),
     row("drop extension", schema::drop, "DROP EXTENSION", Schema, "Drops extensions."),
-    row("alter database", grant::owner, "ALTER DATABASE", Schema, "Changes the owner of the database."),
+    row("create database", super::database::create, "CREATE DATABASE", Schema, "Creates a database, as a copy of a template."),
+    row("alter database", super::database::alter, "ALTER DATABASE", Schema, "Changes the name, the owner, the limits or the settings of a database."),
+    row("drop database", super::database::drop, "DROP DATABASE", Schema, "Drops a database with all that it holds."),
     row("comment on", comment::comment, "COMMENT", Schema, "Describes an object."),
     row("create policy", policy::create, "CREATE POLICY", Schema, "Creates a row policy."),
     row("alter policy", policy::alter, "ALTER POLICY", Schema, "Changes or renames a row policy."),
@@ -159,7 +163,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("create role", role::create, "CREATE ROLE", Schema, "Creates a role."),
     row("create user", role::create, "CREATE ROLE", Schema, "Creates a role that can log in."),
     row("create group", role::create, "CREATE ROLE", Schema, "The same as `CREATE ROLE`."),
-    row("alter role", role::alter, "ALTER ROLE", Schema, "Changes or renames a role."),
+    row("alter role", role::alter, "ALTER ROLE", Schema, "Changes or renames a role, or gives it settings."),
     row("alter user", role::alter, "ALTER ROLE", Schema, "The same as `ALTER ROLE`."),
     row("alter group", role::alter, "ALTER ROLE", Schema, "The same as `ALTER ROLE`."),
     row("drop role", role::drop, "DROP ROLE", Schema, "Drops roles."),
@@ -218,13 +222,13 @@ pub(crate) const QUERY: &Syntax = &STATEMENTS[0];
 /// The leading words of PostgreSQL's other statements. They get 0A000 (law Q1).
 #[rustfmt::skip]
 pub const UNSUPPORTED: &[&str] = &[
-    "cluster", "import foreign schema", "load", "reindex", "security label",
+    "import foreign schema", "load", "security label",
 ];
 
 /// The kinds of objects for which `CREATE`, `ALTER` and `DROP` get 0A000, unless [`STATEMENTS`] has a row.
 #[rustfmt::skip]
 pub const UNSUPPORTED_OBJECTS: &[&str] = &[
-    "access method", "aggregate", "cast", "collation", "conversion", "database",
+    "access method", "aggregate", "cast", "collation", "conversion",
     "default conversion", "event trigger", "extension", "foreign data wrapper", "foreign table",
     "language", "large object", "operator", "procedural language",
     "publication", "recursive view", "rule", "server", "statistics", "subscription",

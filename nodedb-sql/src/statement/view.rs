@@ -7,6 +7,8 @@ use sqlparser::parser::Parser;
 use super::Statement;
 use super::schema::SchemaStatement;
 use super::table::{Options, options, persistence, put_options};
+use super::table::{Persistence, access_method, tablespace};
+use crate::grammar::invalid;
 use crate::grammar::{Grammar, ParseResult};
 use crate::print::{Print, Printer, items, when};
 
@@ -48,7 +50,13 @@ const CHECK_OPTIONS: [(&str, &str); 3] = [
 
 pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("create")?;
-    let (or_replace, is_temporary) = (parser.eat("or replace"), persistence(parser)?);
+    let or_replace = parser.eat("or replace");
+    let is_temporary = match persistence(parser)? {
+        Persistence::Unlogged => {
+            return invalid("views cannot be unlogged because they do not have storage");
+        }
+        other => other == Persistence::Temporary,
+    };
     parser.need("view")?;
     parser.refuse(&["if not exists"], " in CREATE VIEW")?;
     let (name, columns) = (parser.qualified_name()?, parser.optional_names()?);
@@ -72,9 +80,9 @@ pub(super) fn create_materialized(parser: &mut Parser) -> ParseResult<Statement>
     parser.need("create materialized view")?;
     let if_not_exists = parser.eat("if not exists");
     let (name, columns) = (parser.qualified_name()?, parser.optional_names()?);
-    parser.refuse(&["using"], " in CREATE MATERIALIZED VIEW")?;
+    parser.after("using", access_method)?;
     let options = parser.after("with", options)?.unwrap_or_default();
-    parser.refuse(&["tablespace"], " in CREATE MATERIALIZED VIEW")?;
+    parser.after("tablespace", tablespace)?;
     parser.need("as")?;
     let query = parser.parse_query()?;
     Ok(
@@ -101,7 +109,7 @@ pub(super) fn refresh(parser: &mut Parser) -> ParseResult<Statement> {
     .into())
 }
 
-fn with_data(parser: &mut Parser) -> bool {
+pub(super) fn with_data(parser: &mut Parser) -> bool {
     parser.choose(&[("with data", true), ("with no data", false)]) != Some(false)
 }
 

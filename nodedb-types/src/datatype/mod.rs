@@ -9,6 +9,7 @@
 //!
 //! Enums and row types have their definitions in a registry, where a handle in the `DataType` finds them.
 
+mod catalog_type;
 mod describe;
 mod enumeration;
 mod logical;
@@ -19,6 +20,7 @@ mod row_type;
 pub mod table;
 mod user;
 
+pub use catalog_type::{CatalogType, Registry};
 pub use describe::oid;
 #[cfg(test)]
 pub(crate) use describe::tests::ALL as ALL_TYPES;

@@ -15,6 +15,7 @@ pub mod json;
 pub mod pseudo;
 pub mod refcursor;
 pub mod sparsevec;
+pub mod tid;
 pub mod time;
 pub mod timetz;
 
@@ -45,6 +46,7 @@ pub static TYPES: &[&TypeDefinition] = &[
     &GEOGRAPHY,
     &box2d::DEFINITION,
     &h3index::DEFINITION,
+    &tid::DEFINITION,
     &BPCHAR,
     &VARCHAR,
     &time::DEFINITION,

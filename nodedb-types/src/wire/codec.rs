@@ -176,6 +176,11 @@ impl<'a> Reader<'a> {
         Reader(payload)
     }
 
+    /// Whether every byte was taken.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Fails unless every byte was taken.
     pub fn finish(self) -> Result<()> {
         if self.0.is_empty() {

@@ -13,6 +13,8 @@ pub struct Hello {
     pub version: u16,
     /// Name and version of the program, for logs.
     pub agent: String,
+    /// The database that the client asks for, unless that is the default.
+    pub database: Option<String>,
 }
 
 impl Hello {
@@ -21,6 +23,9 @@ impl Hello {
         w.u32(MAGIC);
         w.u16(self.version);
         w.text(&self.agent);
+        if let Some(database) = &self.database {
+            w.text(database);
+        }
         w.finish()
     }
 
@@ -34,6 +39,7 @@ impl Hello {
         let hello = Hello {
             version: r.u16()?,
             agent: r.text()?,
+            database: (!r.is_empty()).then(|| r.text()).transpose()?,
         };
         r.finish()?;
         Ok(hello)

@@ -5,12 +5,12 @@
 //!
 //! | column | holds |
 //! |---|---|
-//! | `id` | drawn from the ids of collections, so that the OIDs of relations are distinct; fixed for an extension |
+//! | `id` | drawn from the ids of collections, so that the OIDs of relations are distinct; fixed for an extension; with the database ([`super::database::key`]) |
 //! | `name` | the name with its schema |
 //! | `source` | the SQL text of the definition, such as a view's query |
 //! | `definition` | `kind`, `database`, the owner and privileges, and what the kind adds |
 //!
-//! Rows of earlier releases have neither `kind` nor `database`. They are views of the only database.
+//! Rows of earlier releases have neither `kind` nor `database`. They are views of the default database.
 
 mod extension;
 mod group;
@@ -35,7 +35,7 @@ use serde_json::{Map, Value as Json, json};
 use super::dependency::Address;
 use super::group::Group;
 use super::schedule::Schedule;
-use super::system::{corrupt, integer, json_of, jsonb, text};
+use super::system::{corrupt, json_of, jsonb, text};
 use super::webhook::Webhook;
 use super::{Snapshot, access};
 
@@ -215,7 +215,7 @@ impl Object {
             Object::Graph(own) => property_graph::encode(own, &mut definition),
         };
         Ok(vec![
-            key(header.id),
+            super::database::key(database, header.id.0),
             Value::Text(header.name.spelling()),
             Value::Text(source.to_owned()),
             jsonb(Json::Object(definition))?,
@@ -241,7 +241,7 @@ impl Object {
             None => Some(DatabaseId::DEFAULT),
         };
         let stored = Stored {
-            id: CollectionId(integer(id)?.try_into().map_err(|_| bad())?),
+            id: CollectionId(super::database::split_key(id)?.1),
             name: RelationName::from_spelling(text(name)?),
             access: access::member(&definition).ok_or_else(bad)?,
             source: text(source)?,
@@ -259,11 +259,6 @@ impl Object {
         };
         database.zip(object).ok_or_else(bad)
     }
-}
-
-/// The key of an object's row.
-pub fn key(id: CollectionId) -> Value {
-    Value::Int8(i64::from(id.0))
 }
 
 #[cfg(test)]

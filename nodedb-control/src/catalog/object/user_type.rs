@@ -111,6 +111,7 @@ fn field(triple: &Json) -> Option<Field> {
 
 fn check(pair: &Json) -> Option<Check> {
     Some(Check {
+        is_valid: true,
         name: pair[0].as_str()?.to_owned(),
         condition: pair[1].as_str()?.to_owned(),
     })

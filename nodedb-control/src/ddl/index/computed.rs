@@ -6,6 +6,7 @@ use nodedb_bridge::op::vector::type_of_class;
 use nodedb_sql::name::relation;
 use nodedb_sql::statement::index::CreateIndex;
 use nodedb_types::comment::Comments;
+use nodedb_types::properties::Exclusion;
 use nodedb_types::{Collection, Failure, Index, Result, SqlState};
 
 use super::{index, is_ivfflat};
@@ -21,6 +22,17 @@ pub async fn create_index(
     comments: Comments,
     stop: &mut Stop,
 ) -> Result<Outcome> {
+    self::create(ddl, create, None, &comments, stop).await
+}
+
+/// The same, also for the index of an exclusion constraint.
+pub(in crate::ddl) async fn create(
+    ddl: &DdlContext,
+    create: &CreateIndex,
+    exclusion: Option<&Exclusion>,
+    comments: &Comments,
+    stop: &mut Stop,
+) -> Result<Outcome> {
     let name = ddl.catalog().relation(&create.table)?;
     if let Some(table) = ddl.catalog().collection(&name) {
         ddl.owns(&table.access, "table", &name)?;
@@ -31,7 +43,7 @@ pub async fn create_index(
     let find = || ddl.catalog().collection(&name).map(|table| table.id);
     loop {
         let before = find();
-        match try_create(ddl, create, &comments, stop).await {
+        match try_create(ddl, create, exclusion, comments, stop).await {
             // Another table has taken its place while this waited.
             Err(failure) if failure.code() == SqlState::UndefinedTable && find() != before => {}
             Ok(Outcome::Done) => return Ok(Outcome::noted(vector_notices(create))),
@@ -63,6 +75,7 @@ fn vector_notices(create: &CreateIndex) -> Vec<Failure> {
 async fn try_create(
     ddl: &DdlContext,
     create: &CreateIndex,
+    exclusion: Option<&Exclusion>,
     comments: &Comments,
     stop: &mut Stop,
 ) -> Result<Outcome> {
@@ -71,7 +84,7 @@ async fn try_create(
         ddl.bind(|context| nodedb_query::type_over(&collection, text, context))
     };
     let skip = create.if_not_exists;
-    let mut new = index(create, &ddl.catalog(), &typed)?;
+    let mut new = index(create, exclusion, &ddl.catalog(), &typed)?;
     if new.collection.is_some() {
         let name = &new.index.name;
         if ddl.catalog().has_relation(name) {
@@ -82,7 +95,7 @@ async fn try_create(
         ddl.command.open.check_settled(new.index.collection)?;
         // The previous holder of the lock may have changed the table.
         let catalog = ddl.catalog();
-        new = index(create, &catalog, &typed)?;
+        new = index(create, exclusion, &catalog, &typed)?;
         if let Some(changed) = new.collection {
             ddl.check_definitions(&changed)?;
             let old = catalog.require(&changed.name)?;

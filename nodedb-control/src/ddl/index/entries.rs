@@ -24,36 +24,51 @@ pub async fn fill(ddl: &DdlContext, collection: &Collection, index: &Index) -> R
     let Some(entries) = index.entries(collection) else {
         return Ok(());
     };
-    let columns = index.entry_columns().into_iter();
-    let columns = columns.map(OutputColumn::Column);
+    let columns = index.entry_columns().into_iter().map(OutputColumn::Column);
+    let (worker, command) = (ddl.worker(), &ddl.command);
+    let mut own = ddl.caller.clone();
+    own.command = Some(command.clone());
+    for_each_batch(
+        ddl,
+        collection.id,
+        columns.chain([OutputColumn::Key]).collect(),
+        async |batch| {
+            let writes = writes(worker, (collection, index), &entries, &batch)?;
+            // A transaction with one snapshot would not see entries that are committed beside it.
+            let written = match command.within.keeps_snapshot {
+                true => put_hidden(&own, command, entries.id, writes).await,
+                false => autocommit(worker, entries.id, writes).await,
+            };
+            written.map_err(|failure| not_unique(&index.name, failure))
+        },
+    )
+    .await
+}
+
+/// Reads these columns of all rows of a collection, as the change's transaction sees them.
+pub(in crate::ddl) async fn for_each_batch(
+    ddl: &DdlContext,
+    collection: CollectionId,
+    columns: Vec<OutputColumn>,
+    mut each: impl AsyncFnMut(RecordBatch) -> Result<()>,
+) -> Result<()> {
     let query = Arc::new(SetQuery {
-        collection: collection.id,
+        collection,
         shard: None,
         sources: Vec::new(),
         set: SetExpr::All,
         order: Order::Any,
         limit: None,
-        output: Output::Rows(columns.chain([OutputColumn::Key]).collect()),
+        output: Output::Rows(columns.into_iter().collect()),
         explain: false,
         hints: Default::default(),
     });
     let caller = ddl.reader();
     let (statement, _guard) = caller.snapshot();
-    let (worker, command) = (&caller.worker, &ddl.command);
-    let mut own = ddl.caller.clone();
-    own.command = Some(command.clone());
     for mut reader in read::ask(&caller, &statement, &query).await {
         loop {
             match reader.next().await {
-                Some(Frame::Batch(batch)) => {
-                    let writes = writes(worker, &entries, &batch)?;
-                    // A transaction with one snapshot would not see entries that are committed beside it.
-                    let written = match command.within.keeps_snapshot {
-                        true => put_hidden(&own, command, entries.id, writes).await,
-                        false => autocommit(worker, entries.id, writes).await,
-                    };
-                    written.map_err(|failure| not_unique(&index.name, failure))?;
-                }
+                Some(Frame::Batch(batch)) => each(batch).await?,
                 Some(Frame::End(_)) => break,
                 Some(Frame::Failed(failure)) => return Err(failure),
                 Some(other) => return Err(unexpected(&other)),
@@ -64,17 +79,25 @@ pub async fn fill(ddl: &DdlContext, collection: &Collection, index: &Index) -> R
     Ok(())
 }
 
-fn writes(worker: &Worker, entries: &Collection, batch: &RecordBatch) -> Result<Vec<RowWrite>> {
+fn writes(
+    worker: &Worker,
+    (table, index): (&Collection, &Index),
+    entries: &Collection,
+    batch: &RecordBatch,
+) -> Result<Vec<RowWrite>> {
     let facts = &worker.node.facts;
     let types: Vec<_> = entries.columns.iter().map(|c| c.data_type).collect();
-    let indexed = entries.key.len();
+    let columns = index.entry_columns();
+    let indexed = columns.len();
     let mut writes = Vec::with_capacity(batch.num_rows());
     for at in 0..batch.num_rows() {
-        let values = (0..indexed).map(|c| value_at(batch.column(c), at, &types[c]));
-        let mut values = values.collect::<Result<Vec<_>>>()?;
-        if values.iter().any(Value::is_null) {
+        let values = columns
+            .iter()
+            .enumerate()
+            .map(|(c, of)| value_at(batch.column(c), at, &table.columns[*of].data_type));
+        let Some(mut values) = index.entry(values.collect::<Result<_>>()?)? else {
             continue;
-        }
+        };
         let key = key::of_all(&values)?;
         key::check_length(&key)?;
         let of = batch.column(indexed).as_binary::<i32>().value(at);

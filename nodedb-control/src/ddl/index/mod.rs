@@ -5,13 +5,15 @@
 //! where the condition is true, since it may fail elsewhere.
 
 pub mod computed;
+mod declared;
 pub mod entries;
+pub mod reindex;
 
 use super::table::create::{check_width, refuse};
 use nodedb_bridge::op;
 use nodedb_sql::print::stored_expression;
 use nodedb_sql::statement::index::CreateIndex;
-use nodedb_types::limits::NAME_BYTES_MAX;
+use nodedb_types::properties::Exclusion;
 use nodedb_types::schema::{ColumnOrder, IndexState, Unique};
 use nodedb_types::{
     Collection, CollectionId, Column, DataType, Failure, Index, IndexId, RelationName, Result,
@@ -36,8 +38,14 @@ pub struct NewIndex {
 pub type Typed<'a> = &'a dyn Fn(&Collection, &str) -> Result<DataType>;
 
 /// A `CREATE INDEX`, checked by its engine's contract.
-pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Result<NewIndex> {
+pub fn index(
+    create: &CreateIndex,
+    exclusion: Option<&Exclusion>,
+    catalog: &Snapshot,
+    typed: Typed<'_>,
+) -> Result<NewIndex> {
     let create = &mut create.clone();
+    let mut properties = declared::take(create, exclusion.is_some())?;
     let elements = create.elements.iter_mut().map(|element| &mut element.value);
     for expression in elements.chain(&mut create.condition) {
         *expression = catalog.with_routine_schemas(expression)?;
@@ -49,15 +57,10 @@ pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Resu
         .as_ref()
         .map_or(Ok("btree".to_owned()), fold)?;
     let contract = op::contract(&method).ok_or_else(|| {
-        let failure = match &*method {
-            "hash" | "brin" | "spgist" => {
-                Failure::unsupported(format!("access method \"{method}\""))
-            }
-            _ => Failure::new(
-                SqlState::UndefinedObject,
-                format!("access method \"{method}\" does not exist"),
-            ),
-        };
+        let failure = Failure::new(
+            SqlState::UndefinedObject,
+            format!("access method \"{method}\" does not exist"),
+        );
         let known: Vec<_> = op::CONTRACTS.iter().map(|c| c.method).collect();
         failure.with_hint(format!("methods are {}", known.join(", ")))
     })?;
@@ -70,10 +73,14 @@ pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Resu
     }
     let (columns, operator_class) = index_columns(create, &mut changed, predicate, typed)?;
     let mut guard = None;
-    if let Some(condition) = predicate.filter(|_| create.is_unique) {
+    if let Some(condition) = predicate.filter(|_| create.is_unique || exclusion.is_some()) {
         let text = stored_expression(&where_true(condition, &Expr::value(Value::Boolean(true))))?;
         guard = Some(computed(&mut changed, text.clone(), text, DataType::Bool)?);
     }
+    properties.exclusion = exclusion.map(|own| Exclusion {
+        guard,
+        ..own.clone()
+    });
     let mut included = Vec::new();
     for column in &create.included {
         included.push(named_column(old, &fold(column)?)?);
@@ -102,6 +109,7 @@ pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Resu
         condition,
         included,
         comments: Default::default(),
+        properties,
     };
     index.options = (contract.check_index)(collection, &index)?;
     if create.is_unique {
@@ -115,6 +123,7 @@ pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Resu
             entries: CollectionId(0),
             is_constraint: false,
             guard,
+            nulls_are_equal: create.nulls_are_equal,
         });
     }
     let is_changed = changed.columns.len() > old.columns.len();
@@ -310,18 +319,15 @@ fn free_name(collection: &Collection, columns: &[usize], catalog: &Snapshot) -> 
         }
     };
     let names: Vec<String> = columns.iter().map(name).collect();
-    let mut base = format!("{}_{}", collection.name, names.join("_"));
-    while base.len() > NAME_BYTES_MAX - 8 {
-        base.pop();
-    }
-    (0u64..)
-        .map(|n| match n {
-            0 => format!("{base}_idx"),
-            n => format!("{base}_idx{n}"),
-        })
-        .map(|name| collection.name.beside(name))
-        .find(|name| !catalog.has_relation(name))
-        .unwrap_or_else(|| collection.name.beside(&*base))
+    let is_taken = |name: &str| catalog.has_relation(&collection.name.beside(name));
+    collection
+        .name
+        .beside(crate::ddl::table::constraint::free_name(
+            &collection.name,
+            &names.join("_"),
+            "idx",
+            is_taken,
+        ))
 }
 
 #[cfg(test)]
@@ -342,7 +348,7 @@ mod tests {
             false => Ok(DataType::Text(None)),
         };
         let new = |text: &str| match parsed(text)? {
-            SchemaStatement::CreateIndex(create) => index(&create, &catalog, &typed),
+            SchemaStatement::CreateIndex(create) => index(&create, None, &catalog, &typed),
             other => panic!("{other:?}"),
         };
         let make = |text: &str| new(text).map(|new| new.index);

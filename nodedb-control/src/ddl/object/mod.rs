@@ -17,7 +17,7 @@ use super::change::DdlContext;
 use super::locks;
 use super::stop::Stop;
 use crate::catalog::dependency::Address;
-use crate::catalog::object::{Kind, Object, key};
+use crate::catalog::object::{Kind, Object};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, system};
 use crate::persist::{boot, store};
@@ -45,7 +45,7 @@ async fn new_id(ddl: &DdlContext, stop: &mut Stop) -> Result<CollectionId> {
 }
 
 /// Stores a new object, whose name and id are reserved.
-async fn insert(ddl: &DdlContext, object: Object) -> Result<()> {
+pub(super) async fn insert(ddl: &DdlContext, object: Object) -> Result<()> {
     let row = store::row_write(system::OBJECTS, &object.row(ddl.catalog().database_id())?)?;
     ddl.write(system::OBJECTS, vec![row]).await?;
     ddl.note(Change::PutObject(object));
@@ -69,7 +69,7 @@ pub(super) async fn lock(
         if locked.replace(id) == Some(id) {
             return Ok(Some(object));
         }
-        let row = store::row_touch(&key(id))?;
+        let row = store::row_touch(&ddl.row_key(id.0))?;
         stop.unless(ddl.write(system::OBJECTS, vec![row])).await??;
         ddl.take(locks::relation(id), stop).await?;
     }
@@ -89,7 +89,7 @@ pub(super) async fn delete(ddl: &DdlContext, kind: Kind, name: &RelationName) ->
         Kind::Extension => extension::delete(ddl, name).await,
         Kind::Schedule => owned::delete(ddl, kind, name, system::SCHEDULE_RUNS).await,
         Kind::Webhook => {
-            ddl.delete(system::NAMES, owned::name_key(kind, name))
+            ddl.delete(system::NAMES, owned::name_key(ddl, kind, name))
                 .await?;
             delete_row(ddl, kind, name).await
         }
@@ -125,7 +125,8 @@ async fn delete_row(ddl: &DdlContext, kind: Kind, name: &RelationName) -> Result
     let Some(object) = ddl.catalog().object(kind, name).cloned() else {
         return Ok(());
     };
-    ddl.delete(system::OBJECTS, key(object.header().id)).await?;
+    ddl.delete(system::OBJECTS, ddl.row_key(object.header().id.0))
+        .await?;
     if kind.is_relation() {
         ddl.unname(vec![name.clone()]).await?;
     }

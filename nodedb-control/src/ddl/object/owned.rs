@@ -18,8 +18,8 @@ use crate::persist::store;
 const KINDS: [Kind; 4] = [Kind::Schedule, Kind::Group, Kind::Webhook, Kind::Graph];
 
 /// Its row of `sys.names`, which no relation can have. It only orders concurrent transactions, so a start may delete it.
-pub(super) fn name_key(kind: Kind, name: &RelationName) -> Value {
-    Value::Text(format!("{}\0\0{}", name.spelling(), kind.name()))
+pub(super) fn name_key(ddl: &DdlContext, kind: Kind, name: &RelationName) -> Value {
+    ddl.name_key(&format!("{}\0\0{}", name.spelling(), kind.name()))
 }
 
 /// Reserves a name for a new object of this owner, and returns its id. Fails with 42710 if the name is taken.
@@ -45,7 +45,7 @@ pub(super) async fn reserve(
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
     }
     ddl.keep_role(owner, stop).await?;
-    let row = store::row_write(system::NAMES, &[name_key(kind, name), Value::Int8(0)])?;
+    let row = store::row_write(system::NAMES, &[name_key(ddl, kind, name), Value::Int8(0)])?;
     match stop.unless(ddl.write(system::NAMES, vec![row])).await? {
         Err(failure) if failure.code() == SqlState::UniqueViolation => return Err(taken()),
         written => written?,
@@ -116,7 +116,7 @@ pub(super) async fn require_own(
 }
 
 /// Fails with 42501 unless the current role may act as this one.
-pub(super) fn check_member(ddl: &DdlContext, of: &Role) -> Result<()> {
+pub(crate) fn check_member(ddl: &DdlContext, of: &Role) -> Result<()> {
     let who = ddl.who();
     if who.is_superuser || ddl.catalog().roles_of(who.role, false).contains(&of.id) {
         return Ok(());
@@ -181,7 +181,7 @@ pub(super) async fn delete(
 ) -> Result<()> {
     if let Some(object) = ddl.catalog().object(kind, name) {
         ddl.delete_parts(state, object.header().id).await?;
-        ddl.delete(system::NAMES, name_key(kind, name)).await?;
+        ddl.delete(system::NAMES, name_key(ddl, kind, name)).await?;
     }
     super::delete_row(ddl, kind, name).await
 }

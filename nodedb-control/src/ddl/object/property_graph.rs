@@ -166,6 +166,7 @@ fn index_on(table: &RelationName, columns: Vec<Ident>) -> CreateIndex {
         are_nulls_first: None,
     };
     CreateIndex {
+        nulls_are_equal: false,
         name: None,
         table: name::written(table),
         is_unique: false,
@@ -187,11 +188,7 @@ async fn rename_graph(
 ) -> Result<()> {
     let name = old.name().beside(&*to);
     rename::relation(ddl, old.name(), &name, stop).await?;
-    let rename = Rename {
-        table: old.name().clone(),
-        column: None,
-        to,
-    };
+    let rename = Rename::of_relation(old.name(), &name);
     let tables = rename::others_renamed(ddl, old.view.id, &rename, stop).await?;
     let views = view::renamed_readers(ddl, &rename, stop).await?;
     let mut new = PropertyGraph::clone(&old);

@@ -275,7 +275,16 @@ async fn alter(
     alteration: &Alteration,
     stop: &mut Stop,
 ) -> Result<()> {
-    let old = owned(ddl, signature, stop).await?;
+    change(ddl, owned(ddl, signature, stop).await?, alteration, stop).await
+}
+
+/// Alters a locked routine.
+pub(in crate::ddl) async fn change(
+    ddl: &DdlContext,
+    old: Arc<Routine>,
+    alteration: &Alteration,
+    stop: &mut Stop,
+) -> Result<()> {
     let mut new = Routine::clone(&old);
     new.name = match alteration {
         Alteration::Options(options) => {

@@ -266,7 +266,7 @@ fn field(
     })
 }
 
-async fn rename(
+pub(in crate::ddl) async fn rename(
     ddl: &DdlContext,
     old: &UserType,
     to: RelationName,

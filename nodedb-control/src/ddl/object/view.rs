@@ -8,6 +8,7 @@ use std::sync::Arc;
 use nodedb_query::Rename;
 use nodedb_query::plan::Command;
 use nodedb_query::property_graph::PropertyGraph;
+use nodedb_sql::name::fold;
 use nodedb_sql::statement::alter_table::Operation;
 use nodedb_sql::statement::view::CreateView;
 use nodedb_types::access::Authority;
@@ -18,10 +19,12 @@ use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState
 use crate::catalog::Snapshot;
 use crate::catalog::dependency::Address;
 use crate::catalog::object::{Kind, Object};
+use crate::catalog::pending::Change;
 use crate::ddl::cascade;
 use crate::ddl::change::{DdlContext, Outcome, duplicate};
 use crate::ddl::stop::Stop;
 use crate::ddl::table::readers::Readers;
+use crate::ddl::table::rename;
 
 pub async fn create(ddl: &DdlContext, statement: &CreateView, stop: &mut Stop) -> Result<Outcome> {
     let mut name = ddl.catalog().new_relation(&statement.name)?;
@@ -91,7 +94,7 @@ pub fn not_a_view(name: &RelationName) -> Failure {
 pub async fn alter(
     ddl: &DdlContext,
     name: &RelationName,
-    operations: &[Operation],
+    operation: Operation,
     stop: &mut Stop,
 ) -> Result<Outcome> {
     if let Some(view) = ddl.catalog().view(name) {
@@ -100,18 +103,105 @@ pub async fn alter(
     let old = lock(ddl, name, stop).await?;
     let mut view = Arc::unwrap_or_clone(old.ok_or_else(|| not_a_view(name))?);
     ddl.owns(&view.access, "view", name)?;
-    for operation in operations {
-        match operation {
-            Operation::SetOptions(options) => set_options(&mut view, options)?,
-            Operation::ResetOptions(names) => {
-                let mut names = names.iter();
-                names.try_for_each(|name| view.options.set(name, None))?;
-            }
-            _ => return Err(Failure::unsupported("this change of a view")),
+    match operation {
+        Operation::SetOptions(options) => set_options(&mut view, &options)?,
+        Operation::ResetOptions(names) => names
+            .iter()
+            .try_for_each(|name| view.options.set(name, None))?,
+        Operation::Rename(to) => {
+            return self::rename(ddl, view, name.beside(fold(&to)?), stop).await;
         }
+        Operation::SetSchema(to) if fold(&to)? == name.schema() => {}
+        Operation::SetSchema(to) => {
+            return self::rename(ddl, view, rename::moved(ddl, name, &fold(&to)?)?, stop).await;
+        }
+        Operation::RenameColumn { from, to } => {
+            return rename_column(ddl, view, &fold(&from)?, fold(&to)?, stop).await;
+        }
+        _ => return Err(Failure::unsupported("this change of a view")),
     }
     check_updatable(ddl, &view)?;
     replace(ddl, view).await?;
+    Ok(Outcome::Done)
+}
+
+async fn rename(
+    ddl: &DdlContext,
+    view: View,
+    to: RelationName,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let from = view.name.clone();
+    rename::relation(ddl, &from, &to, stop).await?;
+    let store = async |_: &mut Stop| {
+        ddl.note(Change::DropObject(Object::View(Arc::new(view.clone()))));
+        replace(
+            ddl,
+            View {
+                name: to.clone(),
+                ..view
+            },
+        )
+        .await
+    };
+    rename::with_readers(ddl, &Rename::of_relation(&from, &to), store, stop).await?;
+    super::routine::follow_rename(ddl, &from, &to, stop).await?;
+    Ok(Outcome::Done)
+}
+
+async fn rename_column(
+    ddl: &DdlContext,
+    view: View,
+    from: &str,
+    to: String,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let mut names: Vec<String> = view.columns.iter().map(|(name, _)| name.clone()).collect();
+    let at = names.iter().position(|name| name == from);
+    let at = at.ok_or_else(|| {
+        Failure::new(
+            SqlState::UndefinedColumn,
+            format!("column \"{from}\" does not exist"),
+        )
+    })?;
+    if names.contains(&to) {
+        let message = format!(
+            "column \"{to}\" of relation \"{}\" already exists",
+            view.name
+        );
+        return Err(Failure::new(SqlState::DuplicateColumn, message));
+    }
+    if !view.triggers.is_empty() {
+        return Err(Failure::unsupported(
+            "renaming a column of a view with triggers",
+        ));
+    }
+    names[at].clone_from(&to);
+    let (query, stored) = (
+        nodedb_sql::parse::query(&view.query)?,
+        ddl.with_info(|info| info.path = Arc::default()),
+    );
+    let new = stored.bind_as(Authority::of_node(), |context| {
+        nodedb_query::view_of(view.name.clone(), &query, &names, context)
+    })?;
+    let rename = Rename {
+        table: view.name.clone(),
+        column: Some(at),
+        to,
+        schema: None,
+    };
+    let store = async |_: &mut Stop| {
+        replace(
+            ddl,
+            View {
+                query: new.query,
+                columns: new.columns,
+                ..view
+            },
+        )
+        .await
+    };
+    rename::with_readers(ddl, &rename, store, stop).await?;
     Ok(Outcome::Done)
 }
 

@@ -14,11 +14,11 @@ use nodedb_types::limits::WEBHOOKS_MAX;
 use nodedb_types::{CommitTs, Failure, RelationName, Result, SqlState};
 
 use super::{group, owned};
+use crate::catalog::Snapshot;
 use crate::catalog::consumer::Position;
 use crate::catalog::group::Source;
 use crate::catalog::object::{Kind, Object};
 use crate::catalog::webhook::{Options, Secret, Webhook};
-use crate::catalog::{DATABASE, Snapshot};
 use crate::ddl::change::{DdlContext, Outcome, dropped, exists};
 use crate::ddl::consumer;
 use crate::ddl::stop::Stop;
@@ -76,7 +76,7 @@ async fn create(
         .allows(ObjectKind::Database, &who)
         .has(Privilege::Create)
     {
-        return Err(denied("database", DATABASE)
+        return Err(denied("database", &ddl.catalog().database().name)
             .with_hint("A webhook needs the privilege CREATE on the database."));
     }
     let source = group::lock_source(ddl, source, stop).await?;

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use super::options;
+use crate::ddl::index::computed;
 use arrow::array::RecordBatch;
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::port::TableEvent;
@@ -67,7 +68,8 @@ pub async fn alter(
         super::materialized::check_operation(found, &operation)
     };
     let mut collection = ddl.table(table, owns, stop).await?;
-    if collection.is_topic() && !matches!(operation, Operation::Rename(_)) {
+    if collection.is_topic() && !matches!(operation, Operation::Rename(_) | Operation::SetSchema(_))
+    {
         return super::topic::change_options(ddl, &collection, operation).await;
     }
     // A deferred check finds its table and columns by their ids, and its constraint by the name.
@@ -85,6 +87,15 @@ pub async fn alter(
         );
         rewrite::replace(ddl, &collection, same, Some(&all), stop).await?;
         collection = ddl.catalog().require(table)?.clone();
+    }
+    if let Operation::SetSchema(to) = &operation {
+        return rename::table(
+            ddl,
+            &collection,
+            rename::moved(ddl, table, &name::fold(to)?)?,
+            stop,
+        )
+        .await;
     }
     let broken = ddl.broken_policies();
     let readers = Readers::of(ddl, &collection, new_name(&operation)?);
@@ -213,7 +224,37 @@ async fn carry_out(
             columns::refuse_field(ddl, &collection, &new).await?;
             rename::column(ddl, &collection, at, new, stop).await
         }
-        Operation::Rename(to) => rename::table(ddl, &collection, name::fold(&to)?, stop).await,
+        Operation::Rename(to) if name::fold(&to)? == *collection.name => Err(change::duplicate(
+            SqlState::DuplicateTable,
+            "relation",
+            &collection.name,
+        )),
+        Operation::Rename(to) => {
+            rename::table(
+                ddl,
+                &collection,
+                collection.name.beside(name::fold(&to)?),
+                stop,
+            )
+            .await
+        }
+        Operation::ValidateConstraint(name) => {
+            validate(ddl, &collection, &name::fold(&name)?).await
+        }
+        Operation::AlterConstraint { name, timing } => {
+            let (name, mut changed) = (name::fold(&name)?, Collection::clone(&collection));
+            let key = changed.references.iter_mut().find(|key| key.name == name);
+            key.ok_or_else(|| no_constraint(ddl, &collection, &name, "foreign key"))?
+                .timing = timing;
+            ddl.replace(changed).await.map(|()| Outcome::Done)
+        }
+        Operation::SetSchema(_) | Operation::Owner(_) => Err(Failure::internal(
+            "an operation on any relation has reached a table",
+        )),
+        Operation::SetLogged(_)
+        | Operation::ReplicaIdentity(_)
+        | Operation::ClusterOn(_)
+        | Operation::Keep => super::property::alter(ddl, &collection, operation).await,
         Operation::RenameConstraint { from, to } => {
             rename::constraint(
                 ddl,
@@ -354,7 +395,10 @@ impl DdlContext {
     pub(crate) async fn replace(&self, mut changed: Collection) -> Result<()> {
         self.fit_to_engine(&mut changed)?;
         comment::prune(&mut changed);
-        let row = store::row_replace(system::COLLECTIONS, &system::collection_row(&changed)?)?;
+        let row = store::row_replace(
+            system::COLLECTIONS,
+            &system::collection_row(&changed, self.database())?,
+        )?;
         self.write(system::COLLECTIONS, vec![row]).await?;
         if let Some(old) = self.catalog().collection_by_id(changed.id) {
             self.redefine(old.of_cores(), changed.of_cores()).await?;
@@ -390,16 +434,29 @@ async fn add(
             if let Some(name) = &added.name {
                 constraint::check_name_is_free(&collection, catalog, &name::fold(name)?)?;
             }
-            let check = create::check_of(&collection, added.name.as_ref(), condition, catalog)?;
+            let mut check = create::check_of(&collection, added.name.as_ref(), condition, catalog)?;
+            check.is_valid = !added.attributes.is_not_valid;
             changed.checks.push(check.clone());
             ddl.check_definitions(&changed)?;
-            holds(ddl, &collection, &check).await?;
+            if check.is_valid {
+                holds(ddl, &collection, &check).await?;
+            }
             ddl.replace(changed).await?;
         }
-        ConstraintKind::Unique(_) | ConstraintKind::ForeignKey(_) => {
+        ConstraintKind::UsingIndex { index, is_primary } => {
+            let index = collection.name.beside(name::fold(index)?);
+            let name = added
+                .name
+                .as_ref()
+                .map_or(Ok(index.to_string()), name::fold)?;
+            using_index(ddl, &collection, (&index, name), *is_primary, stop).await?;
+        }
+        ConstraintKind::Unique(_) | ConstraintKind::ForeignKey(_) | ConstraintKind::Exclude(_) => {
             let (indexes, references) =
                 constraint::constraints([&added].into_iter(), &collection, catalog)?;
+            let name = collection.name.clone();
             enforce(ddl, collection, indexes, references, stop).await?;
+            super::exclusion::add(ddl, &name, &added, stop).await?;
         }
         ConstraintKind::PrimaryKey(columns) => {
             let changed = definition::with_key(&collection, added.name.as_ref(), columns, catalog)?;
@@ -407,6 +464,103 @@ async fn add(
         }
     }
     Ok(Outcome::Done)
+}
+
+/// Makes a unique index the primary key, or a constraint of this name.
+async fn using_index(
+    ddl: &DdlContext,
+    table: &Arc<Collection>,
+    (name, label): (&RelationName, String),
+    is_primary: bool,
+    stop: &mut Stop,
+) -> Result<()> {
+    let catalog = ddl.catalog();
+    let index = catalog.index(name).ok_or_else(|| {
+        Failure::new(
+            SqlState::UndefinedObject,
+            format!("index \"{name}\" does not exist"),
+        )
+    })?;
+    let problem = if index.collection != table.id {
+        Some((
+            SqlState::ObjectNotInPrerequisiteState,
+            "does not belong to the table",
+        ))
+    } else if index.is_constraint() {
+        Some((
+            SqlState::ObjectNotInPrerequisiteState,
+            "is already associated with a constraint",
+        ))
+    } else if index.unique.is_none() {
+        Some((SqlState::WrongObjectType, "is not a unique index"))
+    } else if index.condition.is_some()
+        || computed::uses(&catalog, index)
+        || !index.orders.is_empty()
+    {
+        Some((
+            SqlState::WrongObjectType,
+            "has a condition, an expression or an order of its own",
+        ))
+    } else {
+        None
+    };
+    if let Some((code, problem)) = problem {
+        return Err(Failure::new(code, format!("index \"{name}\" {problem}")));
+    }
+    constraint::check_name_is_free(table, &catalog, &label)?;
+    if is_primary {
+        let columns: Vec<_> = index
+            .columns
+            .iter()
+            .map(|at| name::ident(&table.columns[*at].name))
+            .collect();
+        let changed = definition::with_key(table, Some(&name::ident(&label)), &columns, &catalog)?;
+        // Foreign keys to these columns refer to the key from now on.
+        change::delete_index(ddl, index).await?;
+        ddl.unname(vec![name.clone()]).await?;
+        return change_key(ddl, table, changed, stop).await;
+    }
+    let mut changed = Index::clone(index);
+    changed
+        .unique
+        .iter_mut()
+        .for_each(|unique| unique.is_constraint = true);
+    ddl.replace_index(changed).await?;
+    match label == **name {
+        true => Ok(()),
+        false => rename::index(ddl, name, label, false, stop)
+            .await
+            .map(|_| ()),
+    }
+}
+
+/// The error for a name that no constraint of the `wanted` kinds has.
+fn no_constraint(ddl: &DdlContext, table: &Collection, name: &str, wanted: &str) -> Failure {
+    let what = format!("constraint \"{name}\" of relation \"{}\"", table.name);
+    match constraint::check_name_is_free(table, &ddl.catalog(), name) {
+        Ok(()) => Failure::new(SqlState::UndefinedObject, format!("{what} does not exist")),
+        Err(_) => Failure::new(
+            SqlState::WrongObjectType,
+            format!("{what} is not a {wanted} constraint"),
+        ),
+    }
+}
+
+/// `VALIDATE CONSTRAINT`.
+async fn validate(ddl: &DdlContext, table: &Collection, name: &str) -> Result<Outcome> {
+    let mut changed = table.clone();
+    if let Some(check) = changed.checks.iter_mut().find(|check| check.name == name) {
+        if !std::mem::replace(&mut check.is_valid, true) {
+            holds(ddl, table, check).await?;
+        }
+    } else if let Some(key) = changed.references.iter_mut().find(|key| key.name == name) {
+        if !std::mem::replace(&mut key.is_valid, true) {
+            refers(ddl, table, key).await?;
+        }
+    } else {
+        return Err(no_constraint(ddl, table, name, "foreign key or check"));
+    }
+    ddl.replace(changed).await.map(|()| Outcome::Done)
 }
 
 /// 23514 when a row breaks a condition.
@@ -471,7 +625,9 @@ pub(super) async fn enforce(
         let to = to.ok_or_else(change::dropped)?;
         key_value::check_referred(&to)?;
         ddl.may_refer(&to, &reference.to_columns)?;
-        refers(ddl, &collection, &reference).await?;
+        if reference.is_valid {
+            refers(ddl, &collection, &reference).await?;
+        }
         changed.references.push(reference);
     }
     ddl.replace(changed).await
@@ -521,6 +677,23 @@ pub(super) async fn refers(ddl: &DdlContext, of: &Collection, reference: &Refere
     let catalog = ddl.catalog();
     let to = catalog.collection_by_id(reference.to);
     let to = to.ok_or_else(|| Failure::internal("a foreign key refers to no collection"))?;
+    if reference.is_match_full {
+        let columns = Sql::list(
+            reference
+                .columns
+                .iter()
+                .map(|at| Sql::name(&of.columns[*at].name)),
+        );
+        let mixed = sql!(
+            "SELECT 1 FROM {} WHERE num_nulls({}) > 0 AND num_nonnulls({}) > 0 LIMIT 1",
+            Sql::relation(&of.name),
+            columns,
+            columns
+        );
+        if ddl.first_row(&of.name, &mixed).await?.is_some() {
+            return Err(crate::write::mixes_nulls(of, reference));
+        }
+    }
     let Some(row) = first_orphan(&ddl.reader(), of, to, reference).await? else {
         return Ok(());
     };
@@ -600,7 +773,7 @@ async fn drop(
     let index = catalog
         .index(&collection.name.beside(name))
         .filter(|index| {
-            let is_constraint = index.unique.is_some_and(|unique| unique.is_constraint);
+            let is_constraint = index.is_constraint();
             index.collection == collection.id && is_constraint
         });
     if let Some(index) = index {

@@ -80,6 +80,7 @@ pub fn tile_index(table: &mut Collection, catalog: &Snapshot) -> Option<Index> {
         free.unwrap_or_default()
     });
     Some(Index {
+        properties: Default::default(),
         id: IndexId(0),
         name: table.name.beside(name),
         collection: table.id,

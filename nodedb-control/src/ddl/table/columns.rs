@@ -15,6 +15,7 @@ use nodedb_sql::statement::alter_table::ColumnChange;
 use nodedb_sql::statement::table::ColumnDefinition;
 use nodedb_sql::{parse, sql};
 use nodedb_types::arrow_map::value_at;
+use nodedb_types::datatype::CatalogType;
 use nodedb_types::failure::Object;
 use nodedb_types::limits::ADDED_DEFAULT_BYTES_MAX;
 use nodedb_types::schema::{Check, DOCUMENT};
@@ -49,6 +50,7 @@ pub async fn refuse_field(ddl: &DdlContext, collection: &Collection, name: &str)
     }
     let absent = sql!("({} -> {}) IS NULL", Sql::name(DOCUMENT), Sql::string(name));
     let absent = Check {
+        is_valid: true,
         name: name.to_owned(),
         condition: stored_expression(&absent.expr()?)?,
     };
@@ -151,6 +153,9 @@ pub async fn add(
     let to_itself = references.iter_mut().filter(|r| r.to == collection.id);
     to_itself.for_each(|reference| reference.to = now.id);
     enforce(ddl, now, indexes, references, stop).await?;
+    for constraint in definition.constraints() {
+        super::exclusion::add(ddl, table, constraint, stop).await?;
+    }
     Ok(Outcome::Done)
 }
 
@@ -401,6 +406,12 @@ pub async fn alter(
             return Err(is_identity());
         }
         ColumnChange::DropNotNull => column.not_null = false,
+        ColumnChange::Tune => return Ok(Outcome::Done),
+        ColumnChange::AddIdentity(..)
+        | ColumnChange::AlterIdentity(..)
+        | ColumnChange::DropIdentity { .. } => {
+            return Box::pin(super::identity::alter(ddl, collection, at, operation, stop)).await;
+        }
         ColumnChange::SetType { to, using } => {
             return set_type(ddl, collection, at, &to, using, stop).await;
         }
@@ -517,12 +528,12 @@ async fn set_type(
 ) -> Result<Outcome> {
     crate::ddl::trigger::refuse_new_type(collection, at)?;
     let declared = create::declared(to, &ddl.catalog())?;
-    let to = declared.data_type;
+    let (to, shown_as) = (declared.data_type, nodedb_query::catalog_type(to));
     let mut changed = Collection::clone(collection);
     let column = &mut changed.columns[at];
     let (name, from) = (column.name.clone(), column.data_type);
     nodedb_query::check_column_type(&name, to)?;
-    (column.data_type, column.domain) = (to, declared.domain);
+    (column.data_type, column.domain, column.shown_as) = (to, declared.domain, shown_as);
     pin_default_type(column, from)?;
     create::check_key_types(&changed)?;
     sequence::retype_identity(ddl, collection.id, at, to, stop).await?;
@@ -580,6 +591,10 @@ async fn set_type(
         && definition::is_wider(from, to)
         && !is_computed
         && declared.domain.is_none()
+        && matches!(
+            shown_as,
+            None | Some(CatalogType::Varchar | CatalogType::Varchars)
+        )
     {
         ddl.replace(changed).await?;
     } else {
@@ -612,6 +627,9 @@ async fn set_type(
     }
     let catalog = ddl.catalog();
     let now = catalog.require(&collection.name)?;
+    for index in catalog.indexes_of(now.id) {
+        crate::write::exclusion::check_all(&ddl.reader(), now, index).await?;
+    }
     for (of, reference) in both {
         let is_own = of == collection.id;
         let of = if is_own {
@@ -625,7 +643,9 @@ async fn set_type(
             let to = catalog.collection_by_id(reference.to);
             let to = to.ok_or_else(|| Failure::internal("a foreign key to no collection"))?;
             constraint::check_types(of, reference, to)?;
-            refers(ddl, of, reference).await?;
+            if reference.is_valid {
+                refers(ddl, of, reference).await?;
+            }
         }
     }
     Ok(Outcome::Done)

@@ -4,6 +4,7 @@
 use nodedb_bridge::op;
 use nodedb_sql::statement::table::{Constraint, ConstraintKind, ForeignKey};
 use nodedb_types::limits::NAME_BYTES_MAX;
+use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::schema::{AtCommit, IndexState, Reference, ReferenceAction, Unique};
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, IndexId, Result, SqlState};
 use sqlparser::ast::Ident;
@@ -21,16 +22,24 @@ pub fn constraints<'a>(
 ) -> Result<(Vec<Index>, Vec<Reference>)> {
     let mut unique = Vec::new();
     let mut foreign = Vec::new();
-    for Constraint { name, kind } in constraints {
+    for Constraint {
+        name,
+        kind,
+        attributes,
+    } in constraints
+    {
         match kind {
-            ConstraintKind::Unique(columns) => unique.push((name.as_ref(), columns)),
-            ConstraintKind::ForeignKey(key) => foreign.push((name.as_ref(), key)),
-            ConstraintKind::Check(_) | ConstraintKind::PrimaryKey(_) => {}
+            ConstraintKind::Unique(columns) if attributes.timing == ReferenceTiming::Always => {
+                unique.push((name.as_ref(), columns, attributes))
+            }
+            ConstraintKind::ForeignKey(key) => foreign.push((name.as_ref(), key, attributes)),
+            _ => {}
         }
     }
     let mut indexes: Vec<Index> = Vec::new();
-    for (name, columns) in unique {
+    for (name, columns, attributes) in unique {
         let columns = positions(collection, columns, "key")?;
+        let included = positions(collection, &attributes.included, "key")?;
         let is_taken = |name: &str| {
             let name = collection.name.beside(name);
             catalog.has_relation(&name)
@@ -43,12 +52,28 @@ pub fn constraints<'a>(
                 return Err(duplicate(collection, &fold(name)?));
             }
             Some(name) => fold(name)?,
-            None => constraint_name(collection, &columns, "key", is_taken),
+            None => constraint_name(
+                collection,
+                &[&columns[..], &included].concat(),
+                "key",
+                is_taken,
+            ),
         };
-        indexes.push(unique_index(collection, name, columns, true)?);
+        let mut index = Index {
+            included,
+            ..unique_index(collection, name, columns, true)?
+        };
+        index
+            .unique
+            .iter_mut()
+            .for_each(|unique| unique.nulls_are_equal = attributes.nulls_are_equal);
+        for (name, value) in &attributes.options {
+            super::property::set(&mut index.properties.storage, name, Some(value))?;
+        }
+        indexes.push(index);
     }
     let mut references: Vec<Reference> = Vec::new();
-    for (name, constraint) in foreign {
+    for (name, constraint, attributes) in foreign {
         let columns = positions(collection, &constraint.columns, "foreign key constraint")?;
         let is_taken = |name: &str| {
             let checks = collection.checks.iter().map(|check| &check.name);
@@ -68,9 +93,11 @@ pub fn constraints<'a>(
             }
             None => constraint_name(collection, &columns, "fkey", is_taken),
         };
-        references.push(reference(
-            collection, &indexes, catalog, constraint, name, columns,
-        )?);
+        references.push(Reference {
+            timing: attributes.timing,
+            is_valid: !attributes.is_not_valid,
+            ..reference(collection, &indexes, catalog, constraint, name, columns)?
+        });
     }
     Ok((indexes, references))
 }
@@ -97,9 +124,11 @@ pub fn unique_index(
             entries: CollectionId(0),
             is_constraint,
             guard: None,
+            nulls_are_equal: false,
         }),
         condition: None,
         included: Vec::new(),
+        properties: Default::default(),
         comments: Default::default(),
     };
     (contract.check_index)(collection, &index)?;
@@ -149,13 +178,41 @@ fn constraint_name(
         .iter()
         .map(|c| &*collection.columns[*c].name)
         .collect();
-    let mut stem = format!("{}_{}", collection.name, names.join("_"));
-    while stem.len() > NAME_BYTES_MAX - kind.len() - 4 {
-        stem.pop();
-    }
-    let stem = format!("{stem}_{kind}");
-    let mut names = std::iter::once(stem.clone()).chain((1..).map(|n| format!("{stem}{n}")));
-    names.find(|name| !is_taken(name)).unwrap_or(stem)
+    free_name(&collection.name, &names.join("_"), kind, is_taken)
+}
+
+/// `table_label_kind`, with a number behind it while that is taken. As in PostgreSQL, the longer of `table` and `label`
+/// is cut until the name fits. An empty label is left out.
+pub(in crate::ddl) fn free_name(
+    table: &str,
+    label: &str,
+    kind: &str,
+    is_taken: impl Fn(&str) -> bool,
+) -> String {
+    let numbered = |number: u64| {
+        let kind = if number == 0 {
+            kind.to_owned()
+        } else {
+            format!("{kind}{number}")
+        };
+        let (mut table, mut label) = (table.to_owned(), label.to_owned());
+        let separators = 1 + usize::from(!label.is_empty());
+        while table.len() + label.len() + kind.len() + separators > NAME_BYTES_MAX {
+            if table.len() > label.len() {
+                table.pop()
+            } else {
+                label.pop()
+            };
+        }
+        match label.is_empty() {
+            true => format!("{table}_{kind}"),
+            false => format!("{table}_{label}_{kind}"),
+        }
+    };
+    (0..u64::MAX)
+        .map(numbered)
+        .find(|name| !is_taken(name))
+        .unwrap_or_default()
 }
 
 /// Whether values of the one type can refer to keys of the other.
@@ -232,8 +289,26 @@ fn reference(
         to_columns,
         on_delete: constraint.on_delete,
         on_update: constraint.on_update,
-        timing: constraint.timing,
+        timing: ReferenceTiming::Always,
+        is_valid: true,
+        is_match_full: constraint.is_match_full,
+        set_columns: positions(
+            collection,
+            &constraint.set_columns,
+            "foreign key constraint",
+        )?,
     };
+    if let Some(at) = reference
+        .set_columns
+        .iter()
+        .find(|at| !reference.columns.contains(at))
+    {
+        let name = &collection.columns[*at].name;
+        let message = format!(
+            "column \"{name}\" referenced in ON DELETE SET action must be part of foreign key"
+        );
+        return Err(Failure::new(SqlState::InvalidColumnReference, message));
+    }
     let is_generated = |column: &usize| collection.columns[*column].is_generated;
     if reference.columns.iter().any(is_generated) {
         use ReferenceAction::{Cascade, SetDefault, SetNull};
@@ -299,7 +374,7 @@ fn is_check_or_reference(collection: &Collection, name: &str) -> bool {
 fn is_key_constraint(collection: &Collection, catalog: &Snapshot, name: &str) -> bool {
     let mut indexes = catalog.indexes_of(collection.id);
     collection.has_primary_key() && collection.key_name() == name
-        || indexes.any(|i| *i.name == *name && i.unique.is_some_and(|u| u.is_constraint))
+        || indexes.any(|i| *i.name == *name && i.is_constraint())
 }
 
 /// Fails with 42710 if a constraint of the table, of any kind, has this name.

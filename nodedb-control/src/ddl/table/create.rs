@@ -11,6 +11,7 @@ use nodedb_sql::statement::table::{
     ColumnClause, ColumnDefinition, Constraint, ConstraintKind, CreateTable,
 };
 use nodedb_types::limits::COLUMNS_MAX;
+use nodedb_types::properties::TableProperties;
 use nodedb_types::schema::{AtCommit, Check, DOCUMENT};
 use nodedb_types::{
     Collection, CollectionId, Column, DataType, Engine, Failure, Result, SchemaVersion, SqlState,
@@ -74,7 +75,12 @@ fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
                 set_key(&mut key, key_columns(names, &columns)?, &name)?;
                 key_name = constraint.name.as_ref().map(fold).transpose()?;
             }
-            ConstraintKind::Unique(_) | ConstraintKind::ForeignKey(_) => {}
+            ConstraintKind::UsingIndex { .. } => {
+                return Err(Failure::unsupported("an existing index in CREATE TABLE"));
+            }
+            ConstraintKind::Unique(_)
+            | ConstraintKind::ForeignKey(_)
+            | ConstraintKind::Exclude(_) => {}
         }
     }
     let engine = given.engine.unwrap_or(Engine::DocumentStrict);
@@ -99,12 +105,17 @@ fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
         is_audited: given.is_audited.unwrap_or(false),
         materialized: None,
         triggers: Vec::new(),
-        options: given.of_engine,
+        options: given.of_engine.clone(),
+        properties: TableProperties {
+            is_unlogged: create.is_unlogged,
+            ..Default::default()
+        },
         comments: Default::default(),
         name,
         columns,
         key,
     };
+    given.store(&mut collection)?;
     key_value::apply(&mut collection, true)?;
     check_key_types(&collection)?;
     if given.is_array {
@@ -183,6 +194,9 @@ pub fn collection_as(
             DataType::Numeric(_) => DataType::Numeric(None),
             other => other,
         };
+        column.shown_as = shown
+            .shown_as
+            .filter(|own| own.computed_as() == column.data_type);
         nodedb_query::check_column_type(&column.name, column.data_type)?;
     }
     timeseries::apply(&mut collection)?;
@@ -208,6 +222,7 @@ pub(super) fn column(
     let mut defined = Defined {
         column: Column {
             domain,
+            shown_as: nodedb_query::catalog_type(&definition.data_type),
             ..Column::new(name, data_type)
         },
         checks: Vec::new(),
@@ -233,12 +248,14 @@ pub(super) fn column(
             ColumnClause::Constraint(Constraint {
                 name,
                 kind: ConstraintKind::Check(condition),
+                ..
             }) => {
                 defined.checks.push((name.clone(), condition.clone()));
             }
             ColumnClause::Constraint(Constraint {
                 name,
                 kind: ConstraintKind::PrimaryKey(_),
+                ..
             }) => {
                 defined.is_key = true;
                 defined.key_name = name.as_ref().map(fold).transpose()?;
@@ -290,14 +307,13 @@ fn named_checks(
                     .filter(|name| columns.iter().any(|c| c.name == *name))
                     .collect();
                 let mut read = read.into_iter();
-                let stem = match (read.next(), read.next()) {
-                    (Some(column), None) => format!("{table}_{column}_check"),
-                    _ => format!("{table}_check"),
-                };
-                let is_free = |name: &String| !named.iter().any(|c| c.name == *name);
-                let numbered = (1..).map(|n| format!("{stem}{n}"));
-                let mut names = std::iter::once(stem.clone()).chain(numbered);
-                names.find(is_free).unwrap_or(stem)
+                let only = read
+                    .next()
+                    .filter(|_| read.next().is_none())
+                    .unwrap_or_default();
+                super::constraint::free_name(table, &only, "check", |name| {
+                    named.iter().any(|c| c.name == name)
+                })
             }
         };
         if named.iter().any(|check| check.name == name) {
@@ -308,6 +324,7 @@ fn named_checks(
         }
         named.push(Check {
             name,
+            is_valid: true,
             condition: stored_expression(&catalog.with_routine_schemas(&condition)?)?,
         });
     }
@@ -403,20 +420,23 @@ pub(super) fn key_columns(names: &[Ident], columns: &[Column]) -> Result<Vec<usi
 
 /// A column's type. 0A000 for one that only a cast may name.
 pub fn declared(written: &SqlType, catalog: &Snapshot) -> Result<Declared> {
-    let is_for_casts = match written {
-        SqlType::Interval { fields, .. } => fields.is_some(),
-        // Types of the system catalog, which is computed with as others.
-        SqlType::Custom(name, _) => matches!(
-            name.to_string().to_lowercase().as_str(),
-            "oid" | "name" | "char"
-        ),
-        _ => false,
-    };
-    if is_for_casts {
+    if matches!(
+        written,
+        SqlType::Interval {
+            fields: Some(_),
+            ..
+        }
+    ) {
         let name = written.to_string().to_lowercase();
         return Err(Failure::unsupported(format!("a column of type {name}")));
     }
-    catalog.declared(written)
+    match nodedb_query::catalog_type(written) {
+        Some(shown) => Ok(Declared {
+            data_type: shown.computed_as(),
+            domain: None,
+        }),
+        None => catalog.declared(written),
+    }
 }
 
 #[cfg(test)]

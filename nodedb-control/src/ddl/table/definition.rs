@@ -72,13 +72,10 @@ pub struct Added {
 
 /// The name of a primary key where the one that it has by itself is taken.
 pub fn free_key_name(table: &RelationName, catalog: &Snapshot) -> Option<String> {
-    let own = format!("{table}_pkey");
-    let is_taken = |name: &String| catalog.has_relation(&table.beside(name));
-    if !is_taken(&own) {
-        return None;
-    }
-    let mut numbered = (1..u32::MAX).map(|n| format!("{own}{n}"));
-    numbered.find(|name| !is_taken(name))
+    let name = constraint::free_name(table, "", "pkey", |name| {
+        catalog.has_relation(&table.beside(name))
+    });
+    (name != format!("{table}_pkey")).then_some(name)
 }
 
 /// A collection with the primary key that a constraint gives it.
@@ -117,6 +114,7 @@ pub fn with_options(collection: &Collection, given: options::Given) -> Result<Co
     if given.engine.is_some_and(is_other) {
         return Err(Failure::unsupported("changing the engine of a table"));
     }
+    given.store(&mut changed)?;
     changed.is_audited = given.is_audited.unwrap_or(changed.is_audited);
     changed
         .options

@@ -10,6 +10,7 @@ use nodedb_sql::build::Sql;
 use nodedb_sql::name::ident;
 use nodedb_sql::statement::index::{CreateIndex, Element};
 use nodedb_sql::statement::sequence::{self, SequenceOption};
+use nodedb_sql::statement::table::{Attributes, Exclude};
 use nodedb_sql::statement::table::{
     ColumnClause, ColumnDefinition, Constraint, ConstraintKind, CreateTable,
 };
@@ -117,6 +118,7 @@ impl Copied<'_> {
             table: self.source.name.clone(),
             column: None,
             to: self.name.to_string(),
+            schema: None,
         };
         let renamed = self
             .ddl
@@ -160,27 +162,54 @@ impl Copied<'_> {
         let (source, mut constraints) = (self.source, Vec::new());
         for check in source.checks.iter().filter(|_| self.has("constraints")) {
             let kind = ConstraintKind::Check(self.expression(&check.condition)?);
-            constraints.push(Constraint {
-                name: Some(ident(&check.name)),
-                kind,
-            });
+            constraints.push(Constraint::new(Some(ident(&check.name)), kind));
         }
         if self.has("indexes") {
             let key = source
                 .has_primary_key()
                 .then(|| ConstraintKind::PrimaryKey(self.names(&source.key)));
             let catalog = self.ddl.catalog();
-            let unique = catalog
-                .indexes_of(source.id)
-                .filter(|index| is_constraint(index));
-            let unique = unique.map(|index| ConstraintKind::Unique(self.names(&index.columns)));
-            constraints.extend(
-                key.into_iter()
-                    .chain(unique)
-                    .map(|kind| Constraint { name: None, kind }),
-            );
+            constraints.extend(key.map(|kind| Constraint::new(None, kind)));
+            for index in catalog
+                .indexes_by_age(source.id)
+                .into_iter()
+                .filter(|index| index.is_constraint())
+            {
+                constraints.push(self.constraint_of(index)?);
+            }
         }
         Ok(constraints)
+    }
+
+    /// The constraint that has made an index.
+    fn constraint_of(&self, index: &Index) -> Result<Constraint> {
+        let (create, exclusion) = (self.index(index)?, index.properties.exclusion.as_ref());
+        let kind = match exclusion.filter(|exclusion| !exclusion.is_unique) {
+            None => ConstraintKind::Unique(self.names(&index.columns)),
+            Some(exclusion) => ConstraintKind::Exclude(Exclude {
+                method: create.method,
+                elements: create
+                    .elements
+                    .into_iter()
+                    .zip(exclusion.operators.clone())
+                    .collect(),
+                condition: create.condition,
+            }),
+        };
+        let attributes = Attributes {
+            is_not_valid: false,
+            timing: exclusion
+                .map(|exclusion| exclusion.timing)
+                .unwrap_or_default(),
+            nulls_are_equal: create.nulls_are_equal,
+            included: create.included,
+            options: create.options,
+        };
+        Ok(Constraint {
+            name: None,
+            kind,
+            attributes,
+        })
     }
 
     /// Of what is copied.
@@ -204,11 +233,49 @@ impl Copied<'_> {
             }
         }
         for index in self.ddl.catalog().indexes_of(source.id) {
-            if self.has("indexes") && is_constraint(index) && !index.comments.is_empty() {
+            if self.has("indexes") && index.is_constraint() && !index.comments.is_empty() {
                 let names = source.names_of(&index.columns);
                 to.unique.push((names, index.comments.clone()));
             }
         }
+    }
+
+    /// The statement that makes such an index on the new table.
+    fn index(&self, index: &Index) -> Result<CreateIndex> {
+        let element = |(at, column): (usize, &usize)| {
+            let (column, order) = (&self.source.columns[*column], index.declared_order(at));
+            Ok(Element {
+                // The name of a hidden column is its expression.
+                value: match column.is_hidden {
+                    true => self.expression(&column.name)?,
+                    false => Expr::Identifier(ident(&column.name)),
+                },
+                operator_class: index.declared_class(at).map(|class| ident(class).into()),
+                is_descending: order.descending.then_some(true),
+                are_nulls_first: Some(order.nulls_first).filter(|first| *first != order.descending),
+            })
+        };
+        Ok(CreateIndex {
+            name: None,
+            table: written_name(self.name),
+            is_unique: index.unique.is_some(),
+            if_not_exists: false,
+            method: Some(ident(index.declared_method())),
+            elements: index
+                .columns
+                .iter()
+                .enumerate()
+                .map(element)
+                .collect::<Result<_>>()?,
+            included: self.names(&index.included),
+            options: [&index.options[..], &index.properties.storage].concat(),
+            nulls_are_equal: index.unique.is_some_and(|unique| unique.nulls_are_equal),
+            condition: index
+                .condition
+                .as_deref()
+                .map(|text| self.expression(text))
+                .transpose()?,
+        })
     }
 
     /// Those that no constraint makes. They get names of their own.
@@ -222,45 +289,9 @@ impl Copied<'_> {
             .catalog()
             .indexes_by_age(self.source.id)
             .into_iter()
-            .filter(|index| !is_constraint(index) && !is_tile_index(self.source, index))
+            .filter(|index| !index.is_constraint() && !is_tile_index(self.source, index))
         {
-            let element = |(at, column): (usize, &usize)| {
-                let (column, order) = (&self.source.columns[*column], index.declared_order(at));
-                Ok(Element {
-                    // The name of a hidden column is its expression.
-                    value: match column.is_hidden {
-                        true => self.expression(&column.name)?,
-                        false => Expr::Identifier(ident(&column.name)),
-                    },
-                    operator_class: index
-                        .operator_class
-                        .as_deref()
-                        .map(|class| ident(class).into()),
-                    is_descending: order.descending.then_some(true),
-                    are_nulls_first: Some(order.nulls_first)
-                        .filter(|first| *first != order.descending),
-                })
-            };
-            let create = CreateIndex {
-                name: None,
-                table: written_name(self.name),
-                is_unique: index.unique.is_some(),
-                if_not_exists: false,
-                method: Some(ident(&index.method)),
-                elements: index
-                    .columns
-                    .iter()
-                    .enumerate()
-                    .map(element)
-                    .collect::<Result<_>>()?,
-                included: self.names(&index.included),
-                options: index.options.clone(),
-                condition: index
-                    .condition
-                    .as_deref()
-                    .map(|text| self.expression(text))
-                    .transpose()?,
-            };
+            let create = self.index(index)?;
             let comments = match self.has("comments") {
                 true => index.comments.clone(),
                 false => Comments::new(),
@@ -271,14 +302,11 @@ impl Copied<'_> {
     }
 }
 
-fn is_constraint(index: &Index) -> bool {
-    index.unique.is_some_and(|unique| unique.is_constraint)
-}
-
 /// A column with what every `LIKE` copies: its name, its type and `NOT NULL`.
 fn plain(column: &Column, catalog: &Snapshot) -> Result<ColumnDefinition> {
     let of = match column.domain.and_then(|id| catalog.type_by_id(id)) {
         Some(domain) => Sql::relation(&domain.name),
+        None if let Some(shown) = column.shown_as => Sql::catalog_type(shown),
         None => Sql::data_type(&column.data_type),
     };
     let cast = sql!("NULL::{}", of).expr()?;

@@ -116,7 +116,10 @@ pub(crate) fn with_query(catalog: &Snapshot, of: &Collection) -> Result<(Snapsho
             .ok_or_else(|| not_materialized(&of.name))?
     };
     let name = Sql::relation(&query.name);
-    Ok((catalog.with_object(Object::View(Arc::new(query))), name))
+    Ok((
+        catalog.clone().with_object(Object::View(Arc::new(query))),
+        name,
+    ))
 }
 
 /// Writes the rows of a materialized view's query to `new`, which has its definition and which no other session knows.
@@ -251,7 +254,7 @@ async fn apply_difference(
     let same = Sql::join(" AND ", equal.chain(same));
     let (old_rows, new_rows) = (Sql::relation(&view.name), Sql::relation(&new.name));
     let run_as = RunAs::owner_of(view).with_table(&new.name);
-    let catalog = Arc::new(ddl.catalog().with_collection(Arc::new(new)));
+    let catalog = Arc::new(Snapshot::clone(&ddl.catalog()).with_collection(Arc::new(new)));
     let plan = |statement: &Sql| {
         let mut caller = ddl.reader();
         let plan = run_as.plan_over(catalog.clone(), &mut caller, &statement.tree()?, Vec::new());

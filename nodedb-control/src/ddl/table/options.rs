@@ -1,8 +1,10 @@
 //! Options of a table: `CREATE TABLE … WITH (…)`, `ALTER TABLE … SET (…)` and `… RESET (…)`.
 
 use nodedb_sql::statement::array::ENGINE as ARRAY;
+use nodedb_types::Collection;
 use nodedb_types::{Engine, Failure, Result, SqlState};
 
+use super::property;
 use super::{array, timeseries};
 use crate::catalog::key_value::{DURABILITY, TTL};
 
@@ -40,6 +42,18 @@ pub struct Given {
     pub of_engine: Vec<(String, String)>,
     /// The names of all options of the engine that the list has.
     pub names_of_engine: Vec<String>,
+    /// PostgreSQL's storage parameters. Those that `RESET` names have no value.
+    pub storage: Vec<(String, Option<String>)>,
+}
+
+impl Given {
+    /// Changes a table's storage parameters as the list says.
+    pub fn store(&self, table: &mut Collection) -> Result<()> {
+        let mut given = self.storage.iter();
+        given.try_for_each(|(name, value)| {
+            property::set(&mut table.properties.storage, name, value.as_deref())
+        })
+    }
 }
 
 /// Reads the options of `WITH` or `SET`. `engine`: the table's, unless they name one.
@@ -72,19 +86,15 @@ fn read<'a>(
                 let message = format!("invalid value for boolean option \"audit\": {value}");
                 return Err(invalid(message));
             }
-            ("engine" | "fillfactor", None) => {}
+            ("engine", None) => {}
             ("engine", Some(name)) => {
                 given.engine = Some(engine_of(name)?);
                 given.is_array = name == ARRAY;
             }
-            // Rows are not kept in pages that could be left partly free.
-            ("fillfactor", Some(value)) => {
-                let percent = value.parse::<u8>();
-                if !percent.is_ok_and(|percent| (10..=100).contains(&percent)) {
-                    let message = format!("value {value} out of bounds for option \"fillfactor\"");
-                    let detail = "Valid values are between \"10\" and \"100\".";
-                    return Err(invalid(message).with_detail(detail));
-                }
+            // Rows have no OIDs.
+            ("oids", Some("false" | "off" | "0") | None) => {}
+            (name, _) if property::is_of_tables(name) => {
+                given.storage.push((name.to_owned(), value.cloned()))
             }
             _ => others.push((name, value)),
         }

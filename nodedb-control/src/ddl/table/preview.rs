@@ -142,13 +142,43 @@ impl Subject<'_> {
             }
             Operation::SetOptions(given) => by_options(options::set(given, collection.engine)?),
             Operation::ResetOptions(names) => by_options(options::reset(names, collection.engine)?),
-            Operation::DropColumn { .. }
+            Operation::ValidateConstraint(name) => self.validation(&name::fold(name)?).await,
+            Operation::AlterConstraint { .. }
+            | Operation::SetSchema(_)
+            | Operation::Owner(_)
+            | Operation::SetLogged(_)
+            | Operation::ReplicaIdentity(_)
+            | Operation::ClusterOn(_)
+            | Operation::Keep
+            | Operation::DropColumn { .. }
             | Operation::RenameColumn { .. }
             | Operation::Rename(_)
             | Operation::RenameConstraint { .. }
             | Operation::Triggers(_)
             | Operation::RowSecurity(_) => Ok(Prediction::of(Effect::Untouched)),
         }
+    }
+
+    async fn validation(&self, name: &str) -> Result<Prediction> {
+        let check = self
+            .collection
+            .checks
+            .iter()
+            .find(|check| check.name == name);
+        let reference = self
+            .collection
+            .references
+            .iter()
+            .find(|reference| reference.name == name);
+        let failing = match (check, reference) {
+            (Some(check), _) if !check.is_valid => self.violations(check).await?,
+            (_, Some(reference)) if !reference.is_valid => self.without_parent(reference).await?,
+            _ => return Ok(Prediction::of(Effect::Untouched)),
+        };
+        Ok(Prediction {
+            effect: Effect::Read,
+            failing,
+        })
     }
 
     fn names(&self, columns: &[usize]) -> Vec<Sql> {

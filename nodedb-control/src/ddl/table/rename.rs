@@ -1,23 +1,29 @@
-//! Renames tables, columns, indexes and constraints.
+//! Renames tables, columns, indexes, constraints and sequences, and moves relations to other schemas.
 //!
 //! Everything refers to a table by its id and to a column by its position, except for stored definitions: checks,
 //! generated columns, indexes, policies and views. They are printed again with the new name.
 
 use std::sync::Arc;
 
+use super::{property, serial};
+use crate::catalog::dependency::{Address, Part, edges_to};
+use crate::catalog::object::Kind;
+use crate::ddl::cascade;
 use crate::ddl::object::view;
+use crate::ddl::object::{routine, user_type};
 use nodedb_query::Rename;
+use nodedb_sql::name::{fold, ident};
+use nodedb_sql::statement::alter_table::Operation;
+use nodedb_sql::statement::routine::Alteration;
 use nodedb_types::access::Policies;
 use nodedb_types::comment::Described;
+use nodedb_types::sequence::Sequence;
 use nodedb_types::{Collection, CollectionId, Failure, Index, RelationName, Result, SqlState};
 
 use super::timeseries;
-use crate::catalog::pending::Change;
-use crate::catalog::system;
 use crate::ddl::change::{DdlContext, Outcome, duplicate, missing};
 use crate::ddl::comment;
 use crate::ddl::stop::Stop;
-use crate::persist::store;
 
 pub async fn column(
     ddl: &DdlContext,
@@ -41,6 +47,7 @@ pub async fn column(
         table: table.clone(),
         column: Some(at),
         to: name,
+        schema: None,
     };
     replace(ddl, collection, changed, &rename, stop).await?;
     Ok(Outcome::Done)
@@ -86,9 +93,7 @@ async fn replace(
                 condition: Some(reword(condition)?),
                 ..Index::clone(index)
             };
-            let row = store::row_replace(system::INDEXES, &system::index_row(&renamed)?)?;
-            ddl.write(system::INDEXES, vec![row]).await?;
-            ddl.note(Change::ChangeIndex(Arc::new(renamed)));
+            ddl.replace_index(renamed).await?;
         }
         if let (Some(old), Some(new)) = (index.entries(collection), index.entries(&changed)) {
             ddl.redefine(old, new).await?;
@@ -162,26 +167,207 @@ pub async fn relation(
     ddl.unname(vec![old.clone()]).await
 }
 
+/// The name of a relation in another schema. Fails with 3F000 if there is no such schema.
+pub fn moved(ddl: &DdlContext, name: &RelationName, schema: &str) -> Result<RelationName> {
+    let new = ddl
+        .catalog()
+        .new_relation(&vec![ident(schema), ident(name)].into())?;
+    match name.is_temporary() || new.is_temporary() {
+        true => Err(Failure::unsupported(
+            "moving an object into or out of a temporary schema",
+        )),
+        false => Ok(new),
+    }
+}
+
+/// Gives a locked table another name or schema. Its indexes and sequences move with it.
 pub async fn table(
     ddl: &DdlContext,
     collection: &Arc<Collection>,
-    name: String,
+    name: RelationName,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let name = collection.name.beside(name);
-    relation(ddl, &collection.name, &name, stop).await?;
+    let (old, is_moved) = (&collection.name, name.schema() != collection.name.schema());
+    if is_moved || *name != **old {
+        relation(ddl, old, &name, stop).await?;
+    } else {
+        return Ok(Outcome::Done);
+    }
     let mut changed = Collection::clone(collection);
     // The constraint keeps its own.
     changed.key_name = collection.has_primary_key().then(|| collection.key_name());
     changed.name.clone_from(&name);
-    let rename = Rename {
-        table: collection.name.clone(),
-        column: None,
-        to: name.to_string(),
-    };
-    replace(ddl, collection, changed, &rename, stop).await?;
-    crate::ddl::object::routine::follow_rename(ddl, &collection.name, &name, stop).await?;
+    if let Some(key) = changed.key_name.as_deref().filter(|_| is_moved) {
+        relation(ddl, &old.beside(key), &name.beside(key), stop).await?;
+    }
+    replace(
+        ddl,
+        collection,
+        changed,
+        &Rename::of_relation(old, &name),
+        stop,
+    )
+    .await?;
+    routine::follow_rename(ddl, old, &name, stop).await?;
+    let catalog = ddl.catalog();
+    for index in catalog.indexes_of(collection.id).filter(|_| is_moved) {
+        let moved = Index {
+            name: name.beside(&*index.name),
+            ..Index::clone(index)
+        };
+        relation(ddl, &index.name, &moved.name, stop).await?;
+        ddl.replace_index(moved).await?;
+    }
+    for owned in catalog.sequences_of(collection.id).filter(|_| is_moved) {
+        let old = &owned.definition.name;
+        sequence(ddl, old, &name.beside(&**old), stop).await?;
+    }
     Ok(Outcome::Done)
+}
+
+/// Gives the new name to the views and policies that read a view or a sequence. `store` changes that relation itself.
+pub async fn with_readers(
+    ddl: &DdlContext,
+    rename: &Rename,
+    store: impl AsyncFnOnce(&mut Stop) -> Result<()>,
+    stop: &mut Stop,
+) -> Result<()> {
+    // Definitions are bound against the catalog as it is, so this comes first.
+    let tables = others_renamed(ddl, CollectionId(0), rename, stop).await?;
+    let views = view::renamed_readers(ddl, rename, stop).await?;
+    store(stop).await?;
+    for table in tables {
+        ddl.replace(table).await?;
+    }
+    for view in views {
+        view::replace(ddl, view.clone()).await?;
+        let bound =
+            ddl.bind(|context| nodedb_query::view_resolutions(&Arc::new(view.clone()), context));
+        bound.map_err(|_| {
+            Failure::unsupported("renaming what a view names in this way")
+                .with_detail(format!("View {} names it.", view.name))
+        })?;
+    }
+    Ok(())
+}
+
+/// `ALTER SEQUENCE` with an operation of `ALTER TABLE`.
+pub async fn alter_sequence(
+    ddl: &DdlContext,
+    name: &RelationName,
+    operation: Operation,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let catalog = ddl.catalog();
+    let found = catalog.sequence(name).map(|found| &found.definition);
+    found
+        .map(|found| ddl.owns(&found.access, "sequence", name))
+        .transpose()?;
+    match operation {
+        Operation::Rename(to) => sequence(ddl, name, &name.beside(fold(&to)?), stop).await?,
+        Operation::SetSchema(_) if found.is_some_and(|found| found.owner.is_some()) => {
+            return Err(Failure::unsupported(
+                "moving an owned sequence into another schema",
+            ));
+        }
+        Operation::SetSchema(to) if fold(&to)? != name.schema() => {
+            sequence(ddl, name, &moved(ddl, name, &fold(&to)?)?, stop).await?
+        }
+        Operation::SetSchema(_) | Operation::SetLogged(_) => {}
+        _ => {
+            return Err(Failure::new(
+                SqlState::WrongObjectType,
+                format!("\"{name}\" is not a table"),
+            ));
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+/// Gives a sequence another name, also in the defaults that call it.
+async fn sequence(
+    ddl: &DdlContext,
+    old: &RelationName,
+    new: &RelationName,
+    stop: &mut Stop,
+) -> Result<()> {
+    let address = Address::Sequence(old.clone());
+    let dependents = || {
+        edges_to(&ddl.catalog(), &address)
+            .into_iter()
+            .map(|edge| edge.dependent)
+            .chain([address.clone()])
+            .collect()
+    };
+    let dependents = cascade::lock_all(ddl, dependents, stop).await?;
+    relation(ddl, old, new, stop).await?;
+    let store = async |stop: &mut Stop| {
+        let rename = |sequence: &mut Sequence| {
+            sequence.name = new.clone();
+            ddl.owns(&sequence.access, "sequence", old)
+        };
+        crate::ddl::sequence::change(ddl, old, rename, stop).await
+    };
+    with_readers(ddl, &Rename::of_relation(old, new), store, stop).await?;
+    routine::follow_rename(ddl, old, new, stop).await?;
+    let meant = |schema: Option<&str>, name: &str| {
+        Some(serial::kept(schema, name))
+            .filter(|called| called != old)
+            .unwrap_or_else(|| new.clone())
+    };
+    for dependent in dependents {
+        if let Address::Part(table, Part::Default, column) = dependent {
+            let mut changed = Collection::clone(ddl.catalog().require(&table)?);
+            for default in changed
+                .columns
+                .iter_mut()
+                .filter(|own| own.name == column)
+                .flat_map(|own| &mut own.default)
+            {
+                *default = serial::called(default, meant).1;
+            }
+            ddl.replace(changed).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Moves a locked object to another schema.
+pub async fn move_object(
+    ddl: &DdlContext,
+    object: &Address,
+    schema: &str,
+    stop: &mut Stop,
+) -> Result<()> {
+    let catalog = ddl.catalog();
+    match object {
+        Address::Table(name) => table(ddl, catalog.require(name)?, moved(ddl, name, schema)?, stop)
+            .await
+            .map(drop),
+        Address::Sequence(name) => sequence(ddl, name, &moved(ddl, name, schema)?, stop).await,
+        Address::Object(Kind::View, name) => {
+            view::alter(ddl, name, Operation::SetSchema(ident(schema)), stop)
+                .await
+                .map(drop)
+        }
+        Address::Object(Kind::Type, name) if let Some(own) = catalog.user_type(name) => {
+            user_type::rename(ddl, own, moved(ddl, name, schema)?, stop)
+                .await
+                .map(drop)
+        }
+        Address::Object(Kind::Routine, key) if let Some(own) = catalog.routine(key) => {
+            routine::change(
+                ddl,
+                own.clone(),
+                &Alteration::SetSchema(ident(schema)),
+                stop,
+            )
+            .await
+        }
+        other => Err(Failure::unsupported(format!(
+            "moving {other} to another schema"
+        ))),
+    }
 }
 
 /// `ALTER INDEX … RENAME`, also of the index behind a primary key.
@@ -207,9 +393,8 @@ pub async fn index(
         if let (Some(old), Some(new)) = (index.entries(of), renamed.entries(of)) {
             ddl.redefine(old, new).await?;
         }
-        let row = store::row_replace(system::INDEXES, &system::index_row(&renamed)?)?;
-        ddl.write(system::INDEXES, vec![row]).await?;
-        ddl.note(Change::ChangeIndex(Arc::new(renamed)));
+        property::follow_index(ddl, index, Some(&renamed.name)).await?;
+        ddl.replace_index(renamed).await?;
         return Ok(Outcome::Done);
     }
     let mut keyed = catalog.all_collections().filter(|c| c.has_primary_key());
@@ -219,10 +404,11 @@ pub async fn index(
     ddl.owns(&collection.access, "index", old)?;
     ddl.hold(collection.id, stop).await?;
     relation(ddl, old, &new, stop).await?;
-    let changed = Collection {
+    let mut changed = Collection {
         key_name: Some(new.to_string()),
         ..Collection::clone(collection)
     };
+    property::rename_index(&mut changed, old, Some(&new));
     ddl.replace(changed).await?;
     Ok(Outcome::Done)
 }
@@ -255,7 +441,7 @@ pub async fn constraint(
         return Ok(Outcome::Done);
     }
     let catalog = ddl.catalog();
-    let is_constraint = |i: &&Arc<Index>| i.unique.is_some_and(|unique| unique.is_constraint);
+    let is_constraint = |i: &&Arc<Index>| i.is_constraint();
     let mut constraints = catalog.indexes_of(collection.id).filter(is_constraint);
     let is_key = collection.has_primary_key() && collection.key_name() == old;
     if is_key || constraints.any(|index| *index.name == *old) {

@@ -96,19 +96,31 @@ pub(super) async fn rebuild(
     }
     // A write after the copy would be lost, so this does not rely on the caller's lock.
     ddl.take(old.id, stop).await?;
-    // What refers to its rows has locked them in the old collection.
-    let others = catalog.references_to(old.id).map(|(of, _)| of.id);
-    let others: BTreeSet<_> = others.filter(|id| *id != old.id).collect();
-    for id in &others {
-        ddl.lock_exclusive(*id, stop).await?;
+    // What refers to its rows has locked them in the old collection. Such a table may be replaced during the wait.
+    let mut locked = BTreeSet::from([old.id]);
+    let referring = || {
+        ddl.catalog()
+            .references_to(old.id)
+            .map(|(of, _)| of.id)
+            .collect::<Vec<_>>()
+    };
+    while let Some(id) = referring().into_iter().find(|id| !locked.contains(id)) {
+        ddl.lock_exclusive(id, stop).await?;
+        locked.insert(id);
     }
+    let catalog = ddl.catalog();
+    new.properties.first_id = Some(old.first_id());
     let new = create_hidden(ddl, Collection { id: old.id, ..new }, stop).await?;
     if has_rows {
         let node = &ddl.worker().node;
         let (name, now) = (old.name.to_string(), node.clock.now());
-        let job = node
-            .jobs
-            .start("rewrite table", name, now, ddl.caller.info.role, 1);
+        let job = node.jobs.start(
+            "rewrite table",
+            name,
+            now,
+            (ddl.caller.info.role, ddl.database()),
+            1,
+        );
         let filled = stop.unless(async {
             match rows {
                 Rows::Copied(values) => fill(ddl, old, &new, values, &job).await,
@@ -132,7 +144,7 @@ pub(super) async fn rebuild(
 }
 
 /// Creates an empty collection like `new` on the cores, under an id that no other session knows.
-pub(super) async fn create_hidden(
+pub(in crate::ddl) async fn create_hidden(
     ddl: &DdlContext,
     mut new: Collection,
     stop: &mut Stop,
@@ -185,6 +197,12 @@ async fn fill(
         (column.is_generated, column.default) = (false, None);
     }
     let target = Collection {
+        checks: new
+            .checks
+            .iter()
+            .filter(|check| check.is_valid)
+            .cloned()
+            .collect(),
         references: Vec::new(),
         triggers: Vec::new(),
         access: own,
@@ -193,7 +211,7 @@ async fn fill(
         ..new.clone()
     };
     let catalog = ddl.catalog();
-    let catalog = catalog.without_collection(old.id);
+    let catalog = Arc::unwrap_or_clone(catalog).without_collection(old.id);
     let catalog = catalog.with_collection(Arc::new(source));
     let catalog = Arc::new(catalog.with_collection(Arc::new(target)));
     let columns = match values.is_empty() {
@@ -266,7 +284,7 @@ pub(super) async fn copy(
 pub async fn create_as(
     ddl: &DdlContext,
     collection: Collection,
-    query: Box<ast::Query>,
+    query: Option<Box<ast::Query>>,
     if_not_exists: bool,
     stop: &mut Stop,
 ) -> Result<(Outcome, u64)> {
@@ -281,9 +299,9 @@ pub async fn create_as(
     let made = change::create_collection(ddl, collection, Vec::new(), if_not_exists, stop);
     let made = made.await?;
     crate::ddl::object::hold_used(ddl, &before, stop).await?;
-    if made != Outcome::Done {
+    let Some(query) = query.filter(|_| made == Outcome::Done) else {
         return Ok((made, 0));
-    }
+    };
     let insert = insert_of(&name, query)?;
     let catalog = ddl.catalog();
     let new = catalog.require(&name)?.clone();
@@ -330,7 +348,10 @@ async fn put_in_place(
     if ddl.delete(system::COLLECTIONS, key(old.id.0)).await? == 0 {
         return Err(change::dropped());
     }
-    let row = store::row_write(system::COLLECTIONS, &system::collection_row(new)?)?;
+    let row = store::row_write(
+        system::COLLECTIONS,
+        &system::collection_row(new, ddl.database())?,
+    )?;
     ddl.write(system::COLLECTIONS, vec![row]).await?;
     ddl.note(Change::DropCollection(old.id));
     ddl.note(Change::MakeCollection(new.clone()));
@@ -426,13 +447,12 @@ pub async fn lock_to_truncate(
     }
     let mut at = 0;
     while at < tables.len() {
-        ddl.lock_exclusive(tables[at], stop).await?;
         ddl.command.open.check_settled(tables[at])?;
         let catalog = ddl.catalog();
-        for (of, _) in catalog.references_to(tables[at]) {
-            if tables.contains(&of.id) {
-                continue;
-            }
+        if let Some((of, _)) = catalog
+            .references_to(tables[at])
+            .find(|(of, _)| !tables.contains(&of.id))
+        {
             if !cascade {
                 let to = catalog.collection_by_id(tables[at]);
                 let to = to.map_or("", |to| &to.name);
@@ -447,11 +467,19 @@ pub async fn lock_to_truncate(
                 )));
             }
             may(of)?;
-            let notice = format!("truncate cascades to table \"{}\"", of.name);
-            notices.push(Failure::new(SqlState::SuccessfulCompletion, notice));
-            tables.push(of.id);
+            // Another table may take its place during the wait, so the foreign keys are looked up again.
+            let now = ddl.lock_exclusive(of.id, stop).await?;
+            if let Some(now) =
+                now.filter(|now| now.references.iter().any(|key| key.to == tables[at]))
+            {
+                may(&now)?;
+                let notice = format!("truncate cascades to table \"{}\"", now.name);
+                notices.push(Failure::new(SqlState::SuccessfulCompletion, notice));
+                tables.push(now.id);
+            }
+        } else {
+            at += 1;
         }
-        at += 1;
     }
     Ok((tables, notices))
 }

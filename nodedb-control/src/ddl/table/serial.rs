@@ -7,7 +7,6 @@ use nodedb_sql::print::stored_expression;
 use nodedb_sql::sql;
 use nodedb_sql::statement::sequence::Options;
 use nodedb_sql::statement::table::{ColumnClause, ColumnDefinition, CreateTable};
-use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::schema::Identity;
 use nodedb_types::sequence::{Owner, Sequence};
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
@@ -21,8 +20,8 @@ pub use crate::catalog::serial::{called, kept, new};
 /// A column that is to get a sequence.
 pub struct SerialColumn {
     pub(super) column: usize,
-    identity: Option<Identity>,
-    options: Options,
+    pub(super) identity: Option<Identity>,
+    pub(super) options: Options,
 }
 
 fn contradiction(what: &str, column: &ColumnDefinition, table: &CreateTable) -> Failure {
@@ -99,18 +98,6 @@ pub fn expand(create: &CreateTable) -> Result<(CreateTable, Vec<SerialColumn>)> 
     Ok((plain, found))
 }
 
-/// `table_column_seq`, each name cut so that the whole is one, as PostgreSQL does.
-fn stem(table: &str, column: &str, behind: &str) -> String {
-    let (mut table, mut column) = (table.to_owned(), column.to_owned());
-    while table.len() + column.len() + behind.len() + 1 > NAME_BYTES_MAX {
-        match table.len() > column.len() {
-            true => table.pop(),
-            false => column.pop(),
-        };
-    }
-    format!("{table}_{column}{behind}")
-}
-
 /// The sequences of a new table's columns, their ids still to be drawn. The columns get their defaults.
 pub fn sequences(
     collection: &mut Collection,
@@ -129,16 +116,12 @@ pub fn sequences(
                         || own.contains(name)
                         || sequences.iter().any(|s| s.name == *name)
                 };
-                let behind = |n: u64| match n {
-                    0 => "_seq".to_owned(),
-                    n => format!("_seq{n}"),
-                };
-                let names = (0..u64::MAX).map(|n| {
-                    let name = stem(&collection.name, &column.name, &behind(n));
-                    collection.name.beside(name)
-                });
-                let mut free = names.filter(|name| !is_taken(name));
-                free.next().unwrap_or_else(|| collection.name.clone())
+                collection.name.beside(super::constraint::free_name(
+                    &collection.name,
+                    &column.name,
+                    "seq",
+                    |name| is_taken(&collection.name.beside(name)),
+                ))
             }
         };
         let mut sequence = new(name);
@@ -164,16 +147,4 @@ pub fn sequences(
 
 fn next_value(sequence: &RelationName) -> Result<String> {
     stored_expression(&sql!("nextval({})", literal(sequence)).expr()?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_are_cut_at_the_longer_part() {
-        assert_eq!(stem("t", "id", "_seq"), "t_id_seq");
-        let name = stem(&"t".repeat(60), "id", "_seq");
-        assert_eq!(name, format!("{}_id_seq", "t".repeat(56)));
-    }
 }

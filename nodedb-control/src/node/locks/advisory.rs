@@ -10,9 +10,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures::channel::oneshot;
 use nodedb_bridge::plan::LockWait;
 use nodedb_query::catalog::AdvisoryKey;
+use nodedb_types::DatabaseId;
 use nodedb_types::{Result, SessionId, TxnId};
 
 use crate::node::Node;
+
+/// Each database has its own advisory locks.
+pub(crate) type Key = (DatabaseId, AdvisoryKey);
 
 /// A session as locks know it.
 #[derive(Debug)]
@@ -152,7 +156,7 @@ impl Lock {
 
 #[derive(Default)]
 struct All {
-    by_key: HashMap<AdvisoryKey, Lock>,
+    by_key: HashMap<Key, Lock>,
     turns: u64,
 }
 
@@ -167,7 +171,7 @@ impl Advisory {
     }
 
     /// Runs `act` on a lock, and removes the lock if it has no holder or waiter afterwards.
-    fn with<T>(&self, key: AdvisoryKey, act: impl FnOnce(&mut Lock) -> T) -> T {
+    fn with<T>(&self, key: Key, act: impl FnOnce(&mut Lock) -> T) -> T {
         let mut all = self.lock();
         let lock = all.by_key.entry(key).or_default();
         let done = act(lock);
@@ -206,12 +210,12 @@ impl Advisory {
 pub struct Held {
     node: Arc<Node>,
     owner: Arc<Owner>,
-    key: AdvisoryKey,
+    key: Key,
     is_shared: bool,
 }
 
 impl Held {
-    fn new(node: Arc<Node>, owner: Arc<Owner>, key: AdvisoryKey, is_shared: bool) -> Held {
+    fn new(node: Arc<Node>, owner: Arc<Owner>, key: Key, is_shared: bool) -> Held {
         owner.held.fetch_add(1, Ordering::Relaxed);
         Held {
             node,
@@ -221,7 +225,7 @@ impl Held {
         }
     }
 
-    pub(crate) fn is(&self, key: AdvisoryKey, is_shared: bool) -> bool {
+    pub(crate) fn is(&self, key: Key, is_shared: bool) -> bool {
         self.key == key && self.is_shared == is_shared
     }
 }
@@ -238,7 +242,7 @@ impl Drop for Held {
 /// A place in the queue for a lock.
 struct Queued<'a> {
     locks: &'a Advisory,
-    key: AdvisoryKey,
+    key: Key,
     turn: u64,
 }
 
@@ -255,7 +259,7 @@ impl Drop for Queued<'_> {
 pub(crate) fn try_lock(
     node: &Arc<Node>,
     owner: &Arc<Owner>,
-    key: AdvisoryKey,
+    key: Key,
     is_shared: bool,
 ) -> Option<Held> {
     let taken = node.advisory.with(key, |l| l.take(owner, is_shared, None));
@@ -265,12 +269,7 @@ pub(crate) fn try_lock(
 }
 
 /// Acquires a lock, in the order of arrival.
-pub(crate) async fn wait(
-    node: Arc<Node>,
-    owner: Arc<Owner>,
-    key: AdvisoryKey,
-    is_shared: bool,
-) -> Held {
+pub(crate) async fn wait(node: Arc<Node>, owner: Arc<Owner>, key: Key, is_shared: bool) -> Held {
     let turn = {
         let mut all = node.advisory.lock();
         all.turns += 1;

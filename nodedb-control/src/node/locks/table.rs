@@ -124,6 +124,14 @@ impl TableLocks {
         }
     }
 
+    /// Whether a transaction holds or awaits the exclusive lock.
+    pub(crate) fn is_taken(&self, collection: CollectionId) -> bool {
+        self.lock()
+            .by_id
+            .get(&collection)
+            .is_some_and(|lock| lock.taken.is_some())
+    }
+
     /// The edges of the wait-for graph.
     pub fn waits(&self) -> Vec<LockWait> {
         let all = self.lock();

@@ -101,10 +101,10 @@ impl Source for Feeds {
     ) -> Result<Batch<TableChange>> {
         let node = &worker.node;
         let now = node.clock.now();
-        for feed in consumer::feeds(&node.catalog.load(), consumer.id) {
+        for feed in consumer::feeds(&worker.catalog.load(), consumer.id) {
             node.stream_commits.published(feed.id, now).await;
         }
-        let catalog = node.catalog.load();
+        let catalog = worker.catalog.load();
         let feeds = consumer::feeds(&catalog, consumer.id);
         if self.cursors.is_empty() {
             let cursor = |(at, feed): (usize, &Arc<Stream>)| Cursor {

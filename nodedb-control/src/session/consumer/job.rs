@@ -11,6 +11,7 @@ use futures::future::{LocalBoxFuture, select};
 use nodedb_types::Result;
 
 use crate::background::{BackgroundJob, JobContext};
+use crate::catalog::Published;
 use crate::catalog::consumer;
 use crate::node::consumers::{LogSamples, State, Status};
 use crate::shutdown::Stage;
@@ -82,7 +83,7 @@ impl BackgroundJob for Consumers {
 
 async fn watch(context: JobContext, tasks: u16) {
     while !context.must_stop() {
-        let changed = context.worker.node.catalog.changed();
+        let changed = context.worker.node.catalogs.changed();
         // The next pass tries again, and logs the failure.
         let _ = start_missing(&context, tasks, true);
         changed.await;
@@ -92,9 +93,23 @@ async fn watch(context: JobContext, tasks: u16) {
 /// `wakes`: the catalog has changed, which the running tasks must see.
 fn start_missing(context: &JobContext, tasks: u16, wakes: bool) -> Result<()> {
     let node = &context.worker.node;
-    let all = consumer::all(&node.catalog.load());
+    let of_database = |catalog: Arc<Published>| {
+        let own = consumer::all(&catalog.load()).into_iter();
+        own.map(move |definition| (definition, catalog.clone()))
+    };
+    let (all, catalogs): (Vec<_>, Vec<_>) = node
+        .catalogs
+        .all()
+        .into_iter()
+        .flat_map(of_database)
+        .unzip();
     node.sessions.consumers.retain(&all);
-    for definition in all.iter().filter(|definition| definition.kind.has_task()) {
+    for (definition, catalog) in all
+        .iter()
+        .zip(catalogs)
+        .filter(|(definition, _)| definition.kind.has_task())
+    {
+        let context = &context.with_catalog(catalog);
         let status = node.sessions.consumers.of(definition.id);
         if wakes {
             status.wake();

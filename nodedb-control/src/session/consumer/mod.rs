@@ -173,11 +173,11 @@ async fn retry(session: &mut Session, consumer: &Definition, payload: &str) -> R
 
 /// A session of a consumer's owner. Each batch has a new one, so that nothing stays from the last.
 fn session_of(worker: &Rc<Worker>, consumer: &Definition) -> Result<Session> {
-    let owner = worker.node.catalog.load().role_by_id(consumer.owner);
+    let owner = worker.catalog.load().role_by_id(consumer.owner);
     let owner = owner.ok_or_else(|| dropped(consumer.id))?;
     let lock_wait = CONSUMER_LOCK_WAIT_MS.to_string();
     // Without "$user": another role could create a schema of that name, and so choose the tables and functions.
-    let catalog = worker.node.catalog.load();
+    let catalog = worker.catalog.load();
     let mut tables = catalog.all_collections();
     let table = tables.find(|table| table.triggers.iter().any(|own| own.id == consumer.id));
     let schema = table.map_or(PUBLIC, |table| table.name.schema());

@@ -70,7 +70,7 @@ impl Source for Reader {
         worker: &Rc<Worker>,
         consumer: &Definition,
     ) -> Result<Batch<Outgoing>> {
-        let webhook = webhook::definition(&worker.node.catalog.load(), consumer.id)?;
+        let webhook = webhook::definition(&worker.catalog.load(), consumer.id)?;
         let mut filling = Filling {
             batch: Batch::default(),
             events_max: webhook.options.batch_size as usize,
@@ -125,7 +125,7 @@ impl Reader {
         consumer: &Definition,
         id: StreamId,
     ) -> Result<StreamRound> {
-        let catalog = worker.node.catalog.load();
+        let catalog = worker.catalog.load();
         let stream = catalog
             .all_streams()
             .find(|stream| stream.id == id)
@@ -152,7 +152,7 @@ impl Reader {
         to: &mut Filling,
     ) -> Result<()> {
         let mut round = match self.stream.take() {
-            Some(round) if round.catalog_version == worker.node.catalog.version() => round,
+            Some(round) if round.catalog_version == worker.catalog.version() => round,
             _ => self.open_stream(worker, consumer, id).await?,
         };
         while !to.is_full() {
@@ -183,7 +183,7 @@ impl Reader {
         id: CollectionId,
         to: &mut Filling,
     ) -> Result<()> {
-        let (node, catalog) = (&worker.node, worker.node.catalog.load());
+        let (node, catalog) = (&worker.node, worker.catalog.load());
         let table = catalog
             .collection_by_id(id)
             .ok_or_else(|| dropped(consumer.id))?;

@@ -112,7 +112,7 @@ fn is_transient(failure: &Failure) -> bool {
 impl<H: Handler> Runner<H> {
     /// Follows changes of the name and the owner. False if the consumer was dropped.
     fn is_defined(&mut self) -> bool {
-        let catalog = &self.worker.node.catalog;
+        let catalog = &self.worker.catalog;
         if catalog.version() != self.catalog_version {
             let catalog = catalog.load();
             let Some(now) = consumer::find(&catalog, self.consumer.id) else {

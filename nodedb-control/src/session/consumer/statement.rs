@@ -107,7 +107,7 @@ impl Session {
 
     /// A consumer whose definition is committed. Fails with 42704 if there is none, and with 42P09 if there are several.
     fn consumer(&self, target: &Target) -> Result<Definition> {
-        let mut all = consumer::all(&self.worker.node.catalog.load());
+        let mut all = consumer::all(&self.worker.catalog.load());
         let name = match target {
             Target::Id(id) => {
                 let found = all.into_iter().find(|known| known.id.0 == *id);
@@ -175,7 +175,7 @@ impl Session {
             }
             return consumers.of(consumer.id).wait_for(node.clock.now()).await;
         }
-        let (mut all, who) = (consumer::all(&node.catalog.load()), self.who());
+        let (mut all, who) = (consumer::all(&self.worker.catalog.load()), self.who());
         all.retain(|known| {
             known.kind.has_task() && (who.is_superuser || who.has_role(known.owner))
         });
@@ -212,7 +212,7 @@ impl Session {
                 Edit::MoveTo(Position::at(CommitTs(node.clock.now().0 + 1)))
             }
             Action::Restart if consumer.kind == Kind::Webhook => {
-                let catalog = node.catalog.load();
+                let catalog = self.worker.catalog.load();
                 let source = webhook::definition(&catalog, consumer.id)?.source;
                 Edit::MoveTo(end_of(&self.worker, &catalog, source).await?)
             }

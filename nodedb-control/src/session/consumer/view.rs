@@ -72,7 +72,7 @@ fn view_of(catalog: &Snapshot, id: CollectionId) -> Result<Arc<Collection>> {
 
 impl Shared {
     fn analysis(&self, worker: &Worker) -> Result<Rc<Analysis>> {
-        let catalog = worker.node.catalog.load();
+        let catalog = worker.catalog.load();
         if let Some((version, known)) = &*self.analysis.borrow()
             && *version == catalog.version()
         {

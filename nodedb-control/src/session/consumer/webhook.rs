@@ -146,7 +146,7 @@ impl Sender {
 
     /// `events`: JSON objects.
     async fn send(&mut self, worker: &Worker, events: &[&str]) -> Result<()> {
-        let webhook = definition(&worker.node.catalog.load(), self.id)?;
+        let webhook = definition(&worker.catalog.load(), self.id)?;
         self.attempts_max = webhook.options.max_attempts;
         let body = format!("[{}]", events.join(","));
         let seconds = worker.node.clock.time().unix_ms() / 1000;

@@ -37,7 +37,10 @@ impl BackgroundJob for GroupProgress {
     fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let node = &context.worker.node;
-            let (catalog, mut before) = (node.catalog.load(), std::mem::take(&mut self.seen));
+            let (catalog, mut before) = (
+                context.worker.catalog.load(),
+                std::mem::take(&mut self.seen),
+            );
             for group in catalog.all_groups().take_while(|_| !context.must_stop()) {
                 let seen = self
                     .seen
@@ -94,7 +97,7 @@ async fn measure(worker: &Worker, group: &Group) -> Result<(State, CommitTs, Opt
         .iter()
         .map(|row| Position::read(row))
         .collect::<Result<Vec<_>>>()?;
-    let catalog = worker.node.catalog.load();
+    let catalog = worker.catalog.load();
     let table = match group.source {
         Source::Topic(id) => catalog.collection_by_id(id),
         Source::Stream(_) => None,

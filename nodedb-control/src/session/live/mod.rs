@@ -71,7 +71,7 @@ impl<'a> LiveQueries<'a> {
             last_id: 0,
             round: BTreeMap::new(),
             due: BTreeSet::new(),
-            catalog_version: node.catalog.version(),
+            catalog_version: session.worker.catalog.version(),
             session,
         })
     }
@@ -153,8 +153,8 @@ impl<'a> LiveQueries<'a> {
             runtime: runtime.clone(),
             pool: None,
         };
-        let changed = node.catalog.changed();
-        if self.round.is_empty() && node.catalog.version() == self.catalog_version {
+        let changed = worker.catalog.changed();
+        if self.round.is_empty() && worker.catalog.version() == self.catalog_version {
             let news = async {
                 tokio::select! {
                     biased;
@@ -184,8 +184,8 @@ impl<'a> LiveQueries<'a> {
         };
         let now = (worker.runtime.now_ns(), QueryId(u64::MAX));
         self.due.range(..=now).for_each(|(_, id)| add(*id));
-        if worker.node.catalog.version() != self.catalog_version {
-            let catalog = worker.node.catalog.load();
+        if worker.catalog.version() != self.catalog_version {
+            let catalog = worker.catalog.load();
             self.catalog_version = catalog.version();
             self.queries.keys().copied().for_each(add);
             let role = catalog.role_by_id(self.session.login.id);

@@ -25,6 +25,7 @@ use sqlparser::ast;
 
 use super::result::{Event, Hasher, Identity, ROW_BYTES, ResultSet, Seen};
 use super::watch::Watching;
+use crate::catalog::Published;
 use crate::catalog::policy_changes::Epoch;
 use crate::execute::compute::Computer;
 use crate::execute::read;
@@ -56,6 +57,7 @@ struct Binding {
 
 pub(super) struct LiveQuery {
     node: Arc<Node>,
+    catalog: Arc<Published>,
     id: QueryId,
     inbox: Arc<Inbox>,
     parameters: Arc<[Value]>,
@@ -161,6 +163,7 @@ impl LiveQuery {
         Counters::add(&node.live.queries, 1);
         Ok(LiveQuery {
             node,
+            catalog: session.worker.catalog.clone(),
             id,
             inbox: inbox.clone(),
             parameters,
@@ -188,7 +191,7 @@ impl LiveQuery {
     /// columns have changed.
     pub(super) async fn follow_catalog(&mut self, session: &Session) -> Result<()> {
         self.policies = self.node.policy_changes.epoch();
-        if self.binding.prepared.catalog_version == self.node.catalog.version() {
+        if self.binding.prepared.catalog_version == self.catalog.version() {
             return Ok(());
         }
         let prepared = session.current(self.binding.prepared.clone()).await?;

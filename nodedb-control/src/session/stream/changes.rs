@@ -15,13 +15,14 @@ use nodedb_types::{ActorId, CommitTs, Failure, RelationName, Result, SqlState, V
 
 use super::reader::Found;
 use super::snapshot::{self, TableScan};
-use crate::catalog::{DATABASE, Snapshot};
-use crate::node::Node;
+use crate::catalog::{Published, Snapshot};
+
 use crate::session::Session;
 
 /// An event with the present names of its table and its role.
 pub struct Change {
     event: StreamEvent,
+    database: Arc<str>,
     table: Arc<RelationName>,
     /// Orders the tables of a stream. It stays the same when another table leaves the stream.
     table_rank: u32,
@@ -55,6 +56,7 @@ impl Change {
         let (table, is_debezium) = (Arc::new(table.name.clone()), of.stream.options.is_debezium);
         let first = of.stream.options.part_of.unwrap_or(of.stream.id);
         let table_rank = of.stream.id.0 - first.0;
+        let database = catalog.database().name.clone();
         let mut last = (ActorId::SYSTEM, None);
         let change = |event: StreamEvent| {
             if event.actor != last.0 {
@@ -63,6 +65,7 @@ impl Change {
             }
             Change {
                 event,
+                database: database.clone(),
                 table: table.clone(),
                 table_rank,
                 role: last.1.clone(),
@@ -132,10 +135,11 @@ impl Change {
             _ => ("m", ",\"message\":{\"prefix\":\"reset\",\"content\":null}"),
         };
         let (schema, table) = (string(Some(self.table.schema())), string(Some(&self.table)));
+        let database = string(Some(&self.database));
         let (ms, is_read) = (commit_ts.unix_ms(), self.is_of_snapshot());
         format!(
-            "{{\"before\":{before},\"after\":{after},\"source\":{{\"connector\":\"nodedb\",\"name\":\"{DATABASE}\",\
-             \"ts_ms\":{ms},\"snapshot\":\"{is_read}\",\"db\":\"{DATABASE}\",\"schema\":{schema},\"table\":{table},\
+            "{{\"before\":{before},\"after\":{after},\"source\":{{\"connector\":\"nodedb\",\"name\":{database},\
+             \"ts_ms\":{ms},\"snapshot\":\"{is_read}\",\"db\":{database},\"schema\":{schema},\"table\":{table},\
              \"txId\":{commit_ts},\"role\":{role}}},\"op\":\"{code}\",\"ts_ms\":{ms}{message}}}"
         )
     }
@@ -150,7 +154,7 @@ struct Input {
 
 /// A read that ends.
 pub struct Changes {
-    node: Arc<Node>,
+    catalog: Arc<Published>,
     pub(super) tables: Vec<Found>,
     /// The last commit that it includes.
     pub(super) until: CommitTs,
@@ -171,10 +175,10 @@ impl Changes {
         let node = &session.worker.node;
         let guard = until.unwrap_or_else(|| session.worker.slot.acquire());
         let until = guard.snapshot();
-        for one in node.catalog.load().captured(name) {
+        for one in session.worker.catalog.load().captured(name) {
             node.stream_commits.published(one.stream.id, until).await;
         }
-        let tables = Found::all(session, &node.catalog.load(), name)?;
+        let tables = Found::all(session, &session.worker.catalog.load(), name)?;
         let (mut scans, mut inputs) = (Vec::new(), Vec::new());
         for found in &tables {
             if since.is_some() || !found.stream.options.has_snapshot {
@@ -204,7 +208,7 @@ impl Changes {
             }
         }
         Ok(Changes {
-            node: node.clone(),
+            catalog: session.worker.catalog.clone(),
             tables,
             until,
             scans,
@@ -224,14 +228,14 @@ impl Changes {
     async fn try_next(&mut self) -> Result<Option<Vec<Change>>> {
         for (scan, found) in self.scans.iter_mut().zip(&self.tables) {
             if let Some(events) = scan.next().await? {
-                return Ok(Some(Change::all(found, &self.node.catalog.load(), events)));
+                return Ok(Some(Change::all(found, &self.catalog.load(), events)));
             }
         }
         for (input, found) in self.inputs.iter_mut().zip(&self.tables) {
             while let Some(rows) = input.rows.as_mut().filter(|_| input.ready.is_empty()) {
                 match rows.next().await.transpose()? {
                     Some(events) => {
-                        input.ready = Change::all(found, &self.node.catalog.load(), events).into()
+                        input.ready = Change::all(found, &self.catalog.load(), events).into()
                     }
                     None => input.rows = None,
                 }
@@ -260,8 +264,8 @@ pub(in crate::session) fn news(
     name: &str,
     since: CommitTs,
 ) -> Result<LocalBoxFuture<'static, ()>> {
-    let node = session.worker.node.clone();
-    let catalog = node.catalog.load();
+    let published = session.worker.catalog.clone();
+    let catalog = published.load();
     let mut reads = Vec::new();
     for found in Found::all(session, &catalog, name)? {
         let mut rows = found.open(session, Some(since), true)?;
@@ -269,8 +273,8 @@ pub(in crate::session) fn news(
     }
     let version = catalog.version();
     Ok(Box::pin(async move {
-        let changed = std::pin::pin!(node.catalog.changed());
-        if node.catalog.version() == version {
+        let changed = std::pin::pin!(published.changed());
+        if published.version() == version {
             select(changed, select_all(reads)).await;
         }
     }))

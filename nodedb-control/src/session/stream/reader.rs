@@ -170,7 +170,7 @@ pub(super) struct Follower {
 
 impl Follower {
     pub fn open(session: Rc<Session>, name: &str, since: Option<CommitTs>) -> Result<Follower> {
-        let catalog = session.worker.node.catalog.load();
+        let catalog = session.worker.catalog.load();
         let opened = Found::all(&session, &catalog, name)?.remove(0);
         Ok(Follower {
             rows: opened.open(&session, since, true)?,
@@ -185,10 +185,11 @@ impl Follower {
     /// The next events. Returns none when `timeout` completes or the catalog changes. Fails when
     /// the stream is dropped, the session is terminated, or the role may no longer see the same.
     pub async fn next(&mut self, timeout: impl Future<Output = ()>) -> Result<Vec<Change>> {
-        let node = self.session.worker.node.clone();
-        let changed = node.catalog.changed();
+        let worker = self.session.worker.clone();
+        let node = &worker.node;
+        let changed = worker.catalog.changed();
         let mut piece = Some(Ok(Vec::new()));
-        if node.catalog.version() == self.checked {
+        if worker.catalog.version() == self.checked {
             tokio::select! {
                 biased;
                 () = self.session.cancel().terminated() => return Err(shutdown::terminated()),
@@ -199,7 +200,7 @@ impl Follower {
         }
         let id = self.opened.stream.id;
         node.stream_commits.published(id, node.clock.now()).await;
-        let catalog = node.catalog.load();
+        let catalog = worker.catalog.load();
         let Some(events) = piece else {
             self.opened = self.check(&catalog)?;
             self.since = self.since.max(self.end.take());

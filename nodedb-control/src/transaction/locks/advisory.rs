@@ -7,25 +7,29 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nodedb_query::catalog::{AdvisoryKey, AdvisoryLock, AdvisoryLocks};
+use nodedb_types::DatabaseId;
 use nodedb_types::limits::ADVISORY_LOCKS_PER_SESSION_MAX;
 use nodedb_types::{Failure, Result, SessionId, SqlState};
 
 use super::table::with_lock_timeout;
 use crate::node::Node;
+use crate::node::locks::advisory::Key;
 use crate::node::locks::advisory::{Held, Owner, try_lock, wait};
 use crate::transaction::StatementContext;
 use crate::transaction::deadlock::unless_in_cycle;
 
 /// The advisory locks of a session.
 pub struct SessionLocks {
+    database: DatabaseId,
     node: Arc<Node>,
     pub owner: Arc<Owner>,
     held: Mutex<Vec<Held>>,
 }
 
 impl SessionLocks {
-    pub fn new(node: Arc<Node>, session: SessionId) -> Arc<SessionLocks> {
+    pub fn new(node: Arc<Node>, database: DatabaseId, session: SessionId) -> Arc<SessionLocks> {
         Arc::new(SessionLocks {
+            database,
             node,
             owner: Owner::new(session),
             held: Mutex::default(),
@@ -52,9 +56,9 @@ struct Done {
     /// Taken by an earlier run, for this one to find.
     kept: Vec<Held>,
     /// Given back by an earlier run.
-    returned: Vec<(AdvisoryKey, bool)>,
+    returned: Vec<(Key, bool)>,
     /// The same by this one.
-    returning: Vec<(AdvisoryKey, bool)>,
+    returning: Vec<(Key, bool)>,
     /// The lock that has stopped the run.
     missing: Option<AdvisoryLock>,
 }
@@ -102,7 +106,7 @@ impl StatementLocks {
         };
         let owner = &self.mine.owner;
         let name = owner.txn().unwrap_or(owner.name());
-        let (node, key) = (self.mine.node.clone(), missing.key);
+        let (node, key) = (self.mine.node.clone(), (self.mine.database, missing.key));
         let work = wait(node, owner.clone(), key, missing.is_shared);
         let work = with_lock_timeout(caller, async { Ok(work.await) });
         let held = unless_in_cycle(caller, name, caller.patience, work).await;
@@ -138,6 +142,7 @@ impl AdvisoryLocks for StatementLocks {
             is_shared,
             is_of_transaction,
         } = lock;
+        let key = (self.mine.database, key);
         let SessionLocks { node, owner, .. } = &*self.mine;
         let mut done = self.done();
         if let Some(held) = take_first(&mut done.kept, |held| held.is(key, is_shared)) {
@@ -164,11 +169,12 @@ impl AdvisoryLocks for StatementLocks {
     }
 
     fn unlock(&self, key: AdvisoryKey, is_shared: bool) -> bool {
+        let key = (self.mine.database, key);
         if self.is_trial {
             return true;
         }
         let mut done = self.done();
-        let is_known = |known: &(AdvisoryKey, bool)| *known == (key, is_shared);
+        let is_known = |known: &(Key, bool)| *known == (key, is_shared);
         if take_first(&mut done.returned, is_known).is_some() {
             done.returning.push((key, is_shared));
             return true;

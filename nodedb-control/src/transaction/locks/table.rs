@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use futures::future::{Either, select};
 use nodedb_bridge::request::Statement;
+use nodedb_types::DatabaseId;
 use nodedb_types::{CollectionId, Failure, Result, SqlState, TxnId};
 
 use crate::node::Node;
@@ -115,9 +116,21 @@ pub(super) async fn with_lock_timeout<T>(
     }
 }
 
+/// The bit that is set in the ids under which definitions and schemas are locked.
+pub(crate) const OF_DEFINITIONS: u32 = 1 << 30;
+
+/// Such an id may occur in several databases, so each database scatters them in its own way. Two may share a lock.
+fn in_database(caller: &StatementContext, id: CollectionId) -> CollectionId {
+    let database = caller.worker.database().0 - DatabaseId::DEFAULT.0;
+    match id.0 & OF_DEFINITIONS {
+        0 => id,
+        _ => CollectionId(id.0 ^ database.wrapping_mul(0x9E37_79B1) >> 4),
+    }
+}
+
 /// Takes the shared lock of a table. A transaction keeps it; without one, the lock is returned.
 pub async fn share(caller: &StatementContext, collection: CollectionId) -> Result<Option<Held>> {
-    let command = caller.command.as_ref();
+    let (command, collection) = (caller.command.as_ref(), in_database(caller, collection));
     if command.is_some_and(|command| command.open.has_table_lock(collection, false)) {
         return Ok(None);
     }
@@ -164,7 +177,7 @@ pub(crate) async fn enter_planned(
     let held = share(caller, collection).await?;
     let version = match &caller.command {
         Some(command) => command.open.catalog_version(),
-        None => caller.worker.node.catalog.version(),
+        None => caller.worker.catalog.version(),
     };
     match caller.catalog_version == version {
         true => Ok(held),
@@ -181,6 +194,7 @@ pub async fn take(
     command: &Command,
     collection: CollectionId,
 ) -> Result<()> {
+    let collection = in_database(caller, collection);
     if !command.open.has_table_lock(collection, true) {
         let entered = enter(
             caller.worker.node.clone(),

@@ -183,6 +183,16 @@ fn new_references(
             Some(values.into_iter().cloned().collect::<Vec<_>>())
         };
         let Some(after) = values(&change.after) else {
+            let all = |row: &Option<Watched>| {
+                row.as_ref()
+                    .map(|row| row.of(&written.watched, &reference.columns))
+            };
+            if reference.is_match_full
+                && all(&change.after).is_some_and(|values| !values.iter().all(Value::is_null))
+                && all(&change.after) != all(&change.before)
+            {
+                return Err(mixes_nulls(&written.collection, reference));
+            }
             continue;
         };
         if values(&change.before).as_ref() == Some(&after) {
@@ -334,7 +344,15 @@ impl<'a> Referring<'a> {
             ));
         }
         let mut assignments = Vec::new();
-        for at in 0..self.reference.columns.len() {
+        let Reference {
+            columns,
+            set_columns,
+            ..
+        } = self.reference;
+        let is_set = |at: &usize| {
+            keys[0].after.is_some() || set_columns.is_empty() || set_columns.contains(&columns[*at])
+        };
+        for at in (0..columns.len()).filter(is_set) {
             let value = match action {
                 ReferenceAction::SetNull => sql!("NULL"),
                 ReferenceAction::SetDefault => sql!("DEFAULT"),
@@ -469,6 +487,20 @@ fn shown(collection: &Collection, columns: &[usize], values: &[Value]) -> String
     format!("Key ({names})=({})", shown.join(", "))
 }
 
+fn invalid_write(of: &Collection, reference: &Reference) -> Failure {
+    let message = format!(
+        "insert or update on table \"{}\" violates foreign key constraint \"{}\"",
+        of.name, reference.name
+    );
+    violation(message, of, reference)
+}
+
+/// The 23503 of `MATCH FULL` for a key that is partly NULL.
+pub(crate) fn mixes_nulls(of: &Collection, reference: &Reference) -> Failure {
+    invalid_write(of, reference)
+        .with_detail("MATCH FULL does not allow mixing of null and nonnull key values.")
+}
+
 /// The 23503 of a foreign key that refers to nothing.
 pub(crate) fn not_present(
     of: &Collection,
@@ -476,13 +508,9 @@ pub(crate) fn not_present(
     to: &Collection,
     key: &[Value],
 ) -> Failure {
-    let message = format!(
-        "insert or update on table \"{}\" violates foreign key constraint \"{}\"",
-        of.name, reference.name
-    );
     let key = shown(of, &reference.columns, key);
     let detail = format!("{key} is not present in table \"{}\".", to.name);
-    violation(message, of, reference).with_detail(detail)
+    invalid_write(of, reference).with_detail(detail)
 }
 
 /// 23503 when a row refers to one of the keys.

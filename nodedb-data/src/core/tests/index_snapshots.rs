@@ -47,6 +47,7 @@ impl RowRewrite for DeleteIt {
 fn wide() -> Arc<Collection> {
     let column = |(n, data_type): (usize, &DataType)| Column::new(format!("c{n}"), *data_type);
     Arc::new(Collection {
+        properties: Default::default(),
         id: WIDE,
         name: "wide".into(),
         engine: Engine::DocumentStrict,
@@ -72,6 +73,7 @@ fn build_all(node: &mut Node) {
     for (n, (method, columns)) in INDEXES.iter().enumerate() {
         let id = IndexId(20 + n as u32);
         let index = Arc::new(Index {
+            properties: Default::default(),
             id,
             name: (&*format!("wide_{n}")).into(),
             collection: WIDE,

@@ -645,6 +645,7 @@ pub fn with_collection(machine: &mut Machine, cores: u16) -> Node {
 /// An ordered index on n.
 pub fn index_on_n(id: IndexId) -> Arc<Index> {
     Arc::new(Index {
+        properties: Default::default(),
         id,
         name: "things_n".into(),
         collection: COLLECTION,
@@ -693,6 +694,7 @@ pub fn encode(id: i64, n: Option<i32>, text: &str) -> Vec<u8> {
 pub fn collection() -> Arc<Collection> {
     let column = |name: &str, data_type| Column::new(name.to_owned(), data_type);
     Arc::new(Collection {
+        properties: Default::default(),
         id: COLLECTION,
         name: "things".into(),
         engine: usual_engine(),

@@ -18,6 +18,7 @@ const TYPES: [DataType; 2] = [DataType::Int4, DataType::Text(None)];
 pub(super) fn collection() -> Collection {
     let column = |name: &str, data_type| Column::new(name.to_owned(), data_type);
     Collection {
+        properties: Default::default(),
         checks: Vec::new(),
         references: Vec::new(),
         key_name: None,
@@ -41,6 +42,7 @@ pub(super) fn collection() -> Collection {
 
 pub(super) fn index() -> Index {
     Index {
+        properties: Default::default(),
         id: IndexId(1),
         name: "c_n".into(),
         collection: CollectionId::FIRST_USER,

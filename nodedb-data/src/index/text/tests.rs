@@ -21,6 +21,7 @@ pub(super) type Model = BTreeMap<u32, Text>;
 fn collection() -> Collection {
     let column = |(name, data_type): (&str, DataType)| Column::new(name.to_owned(), data_type);
     Collection {
+        properties: Default::default(),
         checks: Vec::new(),
         references: Vec::new(),
         key_name: None,
@@ -48,6 +49,7 @@ fn collection() -> Collection {
 
 fn definition(analyzer: &str) -> Index {
     Index {
+        properties: Default::default(),
         id: IndexId(1),
         name: "c_text".into(),
         collection: CollectionId::FIRST_USER,

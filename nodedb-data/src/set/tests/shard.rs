@@ -36,6 +36,7 @@ pub(super) const BY_BOTH: IndexId = IndexId(5);
 pub(super) fn collection() -> Collection {
     let columns = ["id", "n", "t", "v"].into_iter().zip(TYPES);
     Collection {
+        properties: Default::default(),
         checks: Vec::new(),
         references: Vec::new(),
         key_name: None,
@@ -61,6 +62,7 @@ pub(super) fn collection() -> Collection {
 
 pub(super) fn index(id: IndexId, method: &str, column: usize) -> Index {
     Index {
+        properties: Default::default(),
         id,
         name: (&*format!("c_{column}")).into(),
         collection: CollectionId::FIRST_USER,

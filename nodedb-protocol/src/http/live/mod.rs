@@ -44,18 +44,25 @@ const HEARTBEAT: Duration = Duration::from_secs(15);
 /// Messages that wait for a slow client.
 const WAITING: usize = 4;
 
-/// Treats `?access_token=` like an `Authorization` header.
+/// Treats `?access_token=` and `?database=` like the headers `Authorization` and `Database`.
 pub(super) async fn token_from_address(mut request: Request, next: Next) -> Response {
     let query = request
         .uri()
         .query()
         .filter(|_| request.uri().path() == PATH);
-    let mut all = parameters(query.unwrap_or_default()).into_iter();
-    if let Some((_, token)) = all.find(|(name, _)| name == "access_token") {
-        let Ok(bearer) = HeaderValue::try_from(format!("Bearer {token}")) else {
-            return failed(&invalid("invalid access token".to_owned()));
+    for (name, value) in parameters(query.unwrap_or_default()) {
+        let (header, value) = match &*name {
+            "access_token" => (header::AUTHORIZATION, format!("Bearer {value}")),
+            super::DATABASE_HEADER => (
+                header::HeaderName::from_static(super::DATABASE_HEADER),
+                value,
+            ),
+            _ => continue,
         };
-        request.headers_mut().insert(header::AUTHORIZATION, bearer);
+        let Ok(value) = HeaderValue::try_from(value) else {
+            return failed(&invalid(format!("invalid {}", name.replace('_', " "))));
+        };
+        request.headers_mut().insert(header, value);
     }
     next.run(request).await
 }
@@ -93,7 +100,7 @@ fn statement_in(address: &str) -> Result<Option<Text>> {
                 params = serde_json::from_str(&value)
                     .map_err(|_| invalid("\"params\" must be a JSON array".to_owned()))?;
             }
-            "access_token" => {}
+            "access_token" | super::DATABASE_HEADER => {}
             _ => return Err(invalid(format!("unrecognized URL parameter \"{name}\""))),
         }
     }

@@ -255,6 +255,7 @@ fn has_foreign_key(edges: (&Scan, &[Expr]), vertices: (&Scan, &[Expr])) -> bool 
         let mut own = reference.columns.iter().zip(&reference.to_columns);
         reference.to == vertices.0.collection.id
             && reference.timing == ReferenceTiming::Always
+            && reference.is_valid
             && reference.columns.len() == pairs.len()
             && own.all(|(from, to)| pairs.contains(&(*from, *to)))
     })

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use nodedb_sql::extension::{self, Arbiter};
 use nodedb_types::access::PolicyCommand;
 use nodedb_types::schema::IndexState;
 use nodedb_types::{Failure, Index, Result, SqlState};
@@ -9,6 +10,7 @@ use sqlparser::ast;
 
 use super::check_query::Conditions;
 use super::target::Target;
+use crate::bind::name::schema_and_name;
 use crate::bind::name::{NamedRelation, Scope};
 use crate::bind::{Binder, RowCheck};
 use crate::expr::Expr;
@@ -77,6 +79,21 @@ impl Binder<'_> {
         };
         let collection = &written.scan.collection;
         let indexes = self.context.catalog.indexes(collection.id);
+        let is_named = |index: &Index| match on.conflict_target.as_ref().map(extension::arbiter) {
+            None => true,
+            Some(Arbiter::Constraint(name)) => {
+                schema_and_name(name).is_ok_and(|(_, name, _)| name == *index.name)
+            }
+            Some(_) => false,
+        };
+        if indexes
+            .iter()
+            .any(|index| index.properties.exclusion.is_some() && is_named(index))
+        {
+            return Err(Failure::unsupported(
+                "ON CONFLICT for an exclusion constraint or a deferrable constraint",
+            ));
+        }
         let is_unique = |i: &Arc<Index>| i.unique.is_some() && i.state == IndexState::Public;
         let unique = indexes.into_iter().filter(is_unique);
         let (by_key, indexes) = match &on.conflict_target {
@@ -128,6 +145,7 @@ impl Binder<'_> {
         let document = collection.document().map(|at| excluded[at].id);
         let mut excluded = NamedRelation {
             renamed: Default::default(),
+            system: Vec::new(),
             name: "excluded".to_owned(),
             schema: None,
             columns: shown.collect(),

@@ -61,8 +61,7 @@ pub(super) async fn replace_with_literals(
 ) -> Result<()> {
     let (name, after) = (
         new.name.clone(),
-        ddl.catalog()
-            .with_object(Object::Type(Arc::new(new.clone()))),
+        Snapshot::clone(&ddl.catalog()).with_object(Object::Type(Arc::new(new.clone()))),
     );
     let bind = |place: Place<'_>, text: &str| {
         ddl.bind_as(Authority::of_node(), |context| {

@@ -94,6 +94,7 @@ fn apply(
             };
             let condition = stored_expression(&catalog.with_routine_schemas(condition)?)?;
             domain.checks.push(Check {
+                is_valid: true,
                 name: own.unwrap_or_default(),
                 condition: type_use::qualified(catalog, &condition),
             });

@@ -1,0 +1,175 @@
+//! The newest catalog of each database.
+//!
+//! All changes pass one lock. A change of a role or of the list of databases reaches every catalog before it is released.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+
+use nodedb_types::DatabaseId;
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
+
+use super::Snapshot;
+
+/// The newest snapshot of one database.
+#[derive(Debug)]
+pub struct Published {
+    pub database: DatabaseId,
+    newest: RwLock<Arc<Snapshot>>,
+    version: AtomicU64,
+    changed: Notify,
+}
+
+impl Published {
+    fn new(snapshot: Snapshot) -> Arc<Published> {
+        Arc::new(Published {
+            database: snapshot.database_id(),
+            version: AtomicU64::new(snapshot.version()),
+            newest: RwLock::new(Arc::new(snapshot)),
+            changed: Notify::new(),
+        })
+    }
+
+    pub fn load(&self) -> Arc<Snapshot> {
+        self.newest
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    /// The newest snapshot's version, without taking it.
+    pub fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Completes with the first change after this call.
+    pub fn changed(&self) -> Notified<'_> {
+        self.changed.notified()
+    }
+
+    fn store(&self, snapshot: Snapshot) {
+        let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
+        self.version.store(snapshot.version(), Ordering::Release);
+        *newest = Arc::new(snapshot);
+        drop(newest);
+        self.changed.notify_waiters();
+    }
+}
+
+/// The catalogs of a node.
+#[derive(Debug)]
+pub struct Catalogs {
+    default: Arc<Published>,
+    all: Mutex<All>,
+    changed: Notify,
+}
+
+#[derive(Debug)]
+struct All {
+    by_id: BTreeMap<DatabaseId, Arc<Published>>,
+    last_version: u64,
+}
+
+impl All {
+    fn numbered(&mut self, snapshot: Snapshot) -> Snapshot {
+        self.last_version += 1;
+        snapshot.with_version(self.last_version)
+    }
+
+    /// Keeps the catalogs of exactly the databases that `newest` lists, and gives them its roles and databases.
+    fn follow(&mut self, newest: &Snapshot) {
+        for known in self.by_id.clone().into_values() {
+            let before = known.load();
+            if !before.shares_with(newest) {
+                known.store(self.numbered(Snapshot::clone(&before).sharing_with(newest)));
+            }
+        }
+        self.by_id
+            .retain(|id, _| newest.database_by_id(*id).is_some());
+    }
+}
+
+impl Default for Catalogs {
+    fn default() -> Catalogs {
+        let default = Published::new(Snapshot::default());
+        let by_id = [(default.database, default.clone())].into();
+        Catalogs {
+            default,
+            all: Mutex::new(All {
+                by_id,
+                last_version: 0,
+            }),
+            changed: Notify::new(),
+        }
+    }
+}
+
+impl Catalogs {
+    fn lock(&self) -> MutexGuard<'_, All> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// That of [`DatabaseId::DEFAULT`].
+    pub fn default_database(&self) -> &Arc<Published> {
+        &self.default
+    }
+
+    /// A snapshot in which to look up roles and databases.
+    pub fn shared(&self) -> Arc<Snapshot> {
+        self.default.load()
+    }
+
+    pub fn get(&self, id: DatabaseId) -> Option<Arc<Published>> {
+        self.lock().by_id.get(&id).cloned()
+    }
+
+    pub fn all(&self) -> Vec<Arc<Published>> {
+        self.lock().by_id.values().cloned().collect()
+    }
+
+    /// The newest snapshot of every database.
+    pub fn snapshots(&self) -> Vec<Arc<Snapshot>> {
+        self.lock()
+            .by_id
+            .values()
+            .map(|catalog| catalog.load())
+            .collect()
+    }
+
+    /// Completes with the first change of any catalog after this call.
+    pub fn changed(&self) -> Notified<'_> {
+        self.changed.notified()
+    }
+
+    /// An empty catalog for a database that is being created. The change that adds that database lists it.
+    pub fn unlisted(&self, id: DatabaseId) -> Arc<Published> {
+        Published::new(self.lock().numbered(self.shared().empty_beside(id)))
+    }
+
+    /// Replaces the newest snapshot of a database by what `next` makes of it.
+    pub fn change(&self, of: &Arc<Published>, next: impl FnOnce(Snapshot) -> Snapshot) {
+        let (mut all, shared) = (self.lock(), self.shared());
+        // A catalog that is not listed has missed the changes of roles.
+        let next = all.numbered(next(Snapshot::clone(&of.load()).sharing_with(&shared)));
+        of.store(next.clone());
+        if !next.shares_with(&shared) {
+            all.by_id.entry(of.database).or_insert_with(|| of.clone());
+            all.follow(&next);
+        }
+        self.changed.notify_waiters();
+    }
+
+    /// Publishes catalogs that were read anew. `succeed` gets each with its predecessor.
+    pub fn replace(&self, read: Vec<Snapshot>, succeed: impl Fn(Snapshot, &Snapshot) -> Snapshot) {
+        let (mut all, first) = (self.lock(), read.first().cloned());
+        for snapshot in read {
+            let id = snapshot.database_id();
+            let empty = || Published::new(snapshot.empty_beside(id));
+            let published = all.by_id.entry(id).or_insert_with(empty).clone();
+            published.store(all.numbered(succeed(snapshot, &published.load())));
+        }
+        first.inspect(|first| all.follow(first));
+        self.changed.notify_waiters();
+    }
+}

@@ -1,0 +1,185 @@
+//! The part of the catalog that all databases of a node share: the roles, and the list of databases.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use nodedb_types::access::Authority;
+use nodedb_types::database::Database;
+use nodedb_types::role::{OWNER, Right, Role};
+use nodedb_types::{DatabaseId, Failure, Result, RoleId, SqlState};
+
+use super::Snapshot;
+
+#[derive(Clone, Debug)]
+pub(super) struct Shared {
+    /// Those with a row of their own.
+    roles: BTreeMap<Arc<str>, Arc<Role>>,
+    role_names: HashMap<RoleId, Arc<str>>,
+    databases: BTreeMap<DatabaseId, Arc<Database>>,
+}
+
+impl Default for Shared {
+    fn default() -> Shared {
+        Shared {
+            roles: BTreeMap::new(),
+            role_names: HashMap::new(),
+            databases: Database::built_in()
+                .map(|known| (known.id, Arc::new(known)))
+                .into(),
+        }
+    }
+}
+
+impl Snapshot {
+    /// The superuser is there before anything is known of it.
+    pub fn role(&self, name: &str) -> Option<Arc<Role>> {
+        match name {
+            OWNER => Some(self.owner()),
+            _ => self.shared.roles.get(name).cloned(),
+        }
+    }
+
+    /// The superuser that always exists.
+    pub fn owner(&self) -> Arc<Role> {
+        let known = self.shared.roles.get(OWNER).cloned();
+        known.unwrap_or_else(|| Arc::new(Role::owner()))
+    }
+
+    pub fn role_by_id(&self, id: RoleId) -> Option<Arc<Role>> {
+        match id {
+            RoleId::OWNER => Some(self.owner()),
+            id => self.role(self.shared.role_names.get(&id)?),
+        }
+    }
+
+    /// The roles that a role belongs to, itself among them. `inherited`: only those whose rights it has without
+    /// `SET ROLE`.
+    pub fn roles_of(&self, role: RoleId, inherited: bool) -> Vec<RoleId> {
+        let (mut all, mut at) = (vec![role], 0);
+        while let Some(id) = all.get(at) {
+            at += 1;
+            let Some(role) = self.role_by_id(*id) else {
+                continue;
+            };
+            if inherited && !role.has(Right::Inherit) {
+                continue;
+            }
+            for membership in &role.member_of {
+                if !all.contains(&membership.of) {
+                    all.push(membership.of);
+                }
+            }
+        }
+        all
+    }
+
+    /// What a role may do, by itself and by those that it belongs to. One that is gone has the rights of everybody.
+    pub fn authority(&self, id: RoleId) -> Authority {
+        let mut authority = Authority::new(id, self.roles_of(id, true));
+        if let Some(role) = self.role_by_id(id) {
+            authority.is_superuser = role.has(Right::Superuser);
+            authority.bypasses_policies = authority.is_superuser || role.has(Right::BypassRls);
+        }
+        authority
+    }
+
+    /// In the order of their names.
+    pub fn all_roles(&self) -> Vec<Arc<Role>> {
+        let mut all: Vec<Arc<Role>> = self.shared.roles.values().cloned().collect();
+        if !self.shared.roles.contains_key(OWNER) {
+            all.push(self.owner());
+            all.sort_by(|a, b| a.name.cmp(&b.name));
+        }
+        all
+    }
+
+    #[must_use]
+    pub fn with_role(self, role: Arc<Role>) -> Snapshot {
+        let mut next = self.next();
+        let shared = Arc::make_mut(&mut next.shared);
+        shared.role_names.insert(role.id, role.name.clone());
+        shared.roles.insert(role.name.clone(), role);
+        next
+    }
+
+    #[must_use]
+    pub fn without_role(self, name: &str) -> Snapshot {
+        let mut next = self.next();
+        let shared = Arc::make_mut(&mut next.shared);
+        if let Some(role) = shared.roles.remove(name) {
+            shared.role_names.remove(&role.id);
+        }
+        next
+    }
+
+    /// The database that this catalog describes.
+    pub fn database_id(&self) -> DatabaseId {
+        self.database
+    }
+
+    /// Its definition. One that is being created, or was dropped, has no name and accepts no connections.
+    pub fn database(&self) -> Arc<Database> {
+        self.database_by_id(self.database)
+            .cloned()
+            .unwrap_or_else(|| {
+                Arc::new(Database {
+                    allows_connections: false,
+                    ..Database::new(self.database, "", Default::default())
+                })
+            })
+    }
+
+    pub fn database_by_id(&self, id: DatabaseId) -> Option<&Arc<Database>> {
+        self.shared.databases.get(&id)
+    }
+
+    /// Fails with 3D000 if there is none of this name.
+    pub fn database_named(&self, name: &str) -> Result<&Arc<Database>> {
+        self.all_databases()
+            .find(|known| *known.name == *name)
+            .ok_or_else(|| {
+                let message = format!("database \"{name}\" does not exist");
+                Failure::new(SqlState::InvalidCatalogName, message)
+            })
+    }
+
+    pub fn all_databases(&self) -> impl Iterator<Item = &Arc<Database>> {
+        self.shared.databases.values()
+    }
+
+    #[must_use]
+    pub fn with_database(self, database: Arc<Database>) -> Snapshot {
+        let mut next = self.next();
+        Arc::make_mut(&mut next.shared)
+            .databases
+            .insert(database.id, database);
+        next
+    }
+
+    #[must_use]
+    pub fn without_database(self, id: DatabaseId) -> Snapshot {
+        let mut next = self.next();
+        Arc::make_mut(&mut next.shared).databases.remove(&id);
+        next
+    }
+
+    /// The catalog of an empty database of the same node.
+    pub fn empty_beside(&self, database: DatabaseId) -> Snapshot {
+        Snapshot {
+            database,
+            ..Snapshot::default().sharing_with(self)
+        }
+    }
+
+    /// The same with the roles and databases of another catalog.
+    #[must_use]
+    pub fn sharing_with(mut self, other: &Snapshot) -> Snapshot {
+        self.shared = other.shared.clone();
+        self
+    }
+
+    /// Whether no role and no database has changed between the two.
+    pub fn shares_with(&self, other: &Snapshot) -> bool {
+        Arc::ptr_eq(&self.shared, &other.shared)
+    }
+}

@@ -1,0 +1,81 @@
+//! `REINDEX`: drops indexes and builds them again from the rows, in one transaction.
+
+use nodedb_sql::name::fold;
+use nodedb_sql::statement::index::Reindex;
+use nodedb_types::{Collection, Failure, Index, IndexId, RelationName, Result, SqlState};
+
+use crate::ddl::change::{self, DdlContext, Outcome};
+use crate::ddl::stop::Stop;
+
+pub async fn run(ddl: &DdlContext, what: &Reindex, stop: &mut Stop) -> Result<Outcome> {
+    let catalog = ddl.catalog();
+    let tables_in = |schema: Option<&str>| -> Vec<RelationName> {
+        let names = catalog.all_collections().map(|table| &table.name);
+        names
+            .filter(|name| schema.map_or(!name.is_temporary(), |schema| name.schema() == schema))
+            .cloned()
+            .collect()
+    };
+    let (tables, only) = match what {
+        Reindex::Index(name) => {
+            let name = catalog.relation(name)?;
+            let table =
+                catalog
+                    .table_of_index(&name)
+                    .ok_or_else(|| match catalog.has_relation(&name) {
+                        true => Failure::new(
+                            SqlState::WrongObjectType,
+                            format!("\"{name}\" is not an index"),
+                        ),
+                        false => nodedb_query::catalog::no_relation(&name.wanted()),
+                    })?;
+            (vec![table.name.clone()], Some(name))
+        }
+        Reindex::Table(name) => (vec![catalog.relation(name)?], None),
+        Reindex::Schema(name) => {
+            let name = fold(name)?;
+            let schema = catalog.schema(&name).ok_or_else(|| {
+                Failure::new(
+                    SqlState::InvalidSchemaName,
+                    format!("schema \"{name}\" does not exist"),
+                )
+            })?;
+            ddl.owns(&schema.access, "schema", &name)?;
+            (tables_in(Some(&name)), None)
+        }
+        Reindex::Database(name) => {
+            let database = catalog.database();
+            if *database.name != fold(name)? {
+                return Err(Failure::unsupported(
+                    "REINDEX of another database than the current one",
+                ));
+            }
+            ddl.owns(&database.access, "database", &database.name)?;
+            (tables_in(None), None)
+        }
+    };
+    let is_named = matches!(what, Reindex::Index(_) | Reindex::Table(_));
+    for name in &tables {
+        let may = |table: &Collection| {
+            if is_named {
+                ddl.owns(&table.access, "table", name)
+            } else {
+                Ok(())
+            }
+        };
+        let table = ddl.table(name, may, stop).await?;
+        // A primary key is the order of the rows themselves.
+        for index in ddl.catalog().indexes_by_age(table.id) {
+            if only.as_ref().is_none_or(|only| *only == index.name)
+                && change::delete_index(ddl, index).await?
+            {
+                let index = Index {
+                    id: IndexId(0),
+                    ..Index::clone(index)
+                };
+                change::build_index(ddl, &table, index, stop).await?;
+            }
+        }
+    }
+    Ok(Outcome::Done)
+}

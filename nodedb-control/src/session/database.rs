@@ -1,0 +1,161 @@
+//! A session's database: who may connect, the settings that it begins with, and the statements that run in another one.
+
+use nodedb_sql::name::fold;
+use nodedb_sql::statement::database::{Action, DatabaseStatement, StoredSetting};
+use nodedb_sql::statement::role::RoleStatement;
+use nodedb_sql::statement::schema::SchemaStatement;
+use nodedb_types::role::{Right, Role};
+use nodedb_types::{DatabaseId, Failure, Result, SqlState};
+
+use super::Session;
+use super::execution::{Execution, Tag};
+use super::settings::Settings;
+use crate::catalog::Snapshot;
+use crate::ddl::{locks, statement};
+use crate::node::activity::Activity;
+use crate::node::cancel::Deadline;
+use crate::persist::boot;
+
+/// The settings that the database and the role give to a client. Later ones take precedence.
+pub(super) fn stored_settings(catalog: &Snapshot, role: &Role) -> Vec<(String, String)> {
+    let of_role = [None, Some(catalog.database_id())]
+        .into_iter()
+        .filter_map(|of| role.settings.get(&of));
+    catalog
+        .database()
+        .settings
+        .iter()
+        .chain(of_role.flatten())
+        .cloned()
+        .collect()
+}
+
+impl Session {
+    /// Fails unless this new session of a client may stay. It is registered already, so a statement that needs the
+    /// database for itself either sees it or is seen here.
+    pub(super) fn check_admitted(&self, role: &Role) -> Result<()> {
+        let (node, id) = (&self.worker.node, self.worker.database());
+        let (is_locked, catalog) = (
+            node.relations.is_taken(locks::sessions_of(id)),
+            node.catalogs.shared(),
+        );
+        let database = catalog.database_named(&self.info.database)?;
+        if is_locked || database.id != id || !database.allows_connections {
+            let message = format!(
+                "database \"{}\" is not currently accepting connections",
+                database.name
+            );
+            return Err(Failure::new(
+                SqlState::ObjectNotInPrerequisiteState,
+                message,
+            ));
+        }
+        let check =
+            |most: Option<u32>, kind: &str, name: &str, counts: &dyn Fn(&Activity) -> bool| {
+                let sessions = || {
+                    node.sessions
+                        .activities()
+                        .iter()
+                        .filter(|of| of.origin.client.is_some() && counts(of))
+                        .count()
+                };
+                match most
+                    .is_some_and(|most| !role.has(Right::Superuser) && sessions() > most as usize)
+                {
+                    true => Err(Failure::new(
+                        SqlState::TooManyConnections,
+                        format!("too many connections for {kind} \"{name}\""),
+                    )),
+                    false => Ok(()),
+                }
+            };
+        check(role.connections_max, "role", &role.name, &|of| {
+            of.role == role.id
+        })?;
+        check(
+            database.connections_max,
+            "database",
+            &database.name,
+            &|of| of.database == id,
+        )
+    }
+
+    /// Checks the value that a statement stores for new sessions, and gives it in its canonical form.
+    pub(super) fn check_stored_setting(&self, statement: &mut SchemaStatement) -> Result<()> {
+        let (SchemaStatement::Database(DatabaseStatement {
+            action: Action::Set(setting),
+            ..
+        })
+        | SchemaStatement::Role(RoleStatement::Set { setting, .. })) = statement
+        else {
+            return Ok(());
+        };
+        let mut settings = self.settings.clone();
+        let name = match setting {
+            StoredSetting::Reset(_) => return Ok(()),
+            StoredSetting::Current(name) => settings
+                .set(name, &self.settings.get(name)?)
+                .and(Settings::canonical_name(name))?,
+            StoredSetting::Set { name, value } => settings
+                .set(name, value)
+                .and(Settings::canonical_name(name))?,
+        };
+        let value = settings.get(&name)?;
+        // It could lock others out, or give them another role.
+        if name == "session_authorization"
+            || name == "role" && matches!(statement, SchemaStatement::Database(_))
+        {
+            return Err(Failure::unsupported(format!(
+                "storing the setting \"{name}\" here"
+            )));
+        }
+        if let SchemaStatement::Database(DatabaseStatement {
+            action: Action::Set(setting),
+            ..
+        })
+        | SchemaStatement::Role(RoleStatement::Set { setting, .. }) = statement
+        {
+            *setting = StoredSetting::Set { name, value };
+        }
+        Ok(())
+    }
+
+    /// `CREATE DATABASE` or `DROP DATABASE`, as a transaction in that database.
+    pub(super) async fn create_or_drop_database(
+        &self,
+        of: DatabaseStatement,
+        tag: &'static str,
+        limits: &Deadline,
+    ) -> Result<Execution> {
+        self.check_alone(tag)?;
+        let (node, mut caller) = (&self.worker.node, self.caller([].into(), limits));
+        caller.worker = match of.action {
+            Action::Drop { if_exists, .. } => match self.worker.in_database(&fold(&of.name)?) {
+                Ok(worker) if worker.database() == self.worker.database() => {
+                    return Err(Failure::new(
+                        SqlState::ObjectInUse,
+                        "cannot drop the currently open database",
+                    ));
+                }
+                Err(failure) if if_exists => {
+                    let notice = Failure::new(
+                        SqlState::SuccessfulCompletion,
+                        format!("{}, skipping", failure.message()),
+                    );
+                    return Ok(Execution::done(Tag::Plain(tag)).with_notices(vec![notice]));
+                }
+                found => found?,
+            },
+            _ => {
+                let _lock = limits.guard(node.changes.lock()).await?;
+                let id = boot::next_id(&self.worker, "database", DatabaseId::CREATED_MIN).await?;
+                self.worker
+                    .with_catalog(node.catalogs.unlisted(DatabaseId(id)))
+            }
+        };
+        let task = |ddl, mut stop| async move {
+            statement::run(&ddl, SchemaStatement::Database(of), &mut stop).await
+        };
+        self.schema_change(caller, tag, task).await
+    }
+}

@@ -1,0 +1,314 @@
+//! The exclusion stage: checks `EXCLUDE` constraints and deferrable `UNIQUE` constraints.
+//!
+//! 1. The transaction locks the values that its new rows have in the columns with the operator `=`. Rows that differ there
+//!    cannot conflict. The lock is a row of `sys.names` that it inserts and deletes.
+//! 2. A query joins the new rows with the table, at the newest snapshot.
+//!
+//! So of two transactions with conflicting rows, the second waits for the first and then sees its row.
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::rc::Rc;
+
+use futures::future::LocalBoxFuture;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
+use nodedb_types::arrow_map::value_at;
+use nodedb_types::failure::Object;
+use nodedb_types::properties::Exclusion;
+use nodedb_types::{Collection, CollectionId, Failure, Index, Result, SqlState, Value, key, text};
+
+use super::staged::write_system;
+use super::tracked::Written;
+use crate::catalog::system;
+use crate::execute::nested::RunAs;
+use crate::persist::{parts, store};
+use crate::transaction::deferred::DeferredCheck;
+use crate::transaction::{Command, StatementContext};
+
+/// New rows that one query checks.
+const ROWS_AT_A_TIME: usize = 128;
+
+/// New rows that are to be checked against one constraint.
+pub(super) struct Check {
+    table: CollectionId,
+    constraint: String,
+    /// The values of each in the index's columns.
+    rows: Vec<Vec<Value>>,
+}
+
+/// The checks that a write needs.
+pub(super) fn checks(command: &Command, written: &Written) -> Vec<Check> {
+    let catalog = command.open.catalog();
+    let indexes = catalog
+        .indexes_of(written.collection.id)
+        .filter(|index| index.properties.exclusion.is_some());
+    let check = |index: &std::sync::Arc<Index>| {
+        let (columns, watched) = (index.entry_columns(), &written.watched);
+        let new = written.changes.iter().filter_map(|change| {
+            let after = change.after.as_ref()?.known(watched, &columns)?;
+            let before = change
+                .before
+                .as_ref()
+                .and_then(|row| row.known(watched, &columns));
+            (before.as_ref() != Some(&after)).then(|| {
+                after
+                    .into_iter()
+                    .take(index.columns.len())
+                    .cloned()
+                    .collect()
+            })
+        });
+        Check {
+            table: written.collection.id,
+            constraint: index.name.to_string(),
+            rows: new.collect(),
+        }
+    };
+    indexes
+        .map(check)
+        .filter(|check| !check.rows.is_empty())
+        .collect()
+}
+
+/// Runs a check, or queues it for the commit if its constraint is deferred.
+pub(super) async fn check_or_defer(
+    caller: &StatementContext,
+    command: &Command,
+    check: Check,
+) -> Result<()> {
+    if !check.run(caller, command, false).await? {
+        command
+            .open
+            .deferred
+            .push(command.within.command, Rc::new(check));
+    }
+    Ok(())
+}
+
+impl DeferredCheck for Check {
+    fn concerns(&self, table: CollectionId) -> bool {
+        self.table == table
+    }
+
+    fn run<'a>(
+        &'a self,
+        caller: &'a StatementContext,
+        command: &'a Command,
+        is_commit: bool,
+    ) -> LocalBoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let catalog = command.open.catalog();
+            // A constraint that was dropped since needs no check.
+            if let Some(table) = catalog.collection_by_id(self.table)
+                && let Some(index) = catalog
+                    .indexes_of(table.id)
+                    .find(|index| *index.name == self.constraint)
+                && let Some(exclusion) = &index.properties.exclusion
+            {
+                if !is_commit
+                    && command
+                        .open
+                        .deferred
+                        .is_deferred(&self.constraint, exclusion.timing)
+                {
+                    return Ok(false);
+                }
+                lock(caller, command, (index, exclusion), &self.rows).await?;
+                let mut caller = caller.clone();
+                caller.command = Some(command.again().at_newest());
+                for rows in self.rows.chunks(ROWS_AT_A_TIME) {
+                    if let Some(keys) =
+                        conflict(&caller, table, (index, exclusion), Some(rows)).await?
+                    {
+                        return Err(violation(table, (index, exclusion), &keys, false));
+                    }
+                }
+            }
+            Ok(true)
+        })
+    }
+}
+
+/// Checks all rows of a table that the transaction has locked, if the index is that of such a constraint.
+pub(crate) async fn check_all(
+    caller: &StatementContext,
+    table: &Collection,
+    index: &Index,
+) -> Result<()> {
+    match &index.properties.exclusion {
+        Some(exclusion)
+            if let Some(keys) = conflict(caller, table, (index, exclusion), None).await? =>
+        {
+            Err(violation(table, (index, exclusion), &keys, true))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn lock(
+    caller: &StatementContext,
+    command: &Command,
+    (index, exclusion): (&Index, &Exclusion),
+    rows: &[Vec<Value>],
+) -> Result<()> {
+    let mut hashes = BTreeSet::new();
+    for row in rows {
+        let equal = row
+            .iter()
+            .zip(&exclusion.operators)
+            .filter(|(_, operator)| *operator == "=");
+        hashes.insert(
+            BuildHasherDefault::<DefaultHasher>::default()
+                .hash_one(key::of_all(equal.map(|(value, _)| value))?),
+        );
+    }
+    let keys: Vec<Value> = hashes
+        .iter()
+        .map(|hash| Value::Text(format!("\0\0exclusion\0{}\0{hash:016x}", index.id)))
+        .collect();
+    let command = &command.again().at_newest();
+    for keys in keys.chunks(parts::ROWS_AT_A_TIME) {
+        let insert = |key: &Value| store::row_write(system::NAMES, &[key.clone(), Value::Int8(0)]);
+        write_system(
+            caller,
+            command,
+            system::NAMES,
+            keys.iter().map(insert).collect::<Result<_>>()?,
+        )
+        .await?;
+        write_system(
+            caller,
+            command,
+            system::NAMES,
+            keys.iter().map(store::row_delete).collect::<Result<_>>()?,
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+/// The keys of two rows that conflict, as text. The first is one of `among`, if that is given.
+async fn conflict(
+    caller: &StatementContext,
+    table: &Collection,
+    (index, exclusion): (&Index, &Exclusion),
+    among: Option<&[Vec<Value>]>,
+) -> Result<Option<[String; 2]>> {
+    let columns = || index.columns.iter().map(|at| &table.columns[*at]);
+    let elements = columns().map(|column| {
+        if column.is_hidden {
+            Sql::stored(&column.name)
+        } else {
+            Ok(Sql::name(&column.name))
+        }
+    });
+    let elements = elements.collect::<Result<Vec<_>>>()?;
+    let (width, label) = (elements.len(), |at: usize| Sql::name(&format!("e{at}")));
+    let condition = index
+        .condition
+        .as_deref()
+        .map_or(Ok(sql!("true")), Sql::stored)?;
+    let (mut new, mut others) = (vec![condition.clone()], vec![condition]);
+    for (at, element) in elements.iter().enumerate().filter(|_| among.is_some()) {
+        let rows = 0..among.map_or(0, <[_]>::len);
+        let is_among = sql!(
+            "{} IN ({})",
+            element,
+            Sql::list(rows.map(|row| Sql::parameter(row * width + at + 1)))
+        );
+        others.extend((exclusion.operators[at] == "=").then(|| is_among.clone()));
+        new.push(is_among);
+    }
+    let side = |conditions: Vec<Sql>| {
+        let items = elements
+            .iter()
+            .enumerate()
+            .map(|(at, element)| sql!("{} AS {}", element, label(at)));
+        sql!(
+            "(SELECT ctid AS id, {} FROM {} WHERE {})",
+            Sql::list(items),
+            Sql::relation(&table.name),
+            Sql::join(" AND ", conditions)
+        )
+    };
+    let holds = exclusion
+        .operators
+        .iter()
+        .enumerate()
+        .map(|(at, operator)| match &**operator {
+            "=" => sql!("a.{} = b.{}", label(at), label(at)),
+            "&&" => sql!("a.{} && b.{}", label(at), label(at)),
+            "-|-" => sql!("a.{} -|- b.{}", label(at), label(at)),
+            "~=" => sql!("a.{} ~= b.{}", label(at), label(at)),
+            _ => sql!("a.{} <> b.{}", label(at), label(at)),
+        });
+    let query = sql!(
+        "SELECT {}, {} FROM {} AS a JOIN {} AS b ON {} AND a.id <> b.id LIMIT 1",
+        Sql::list((0..width).map(|at| sql!("a.{}", label(at)))),
+        Sql::list((0..width).map(|at| sql!("b.{}", label(at)))),
+        side(new),
+        side(others),
+        Sql::join(" AND ", holds),
+    );
+    let found = RunAs::owner_of(table)
+        .query(caller, &query, among.unwrap_or_default().concat())
+        .await?;
+    let Some(batch) = found.iter().find(|batch| batch.num_rows() > 0) else {
+        return Ok(None);
+    };
+    let shown = |first: usize| {
+        let mut values = String::new();
+        for (at, column) in columns().enumerate() {
+            values.push_str(if at > 0 { ", " } else { "" });
+            text::format(
+                &value_at(batch.column(first + at), 0, &column.data_type)?,
+                &mut values,
+            );
+        }
+        Ok::<_, Failure>(format!("({})=({values})", table.names_of(&index.columns)))
+    };
+    Ok(Some([shown(0)?, shown(width)?]))
+}
+
+/// `is_new`: the constraint is being created.
+fn violation(
+    table: &Collection,
+    (index, exclusion): (&Index, &Exclusion),
+    [key, other]: &[String; 2],
+    is_new: bool,
+) -> Failure {
+    let name = &index.name;
+    let (message, detail) = match (exclusion.is_unique, is_new) {
+        (true, false) => {
+            return table
+                .duplicate(name.to_string())
+                .with_detail(format!("Key {key} already exists."));
+        }
+        (true, true) => (
+            format!("could not create unique index \"{name}\""),
+            format!("Key {key} is duplicated."),
+        ),
+        (false, true) => (
+            format!("could not create exclusion constraint \"{name}\""),
+            format!("Key {key} conflicts with key {other}."),
+        ),
+        (false, false) => (
+            format!("conflicting key value violates exclusion constraint \"{name}\""),
+            format!("Key {key} conflicts with existing key {other}."),
+        ),
+    };
+    let code = if exclusion.is_unique {
+        SqlState::UniqueViolation
+    } else {
+        SqlState::ExclusionViolation
+    };
+    let (table, constraint) = (Some(table.name.clone()), Some(name.to_string()));
+    Failure::new(code, message)
+        .with_detail(detail)
+        .with_object(Object {
+            table,
+            column: None,
+            constraint,
+        })
+}

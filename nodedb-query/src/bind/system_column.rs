@@ -1,0 +1,89 @@
+//! The system columns `ctid` and `tableoid`.
+//!
+//! `ctid` is made from the row's surrogate, so it stays the same when the row is updated.
+
+use nodedb_types::datatype::table::tid::TID;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+
+use super::Binder;
+use super::name::{NamedColumn, NamedRelation};
+use crate::catalog::CatalogType;
+use crate::catalog_tables::table_oid;
+use crate::expr::Expr;
+use crate::function::registry::TID_OF_ROW;
+use crate::rel::Scan;
+
+pub(super) const CTID: &str = "ctid";
+pub(super) const TABLEOID: &str = "tableoid";
+pub(super) const NAMES: [&str; 2] = [CTID, TABLEOID];
+
+impl Binder<'_> {
+    /// The system column of the one of these relations that has it. They are in the scope at `depth`.
+    pub(super) fn system_column(
+        &mut self,
+        relations: &[NamedRelation],
+        name: &str,
+        depth: usize,
+    ) -> Result<Option<Expr>> {
+        let listed =
+            |relation: &NamedRelation| relation.system.iter().find(|c| c.name == name).cloned();
+        let mut owners = relations
+            .iter()
+            .filter(|r| r.scan.is_some() || listed(r).is_some());
+        let Some(relation) = owners.next() else {
+            return Ok(None);
+        };
+        if owners.next().is_some() {
+            let message = format!("column reference \"{name}\" is ambiguous");
+            return Err(Failure::new(SqlState::AmbiguousColumn, message));
+        }
+        // It needs the privilege to read the whole table.
+        self.names_all(&relation.columns);
+        let value = match (listed(relation), &relation.scan) {
+            (Some(column), _) => self.value_of(&column, depth > 0),
+            (None, Some(scan)) => self.of_scan(scan, name, depth > 0)?,
+            (None, None) => return Ok(None),
+        };
+        Ok(Some(value))
+    }
+
+    /// The value of a system column in the rows of a scan.
+    pub(super) fn of_scan(&mut self, scan: &Scan, name: &str, outer: bool) -> Result<Expr> {
+        let id = Expr::Column {
+            id: scan.identity[0],
+            data_type: DataType::Int8,
+            outer,
+        };
+        if name == CTID {
+            return Ok(Expr::Call {
+                function: &TID_OF_ROW,
+                arguments: vec![id],
+                returns: TID,
+            });
+        }
+        // An outer join makes it NULL.
+        let oid = Expr::Constant(Value::Int8(table_oid(&scan.collection)), DataType::Int8);
+        let oid = Expr::Case {
+            branches: vec![(
+                Expr::IsNull(Box::new(id)),
+                Expr::Constant(Value::Null, DataType::Int8),
+            )],
+            otherwise: Box::new(oid),
+            data_type: DataType::Int8,
+        };
+        self.call("oid", vec![oid], sqlparser::tokenizer::Span::empty())
+    }
+
+    /// A new column for a system column that a relation computes.
+    pub(super) fn new_system_column(&mut self, name: &str) -> NamedColumn {
+        let id = self.column_id();
+        if name == TABLEOID {
+            self.catalog_types.insert(id, CatalogType::Oid);
+        }
+        NamedColumn {
+            name: name.to_owned(),
+            id,
+            data_type: if name == CTID { TID } else { DataType::Int8 },
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Databases: separate catalogs that share the node's cores, log and roles.
+
+use std::sync::Arc;
+
+use crate::access::Access;
+use crate::id::DatabaseId;
+
+/// The name of [`DatabaseId::DEFAULT`].
+pub const DEFAULT_DATABASE: &str = "nodedb";
+
+/// Names and values of settings that new sessions begin with.
+pub type StoredSettings = Vec<(String, String)>;
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct Database {
+    pub id: DatabaseId,
+    pub name: Arc<str>,
+    pub access: Access,
+    pub comment: Option<String>,
+    pub allows_connections: bool,
+    /// Sessions of other roles than superusers that it may have at a time.
+    pub connections_max: Option<u32>,
+    /// Every role that may create databases may copy it.
+    pub is_template: bool,
+    pub settings: StoredSettings,
+}
+
+impl Database {
+    /// One without options.
+    pub fn new(id: DatabaseId, name: &str, access: Access) -> Database {
+        Database {
+            id,
+            name: name.into(),
+            access,
+            comment: None,
+            allows_connections: true,
+            connections_max: None,
+            is_template: false,
+            settings: Vec::new(),
+        }
+    }
+
+    /// The databases that every node has, as they are until a statement changes them.
+    pub fn built_in() -> [Database; 4] {
+        let plain = |id, name| Database::new(id, name, Access::default());
+        [
+            plain(DatabaseId::DEFAULT, DEFAULT_DATABASE),
+            Database {
+                is_template: true,
+                ..plain(DatabaseId::TEMPLATE1, "template1")
+            },
+            Database {
+                is_template: true,
+                allows_connections: false,
+                ..plain(DatabaseId::TEMPLATE0, "template0")
+            },
+            plain(DatabaseId::POSTGRES, "postgres"),
+        ]
+    }
+
+    /// Whether it is one of [`Database::built_in`], which cannot be dropped or renamed.
+    pub fn is_built_in(&self) -> bool {
+        self.id.0 < DatabaseId::CREATED_MIN
+    }
+}

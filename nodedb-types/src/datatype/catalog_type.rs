@@ -1,0 +1,154 @@
+//! Types that are stored and computed as another type, and differ from it only in what clients are told.
+//!
+//! `varchar` without a length is `text`. The identifiers and OIDs of PostgreSQL's catalog are `text` and `bigint`. A
+//! column, a parameter or a result column has such a type beside its [`DataType`].
+
+use super::{DataType, Element};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum CatalogType {
+    /// Four bytes without a sign.
+    Oid,
+    Oids,
+    /// `"char"`, one byte.
+    Char,
+    Chars,
+    /// An identifier, at most 63 bytes.
+    Name,
+    Names,
+    /// `varchar` without a length.
+    Varchar,
+    Varchars,
+    /// `int2vector` and `oidvector`: integers with spaces between them, as a text.
+    Numbers(DataType),
+    /// An OID that is read and shown as the name of its object.
+    Registered(Registry),
+}
+
+/// What an object identifier type such as `regclass` identifies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Registry {
+    Relation,
+    Type,
+    Schema,
+    Role,
+    /// A routine by its name alone.
+    Routine,
+    /// A routine with the types of its arguments.
+    Signature,
+}
+
+impl Registry {
+    pub const fn type_name(self) -> &'static str {
+        match self {
+            Registry::Relation => "regclass",
+            Registry::Type => "regtype",
+            Registry::Schema => "regnamespace",
+            Registry::Role => "regrole",
+            Registry::Routine => "regproc",
+            Registry::Signature => "regprocedure",
+        }
+    }
+
+    pub fn named(type_name: &str) -> Option<Registry> {
+        match CatalogType::named(type_name)? {
+            CatalogType::Registered(registry) => Some(registry),
+            _ => None,
+        }
+    }
+}
+
+/// Each type with its OID, its name in `pg_type`, and its name in SQL.
+#[rustfmt::skip]
+const ALL: [(CatalogType, u32, &str, &str); 16] = [
+    (CatalogType::Char, 18, "char", "\"char\""),
+    (CatalogType::Name, 19, "name", "name"),
+    (CatalogType::Numbers(DataType::Int2), 22, "int2vector", "int2vector"),
+    (CatalogType::Oid, 26, "oid", "oid"),
+    (CatalogType::Numbers(DataType::Int8), 30, "oidvector", "oidvector"),
+    (CatalogType::Chars, 1002, "_char", "\"char\"[]"),
+    (CatalogType::Names, 1003, "_name", "name[]"),
+    (CatalogType::Varchars, 1015, "_varchar", "character varying[]"),
+    (CatalogType::Oids, 1028, "_oid", "oid[]"),
+    (CatalogType::Varchar, 1043, "varchar", "character varying"),
+    (CatalogType::Registered(Registry::Routine), 24, "regproc", "regproc"),
+    (CatalogType::Registered(Registry::Signature), 2202, "regprocedure", "regprocedure"),
+    (CatalogType::Registered(Registry::Relation), 2205, "regclass", "regclass"),
+    (CatalogType::Registered(Registry::Type), 2206, "regtype", "regtype"),
+    (CatalogType::Registered(Registry::Schema), 4089, "regnamespace", "regnamespace"),
+    (CatalogType::Registered(Registry::Role), 4096, "regrole", "regrole"),
+];
+
+impl CatalogType {
+    pub fn all() -> impl Iterator<Item = CatalogType> {
+        ALL.iter().map(|entry| entry.0)
+    }
+
+    pub fn from_oid(oid: u32) -> Option<CatalogType> {
+        CatalogType::all().find(|known| known.oid() == oid)
+    }
+
+    /// By its name in `pg_type`.
+    pub fn named(name: &str) -> Option<CatalogType> {
+        CatalogType::all().find(|known| known.catalog_name() == name)
+    }
+
+    fn entry(self) -> &'static (CatalogType, u32, &'static str, &'static str) {
+        let found = ALL.iter().find(|entry| entry.0 == self);
+        found.expect("vectors have only two types of elements")
+    }
+
+    pub fn oid(self) -> u32 {
+        self.entry().1
+    }
+
+    /// Its name in `pg_type`.
+    pub fn catalog_name(self) -> &'static str {
+        self.entry().2
+    }
+
+    /// Its name in SQL.
+    pub fn name(self) -> &'static str {
+        self.entry().3
+    }
+
+    /// The type of its arrays, if there is one.
+    pub fn array(self) -> Option<CatalogType> {
+        CatalogType::all().find(|array| array.element() == Some(self))
+    }
+
+    /// The type of its elements, if it is an array.
+    pub fn element(self) -> Option<CatalogType> {
+        match self {
+            CatalogType::Oids => Some(CatalogType::Oid),
+            CatalogType::Chars => Some(CatalogType::Char),
+            CatalogType::Names => Some(CatalogType::Name),
+            CatalogType::Varchars => Some(CatalogType::Varchar),
+            _ => None,
+        }
+    }
+
+    /// Bytes that a value takes, as `pg_type` says.
+    pub fn typlen(self) -> i16 {
+        match self {
+            CatalogType::Char => 1,
+            CatalogType::Name => 64,
+            CatalogType::Oid | CatalogType::Registered(_) => 4,
+            _ => -1,
+        }
+    }
+
+    pub fn computed_as(self) -> DataType {
+        match self {
+            CatalogType::Oid | CatalogType::Registered(_) => DataType::Int8,
+            CatalogType::Oids => DataType::Array(Element::Int8),
+            CatalogType::Chars | CatalogType::Names | CatalogType::Varchars => {
+                DataType::Array(Element::Text(None))
+            }
+            CatalogType::Char
+            | CatalogType::Name
+            | CatalogType::Varchar
+            | CatalogType::Numbers(_) => DataType::Text(None),
+        }
+    }
+}

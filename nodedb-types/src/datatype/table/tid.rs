@@ -1,0 +1,84 @@
+//! `tid`: the position of a row, as the system column `ctid` has it.
+//!
+//! It is a block and an offset in that block. They are stored as one number that sorts like the pair.
+
+use super::{TypeDefinition, array};
+use crate::datatype::{DataType, Datum, LogicalType, Methods, Storage};
+use crate::failure::{Failure, Result};
+use crate::sqlstate::SqlState;
+use crate::value::Value;
+
+const LOGICAL: LogicalType = LogicalType {
+    oid: 27,
+    storage: Storage::Int8,
+};
+
+pub const TID: DataType = DataType::Logical(LOGICAL);
+
+/// Row ids that count as one block.
+pub const ROWS_PER_BLOCK: i64 = 128;
+
+pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
+    summary: "the position of a row",
+    array: array(1010, "tid[]", "_tid"),
+    length: 6,
+    methods: Some(&Methods {
+        input,
+        output: |datum, out| {
+            out.push_str(&format!(
+                "({},{})",
+                number_of(datum) >> 16,
+                number_of(datum) & 0xFFFF
+            ))
+        },
+        receive,
+        send: |datum| number_of(datum).to_be_bytes()[2..].to_vec(),
+        casts: &[],
+    }),
+    ..TypeDefinition::new(TID, LOGICAL.oid, "tid")
+};
+
+/// The position of the row with this id. Offsets count from 1.
+pub fn of_row_id(id: i64) -> Value {
+    LOGICAL.value(Datum::Int8(
+        (id / ROWS_PER_BLOCK) << 16 | (id % ROWS_PER_BLOCK + 1),
+    ))
+}
+
+fn number_of(datum: Datum<&str, &[u8]>) -> i64 {
+    match datum {
+        Datum::Int8(number) => number,
+        _ => unreachable!("tid is stored as int8"),
+    }
+}
+
+fn input(text: &str) -> Result<Datum> {
+    let read = || {
+        let (block, offset) = text
+            .trim()
+            .strip_prefix('(')?
+            .strip_suffix(')')?
+            .split_once(',')?;
+        let (block, offset) = (
+            block.trim().parse::<u32>().ok()?,
+            offset.trim().parse::<u16>().ok()?,
+        );
+        Some(Datum::Int8(i64::from(block) << 16 | i64::from(offset)))
+    };
+    read().ok_or_else(|| {
+        let message = format!("invalid input syntax for type tid: \"{text}\"");
+        Failure::new(SqlState::InvalidTextRepresentation, message)
+    })
+}
+
+fn receive(bytes: &[u8]) -> Result<Datum> {
+    if bytes.len() != 6 {
+        let message = "incorrect binary data format for type tid";
+        return Err(Failure::new(SqlState::InvalidBinaryRepresentation, message));
+    }
+    Ok(Datum::Int8(
+        bytes
+            .iter()
+            .fold(0, |number, byte| number << 8 | i64::from(*byte)),
+    ))
+}

@@ -1,0 +1,50 @@
+//! The parts of the definitions of tables and indexes that only the control plane reads.
+
+use crate::id::CollectionId;
+use crate::schema::ReferenceTiming;
+
+/// PostgreSQL's storage parameters, as names and values. They are kept for the catalog and for dumps, and have no effect.
+pub type StorageParameters = Vec<(String, String)>;
+
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct TableProperties {
+    /// Set once the table was rewritten; see [`crate::Collection::first_id`].
+    pub first_id: Option<CollectionId>,
+    /// `UNLOGGED`. The table is as durable as any other.
+    pub is_unlogged: bool,
+    pub replica_identity: ReplicaIdentity,
+    /// The index that `CLUSTER ON` has named. Rows have no order.
+    pub clustered_on: Option<String>,
+    pub storage: StorageParameters,
+}
+
+/// `REPLICA IDENTITY`. It has no effect: change streams always have the whole old row.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum ReplicaIdentity {
+    #[default]
+    Default,
+    Full,
+    Nothing,
+    Index(String),
+}
+
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct IndexProperties {
+    /// The access method that the definition names, if another one serves it.
+    pub method: Option<String>,
+    /// The operator class that the definition names for each column. Empty if the index's method knows them.
+    pub classes: Vec<Option<String>>,
+    pub storage: StorageParameters,
+    pub exclusion: Option<Exclusion>,
+}
+
+/// A constraint that no two rows satisfy an operator in each of the index's columns.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Exclusion {
+    pub operators: Vec<String>,
+    pub timing: ReferenceTiming,
+    /// It is a `UNIQUE` constraint that is deferrable, and all its operators are `=`.
+    pub is_unique: bool,
+    /// A hidden column that is true for the rows that satisfy the index's condition, and NULL for all others.
+    pub guard: Option<usize>,
+}
