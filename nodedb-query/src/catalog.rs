@@ -5,6 +5,7 @@
 //! snapshot in [`crate::catalog_tables`]; a table of control's own (jobs, sessions) comes in
 //! through [`Catalog::virtual_table`].
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -129,6 +130,13 @@ pub trait Catalog: Send + Sync {
 
     /// Every change stream, by name.
     fn streams(&self) -> Vec<Arc<Stream>>;
+
+    fn sequence(&self, name: &RelationName) -> Option<Arc<Sequence>> {
+        self.sequences()
+            .into_iter()
+            .map(|state| state.definition)
+            .find(|sequence| sequence.name == *name)
+    }
 
     /// Every sequence, by name.
     fn sequences(&self) -> Vec<SequenceState>;
@@ -289,9 +297,9 @@ pub use crate::catalog_tables::{
 /// One line of `SHOW ALL`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting {
-    pub name: String,
-    pub value: String,
-    pub description: String,
+    pub name: Cow<'static, str>,
+    pub value: Cow<'static, str>,
+    pub description: &'static str,
 }
 
 /// Rows of a table that are read one piece after the other; that may block.
@@ -303,6 +311,11 @@ pub trait VirtualTable: Send + Sync {
 
     /// All rows, typed as `nodedb_types::arrow_map` maps [`VirtualTable::columns`].
     fn rows(&self) -> Result<RecordBatch>;
+
+    /// Its OID in `pg_class`.
+    fn oid(&self) -> Option<i64> {
+        None
+    }
 
     /// There is never a row, so that what joins it needs no plan.
     fn is_always_empty(&self) -> bool {
@@ -332,6 +345,22 @@ pub struct ResultColumn {
     pub data_type: DataType,
     /// What a client of PostgreSQL's protocol is told that it is, if not that.
     pub shown_as: Option<CatalogType>,
+    pub source: ColumnSource,
+}
+
+/// The column of a table that a result column shows: the table's OID and the column's number, or zeros.
+///
+/// It is not part of a result's shape, so all are equal.
+#[derive(Debug, Clone, Copy, Default, Eq)]
+pub struct ColumnSource {
+    pub table: u32,
+    pub number: u16,
+}
+
+impl PartialEq for ColumnSource {
+    fn eq(&self, _: &ColumnSource) -> bool {
+        true
+    }
 }
 
 /// What SQL can ask about the session it runs in.

@@ -332,7 +332,7 @@ fn is_outside(e: &Expr) -> bool {
                 | Expr::Access { .. }
                 | Expr::Routine { .. }
                 | Expr::Column { outer: true, .. }
-        )
+        ) || matches!(e, Expr::Call { function, .. } if std::ptr::eq(*function, &crate::function::registry::TID_OF_ROW))
     })
 }
 

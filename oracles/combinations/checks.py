@@ -30,7 +30,7 @@ CATALOG = [
     "SELECT * FROM pg_policies",
     "SELECT pg_get_triggerdef(oid), tgenabled FROM pg_trigger",
     "SELECT pg_get_functiondef(oid), pg_get_userbyid(proowner), has_function_privilege('public', oid, 'EXECUTE'), "
-    f"has_function_privilege('{GUEST}', oid, 'EXECUTE') FROM pg_proc",
+    f"has_function_privilege('{GUEST}', oid, 'EXECUTE') FROM pg_proc WHERE pronamespace <> 11",
     "SELECT enumtypid::regtype::text, enumlabel, enumsortorder FROM pg_enum",
     "SELECT typname, typnotnull, typdefault, pg_get_constraintdef(k.oid) "
     "FROM pg_type t LEFT JOIN pg_constraint k ON contypid = t.oid WHERE typtype = 'd'",

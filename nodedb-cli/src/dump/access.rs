@@ -19,25 +19,26 @@ const RELATIONS: &str = "SELECT c.relkind, quote_ident(n.nspname) || '.' || quot
      pg_get_userbyid(c.relowner), array_to_string(c.relacl, E'\\n'), d.objid IS NOT NULL \
      FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
      LEFT JOIN pg_depend d ON d.objid = c.oid AND d.deptype IN ('a', 'i') AND d.classid = 1259 \
-     WHERE c.relkind IN ('r', 'v', 'm', 'S') AND c.relpersistence = 'p' AND n.nspname <> 'pg_catalog' \
+     WHERE c.relkind IN ('r', 'v', 'm', 'S') AND c.relpersistence <> 't' AND n.nspname NOT IN ('pg_catalog', 'information_schema') \
      ORDER BY c.oid";
 const COLUMNS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), quote_ident(a.attname), \
      pg_get_userbyid(c.relowner), array_to_string(a.attacl, E'\\n') \
      FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid \
      JOIN pg_namespace n ON n.oid = c.relnamespace \
-     WHERE a.attacl IS NOT NULL AND c.relpersistence = 'p' ORDER BY a.attrelid, a.attnum";
+     WHERE a.attacl IS NOT NULL AND c.relpersistence <> 't' ORDER BY a.attrelid, a.attnum";
 const SCHEMAS: &str = "SELECT nspname, quote_ident(nspname), pg_get_userbyid(nspowner), \
      array_to_string(nspacl, E'\\n') FROM pg_namespace \
      WHERE nspname !~ '^pg_' AND nspname <> 'information_schema' ORDER BY oid";
 const STREAMS: &str = "SELECT s.name, pg_get_userbyid(c.relowner), array_to_string(s.acl, E'\\n') \
      FROM ndb_streams s JOIN pg_class c ON c.oid = s.relid \
-     WHERE s.acl IS NOT NULL AND c.relpersistence = 'p' ORDER BY s.name";
+     WHERE s.acl IS NOT NULL AND c.relpersistence <> 't' ORDER BY s.name";
 /// OID, kind and signature as SQL says them, owner, privileges and comment.
 const ROUTINES: &str = "SELECT p.oid, CASE p.prokind WHEN 'p' THEN 'PROCEDURE ' ELSE 'FUNCTION ' END || \
      quote_ident(n.nspname) || '.' || quote_ident(p.proname) || '(' || pg_get_function_identity_arguments(p.oid) || ')', \
      pg_get_userbyid(p.proowner), array_to_string(p.proacl, E'\\n'), d.description \
      FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
-     LEFT JOIN pg_description d ON d.objoid = p.oid AND d.classoid = 1255 ORDER BY 2";
+     LEFT JOIN pg_description d ON d.objoid = p.oid AND d.classoid = 1255 \
+     WHERE n.nspname <> 'pg_catalog' ORDER BY 2";
 const DEFAULTS: &str = "SELECT pg_get_userbyid(d.defaclrole), quote_ident(n.nspname), d.defaclobjtype, \
      array_to_string(d.defaclacl, E'\\n') \
      FROM pg_default_acl d LEFT JOIN pg_namespace n ON n.oid = d.defaclnamespace ORDER BY 1, 2, 3";
@@ -45,16 +46,16 @@ const DEFAULTS: &str = "SELECT pg_get_userbyid(d.defaclrole), quote_ident(n.nspn
 /// Tables whose rows policies guard, and whether they do so for the owner as well.
 const GUARDED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), c.relforcerowsecurity, \
      c.relrowsecurity FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-     WHERE (c.relrowsecurity OR c.relforcerowsecurity) AND c.relpersistence = 'p' ORDER BY c.oid";
+     WHERE (c.relrowsecurity OR c.relforcerowsecurity) AND c.relpersistence <> 't' ORDER BY c.oid";
 /// Tables whose writes are in the audit log.
 const AUDITED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
      FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-     WHERE 'audit=true' = ANY (c.reloptions) AND c.relpersistence = 'p' ORDER BY c.oid";
+     WHERE 'audit=true' = ANY (c.reloptions) AND c.relpersistence <> 't' ORDER BY c.oid";
 /// Table, name, whether it is permissive, command, conditions, and a role; a row for each role.
 const POLICIES: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), quote_ident(p.polname), \
      p.polpermissive, CASE p.polcmd WHEN 'r' THEN 'SELECT' WHEN 'a' THEN 'INSERT' WHEN 'w' THEN 'UPDATE' \
      WHEN 'd' THEN 'DELETE' ELSE 'ALL' END, p.polqual, p.polwithcheck, r.rolname \
-     FROM pg_policy p JOIN pg_class c ON c.oid = p.polrelid AND c.relpersistence = 'p' \
+     FROM pg_policy p JOIN pg_class c ON c.oid = p.polrelid AND c.relpersistence <> 't' \
      JOIN pg_namespace n ON n.oid = c.relnamespace LEFT JOIN pg_roles r ON r.oid = ANY (p.polroles) \
      ORDER BY c.oid, p.polname, r.rolname";
 

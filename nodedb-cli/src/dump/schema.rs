@@ -68,30 +68,32 @@ const SEQUENCES: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.r
      s.seqincrement, s.seqmin, s.seqmax, s.seqcache, s.seqcycle, d.refobjid, d.refobjsubid, d.deptype \
      FROM pg_sequence s JOIN pg_class c ON c.oid = s.seqrelid \
      JOIN pg_namespace n ON n.oid = c.relnamespace \
-     LEFT JOIN pg_depend d ON d.objid = s.seqrelid WHERE c.relpersistence = 'p' ORDER BY c.oid";
+     LEFT JOIN pg_depend d ON d.objid = s.seqrelid AND d.classid = 1259 AND d.refclassid = 1259 \
+     WHERE c.relpersistence <> 't' ORDER BY c.oid";
 /// OID, name as `SHOW COLLECTIONS` has it, as SQL reads it, and alone.
 const TABLES: &str = "SELECT c.oid, \
      CASE n.nspname WHEN 'public' THEN '' ELSE n.nspname || '.' END || c.relname, \
      quote_ident(n.nspname) || '.' || quote_ident(c.relname), c.relname FROM pg_class c \
      JOIN pg_namespace n ON n.oid = c.relnamespace \
-     WHERE c.relkind = 'r' AND n.nspname <> 'pg_catalog' AND c.relpersistence = 'p' ORDER BY c.oid";
+     WHERE c.relkind = 'r' AND n.nspname <> 'pg_catalog' AND c.relpersistence <> 't' ORDER BY c.oid";
 /// Who is audited is said later.
 const ENGINES: &str = "SELECT c.oid, (SELECT string_agg(split_part(o, '=', 1) || ' = ' || \
      quote_literal(substr(o, strpos(o, '=') + 1)), ', ') FROM unnest(c.reloptions) o \
      WHERE o <> 'audit=true') FROM pg_class c \
-     WHERE c.relkind = 'r' AND c.relpersistence = 'p' AND array_to_string(c.reloptions, ',') LIKE 'engine=%'";
+     WHERE c.relkind = 'r' AND c.relpersistence <> 't' AND array_to_string(c.reloptions, ',') LIKE 'engine=%'";
 const COLUMNS: &str = "SELECT a.attrelid, a.attnum, quote_ident(a.attname), \
      format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity, d.adbin, \
      a.attgenerated \
      FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid \
      LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum \
-     WHERE c.relkind = 'r' ORDER BY a.attrelid, a.attnum";
+     WHERE c.relkind = 'r' AND NOT a.attisdropped ORDER BY a.attrelid, a.attnum";
 const VIEWS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), \
      quote_ident(a.attname), pg_get_viewdef(c.oid), c.relname, c.oid, \
      c.relkind, c.relispopulated, array_to_string(c.reloptions, ', ') \
      FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid \
      JOIN pg_namespace n ON n.oid = c.relnamespace \
-     WHERE c.relkind IN ('v', 'm') AND c.relpersistence = 'p' ORDER BY c.oid, a.attnum";
+     WHERE c.relkind IN ('v', 'm') AND n.nspname NOT IN ('pg_catalog', 'information_schema') \
+     AND c.relpersistence <> 't' ORDER BY c.oid, a.attnum";
 /// Property graphs, with the columns of `VIEWS`. The owner is in place of a column's name.
 const GRAPHS: &str = "SELECT quote_ident(schema_name) || '.' || quote_ident(name), quote_ident(owner), definition, \
      name, oid, 'g', true, NULL FROM pg_catalog.ndb_property_graphs ORDER BY oid";
@@ -101,12 +103,13 @@ const SHADOWED: &str = "SELECT s.kind, quote_ident(s.name), quote_ident(n.nspnam
      FROM pg_catalog.ndb_shadowed_definitions s JOIN pg_class c ON c.oid = s.relid \
      JOIN pg_namespace n ON n.oid = c.relnamespace ORDER BY 1, 3, 2";
 const STREAMS: &str = "SELECT name, relid, retention_bytes, columns, filter, snapshot, format FROM pg_catalog.ndb_streams";
+/// The last column says whether it is added after the rows.
 const CONSTRAINTS: &str = "SELECT conrelid, contype, quote_ident(conname), \
-     pg_get_constraintdef(oid), conindid, confrelid FROM pg_constraint \
+     pg_get_constraintdef(oid), conindid, confrelid, contype = 'f' OR NOT convalidated FROM pg_constraint \
      ORDER BY conrelid, contype DESC, conname";
 const INDEXES: &str = "SELECT indrelid, indexrelid, pg_get_indexdef(indexrelid), c.relname FROM pg_index \
      JOIN pg_class c ON c.oid = indexrelid \
-     WHERE NOT indisprimary AND indisvalid AND c.relpersistence = 'p' ORDER BY indexrelid";
+     WHERE NOT indisprimary AND indisvalid AND c.relpersistence <> 't' ORDER BY indexrelid";
 
 /// The table that has the object, what the comment is about as SQL says it, its text, and the object's kind, OID
 /// and name.
@@ -118,16 +121,17 @@ const COMMENTS: &str = "SELECT coalesce(i.indrelid, c.oid), CASE \
      || ' ' || quote_ident(n.nspname) || '.' || quote_ident(c.relname) END AS what, d.description, \
      c.relkind, c.oid, quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
      FROM pg_description d JOIN pg_class c ON c.oid = d.objoid \
-     JOIN pg_namespace n ON n.oid = c.relnamespace AND c.relpersistence = 'p' \
+     JOIN pg_namespace n ON n.oid = c.relnamespace AND c.relpersistence <> 't' \
      LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = d.objsubid \
      LEFT JOIN pg_index i ON i.indexrelid = c.oid WHERE d.classoid = 1259 \
      UNION ALL SELECT n.oid, 'SCHEMA ' || quote_ident(n.nspname), d.description, 'schema', n.oid, '' \
      FROM pg_description d JOIN pg_namespace n ON n.oid = d.objoid WHERE d.classoid = 2615 \
+     AND (n.nspname, d.description) <> ('public', 'standard public schema') \
      UNION ALL SELECT k.conrelid, 'CONSTRAINT ' || quote_ident(k.conname) || ' ON ' || \
      quote_ident(n.nspname) || '.' || quote_ident(c.relname), d.description, 'constraint', k.oid, quote_ident(k.conname) \
      FROM pg_description d \
      JOIN pg_constraint k ON k.oid = d.objoid \
-     JOIN pg_class c ON c.oid = k.conrelid AND c.relpersistence = 'p' \
+     JOIN pg_class c ON c.oid = k.conrelid AND c.relpersistence <> 't' \
      JOIN pg_namespace n ON n.oid = c.relnamespace \
      WHERE d.classoid = 2606 ORDER BY what";
 
@@ -339,7 +343,7 @@ impl Definitions {
         let own = self
             .constraints
             .iter()
-            .filter(|c| c.text(0) == oid && c.text(1) != "f");
+            .filter(|c| c.text(0) == oid && c.text(6) != "t");
         items.extend(own.map(|c| format!("CONSTRAINT {} {}", c.text(2), plain(c.text(3)))));
         let mut engines = self.engines.iter().filter(|e| e.text(0) == table.text(0));
         let options = engines.next().map_or("", |e| e.text(1));
@@ -479,7 +483,7 @@ impl Definitions {
     }
 
     fn write_references(&self, out: &mut String) -> Result<()> {
-        for key in self.constraints.iter().filter(|c| c.text(1) == "f") {
+        for key in self.constraints.iter().filter(|c| c.text(6) == "t") {
             if let Some(table) = self.tables.iter().find(|t| t.text(0) == key.text(0)) {
                 let (of, name, text) = (table.text(2), key.text(2), key.text(3));
                 writeln!(out, "\nALTER TABLE {of} ADD CONSTRAINT {name} {text};")?;

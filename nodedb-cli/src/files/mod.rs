@@ -83,6 +83,7 @@ impl VirtualTable for FileTable {
             name: name.clone(),
             data_type: *data_type,
             shown_as: None,
+            source: Default::default(),
         };
         self.columns.iter().map(column).collect()
     }

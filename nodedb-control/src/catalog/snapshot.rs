@@ -779,6 +779,12 @@ impl Catalog for SessionCatalog {
         self.snapshot.all_streams().cloned().collect()
     }
 
+    fn sequence(&self, name: &RelationName) -> Option<Arc<nodedb_types::sequence::Sequence>> {
+        self.snapshot
+            .sequence(name)
+            .map(|sequence| sequence.definition.clone())
+    }
+
     fn sequences(&self) -> Vec<SequenceState> {
         let state = |sequence: &NodeSequence| SequenceState {
             definition: sequence.definition.clone(),

@@ -149,6 +149,7 @@ fn columns(columns: &[Column]) -> Vec<ResultColumn> {
         name: (*name).to_owned(),
         data_type: *data_type,
         shown_as: *shown_as,
+        source: Default::default(),
     };
     columns.iter().map(column).collect()
 }

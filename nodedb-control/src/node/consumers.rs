@@ -286,6 +286,7 @@ impl VirtualTable for ConsumerTable {
             name: name.to_owned(),
             data_type,
             shown_as: None,
+            source: Default::default(),
         };
         COLUMNS.map(column).into()
     }

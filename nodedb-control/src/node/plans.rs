@@ -96,6 +96,8 @@ pub enum Kind {
 /// What the syntax tree of a text takes for each of its bytes, about: a number of three digits in a
 /// list is a node of some two hundred.
 const TREE_BYTES_PER_TEXT_BYTE: usize = 64;
+/// The message for a prepared statement whose parameters or columns have changed.
+pub const SHAPE_CHANGED: &str = "cached plan must not change result type";
 /// What the tree of the shortest statement takes, about.
 const STATEMENT_BYTES: usize = 4 << 10;
 /// A literal is in the text, in the tree and in what that is bound to.
@@ -148,8 +150,7 @@ impl Prepared {
         columns: Option<&[ResultColumn]>,
     ) -> Result<()> {
         if self.columns.as_deref() != columns || self.parameters != parameters {
-            let message = "cached plan must not change result type";
-            return Err(Failure::new(SqlState::FeatureNotSupported, message)
+            return Err(Failure::new(SqlState::FeatureNotSupported, SHAPE_CHANGED)
                 .with_hint("Prepare the statement again."));
         }
         Ok(())

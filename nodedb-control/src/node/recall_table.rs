@@ -69,6 +69,7 @@ pub(super) fn columns_of(columns: &[(&str, DataType)]) -> Vec<ResultColumn> {
         name: name.to_owned(),
         data_type,
         shown_as: None,
+        source: Default::default(),
     };
     columns.iter().map(column).collect()
 }

@@ -1,9 +1,13 @@
 //! A session's database: who may connect, the settings that it begins with, and the statements that run in another one.
 
+use std::sync::Arc;
+
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::database::{Action, DatabaseStatement, StoredSetting};
 use nodedb_sql::statement::role::RoleStatement;
 use nodedb_sql::statement::schema::SchemaStatement;
+use nodedb_types::Collection;
+use nodedb_types::notice::Level;
 use nodedb_types::role::{Right, Role};
 use nodedb_types::{DatabaseId, Failure, Result, SqlState};
 
@@ -11,6 +15,7 @@ use super::Session;
 use super::execution::{Execution, Tag};
 use super::settings::Settings;
 use crate::catalog::Snapshot;
+use crate::catalog::object::Kind;
 use crate::ddl::{locks, statement};
 use crate::node::activity::Activity;
 use crate::node::cancel::Deadline;
@@ -78,6 +83,61 @@ impl Session {
             &database.name,
             &|of| of.database == id,
         )
+    }
+
+    /// Tells `pg_dump` what it is going to leave out. It calls `set_config` once, when it connects.
+    pub(super) fn warn_of_incomplete_dump(&self) {
+        if self
+            .settings
+            .get("application_name")
+            .is_ok_and(|name| name != "pg_dump")
+        {
+            return;
+        }
+        let catalog = self.worker.catalog.load();
+        let has_fields = |table: &Arc<Collection>| {
+            table
+                .document()
+                .is_some_and(|at| table.columns[at].is_hidden)
+        };
+        let kinds = [
+            (
+                "change streams or consumers",
+                catalog.all_streams().next().is_some(),
+            ),
+            (
+                "topics",
+                catalog.all_collections().any(|table| table.is_topic()),
+            ),
+            (
+                "schedules",
+                catalog
+                    .all_objects()
+                    .any(|object| object.header().kind == Kind::Schedule),
+            ),
+            ("property graphs", catalog.all_graphs().next().is_some()),
+            (
+                "undeclared fields of documents",
+                catalog.all_collections().any(has_fields),
+            ),
+        ];
+        let missing: Vec<&str> = kinds
+            .into_iter()
+            .filter_map(|(kind, exists)| exists.then_some(kind))
+            .collect();
+        if !missing.is_empty() {
+            let warning = Failure::new(
+                SqlState::Warning,
+                format!(
+                    "pg_dump leaves out the {} of this database",
+                    missing.join(", ")
+                ),
+            );
+            self.notify_client(
+                Level::Warning,
+                warning.with_hint("Use ndb dump for a complete dump."),
+            );
+        }
     }
 
     /// Checks the value that a statement stores for new sessions, and gives it in its canonical form.

@@ -36,6 +36,7 @@ impl Session {
             self.settings.go_back_to(before);
         }
         self.settings_changed();
+        self.warn_of_incomplete_dump();
         let columns = set_config_columns(set);
         let batches = rows(&columns, vec![changed?])?;
         Ok(Execution::ready(columns, Tag::Rows("SELECT"), batches))

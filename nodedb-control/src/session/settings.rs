@@ -1,7 +1,9 @@
 //! Session settings: one table, one line each.
 //!
-//! Only settings that do something exist; a value that would change nothing although it should is
-//! refused with 0A000, an unknown name with 42704 (Q1).
+//! A value that would change nothing although it should is refused with 0A000, an unknown name with 42704. PostgreSQL's
+//! settings that cannot change an answer are in [`ineffective`] (Q1).
+
+mod ineffective;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -69,7 +71,7 @@ const fn setting(
 #[rustfmt::skip]
 const TABLE: &[Definition] = &[
     setting("application_name", "", true, Some(any), "Name of the client program."),
-    setting("bytea_output", "hex", false, Some(|v| only(v, &["hex"], &["escape"])), "Output format of bytea."),
+    setting("bytea_output", "hex", false, Some(|v| only(v, &["hex", "escape"], &[])), "Output format of bytea."),
     setting("check_function_bodies", "on", false, Some(on_or_off), "Whether CREATE FUNCTION checks the body."),
     setting("client_encoding", "UTF8", true, Some(encoding), "Encoding of text on the wire."),
     setting("client_min_messages", "notice", false, Some(message_level), "Least severe message that is sent."),
@@ -79,7 +81,7 @@ const TABLE: &[Definition] = &[
     setting("default_tablespace", "", false, Some(|v| only(v, &[""], &[])), "There is one place for data."),
     setting("default_transaction_isolation", "read committed", false, Some(isolation), "Isolation of new transactions."),
     setting("default_transaction_read_only", "off", true, Some(on_or_off), "Whether new transactions are read-only."),
-    setting("enable_seqscan", "on", false, Some(on_or_off), "Has no effect: an index is used wherever it helps."),
+    
     setting("extra_float_digits", "1", false, Some(float_digits), "Digits of floats; above 0 means the shortest exact form."),
     setting(FOLLOWER_READS, "off", false, None, "Given when connecting to a cluster: on or stale for a read-only session that a follower serves itself."),
     setting(EF_SEARCH, "auto", false, Some(ef_search), "Candidates of a search in a vector graph, 1 to 1000; a number overrides vector_recall."),
@@ -91,8 +93,11 @@ const TABLE: &[Definition] = &[
     setting("integer_datetimes", "on", true, None, "Timestamps are 64-bit integers."),
     setting("IntervalStyle", "postgres", true, Some(|v| only(v, &["postgres"], &["postgres_verbose", "sql_standard", "iso_8601"])), "Format of intervals."),
     setting("is_superuser", "on", true, None, "Whether the session's user is a superuser."),
-    setting("jit", "off", false, Some(|v| only(&on_or_off(v)?, &["off"], &["on"])), "Expressions are never compiled to machine code."),
+    
     setting("lock_timeout", "0", false, Some(duration), "Longest wait for a lock."),
+    setting("lc_collate", "C", false, None, "The default collation."),
+    setting("lc_ctype", "C", false, None, "The classes of characters."),
+    setting("max_connections", "10000", false, None, "Most sessions of the node."),
     setting("max_identifier_length", "63", false, None, "Longest name, bytes."),
     setting("password_encryption", "scram-sha-256", false, Some(|v| only(v, &["scram-sha-256"], &["md5"])), "How passwords are kept."),
     setting("role", "none", false, Some(any), "The role that SET ROLE has named."),
@@ -342,9 +347,20 @@ impl Settings {
         Ok(())
     }
 
+    /// The settings that can be changed, and that these or the others have a value for.
+    fn changeable(&self, others: &Settings) -> Vec<&'static Definition> {
+        let names: std::collections::BTreeSet<&String> =
+            self.values.keys().chain(others.values.keys()).collect();
+        names
+            .into_iter()
+            .filter_map(|name| definition(name).ok())
+            .filter(|d| d.check.is_some())
+            .collect()
+    }
+
     pub fn reset_all(&mut self) {
         self.own = Arc::default();
-        for definition in TABLE.iter().filter(|d| d.check.is_some()) {
+        for definition in self.changeable(self) {
             // Every name of the table is known.
             let _ = self.reset(definition.name);
         }
@@ -404,22 +420,29 @@ impl Settings {
     /// The same with those that applications have made up.
     pub fn all_and_own(&self) -> Vec<Setting> {
         let own = self.own.iter().map(|(name, value)| Setting {
-            name: name.clone(),
-            value: value.clone(),
-            description: String::new(),
+            name: name.clone().into(),
+            value: value.clone().into(),
+            description: "",
         });
         self.all().into_iter().chain(own).collect()
     }
 
     pub fn all(&self) -> Vec<Setting> {
-        TABLE
-            .iter()
-            .map(|d| Setting {
-                name: d.name.to_owned(),
-                value: self.value(d),
-                description: d.description.to_owned(),
-            })
-            .collect()
+        let effective = TABLE.iter().map(|d| Setting {
+            name: d.name.into(),
+            value: self.value(d).into(),
+            description: d.description,
+        });
+        // Every statement that is bound asks for them, so defaults are not copied.
+        let others = ineffective::TABLE.iter().map(|d| Setting {
+            name: d.name.into(),
+            value: self
+                .values
+                .get(d.name)
+                .map_or(d.default.into(), |value| value.clone().into()),
+            description: d.description,
+        });
+        effective.chain(others).collect()
     }
 
     /// `statement_timeout`, nanoseconds.
@@ -474,6 +497,13 @@ impl Settings {
             .is_none_or(|value| value == "on")
     }
 
+    /// Whether `bytea_output` is `escape`.
+    pub fn escapes_bytes(&self) -> bool {
+        self.values
+            .get("bytea_output")
+            .is_some_and(|value| value == "escape")
+    }
+
     /// Says to the client whether the session's role is a superuser.
     pub fn show_superuser(&mut self, is_superuser: bool) {
         let value = if is_superuser { "on" } else { "off" };
@@ -516,7 +546,7 @@ impl Settings {
     /// Takes back what was set since `before` was this.
     pub fn go_back_to(&mut self, before: Settings) {
         self.own = before.own.clone();
-        for definition in TABLE.iter().filter(|d| d.check.is_some()) {
+        for definition in self.changeable(&before) {
             let value = before.value(definition);
             if self.value(definition) != value {
                 self.store(definition, value);
@@ -555,7 +585,10 @@ pub(super) fn check_settings_bytes(bytes: usize) -> Result<()> {
 
 /// A definition of the table.
 fn known(name: &str) -> &'static Definition {
-    let found = TABLE.iter().find(|d| d.name == name);
+    let found = TABLE
+        .iter()
+        .chain(ineffective::TABLE)
+        .find(|d| d.name == name);
     found.expect("the table has it")
 }
 
@@ -575,7 +608,11 @@ fn own_name(name: &str) -> Option<String> {
 }
 
 fn definition(name: &str) -> Result<&'static Definition> {
-    if let Some(definition) = TABLE.iter().find(|d| d.name.eq_ignore_ascii_case(name)) {
+    if let Some(definition) = TABLE
+        .iter()
+        .chain(ineffective::TABLE)
+        .find(|d| d.name.eq_ignore_ascii_case(name))
+    {
         return Ok(definition);
     }
     let failure = Failure::new(

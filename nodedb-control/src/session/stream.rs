@@ -57,6 +57,7 @@ pub(super) fn columns(read: &StreamRead) -> Result<Arc<[ResultColumn]>> {
         name: STREAM_COLUMNS[at].0.to_owned(),
         data_type: STREAM_COLUMNS[at].1,
         shown_as: None,
+        source: Default::default(),
     };
     Ok(chosen(read)?.into_iter().map(column).collect())
 }

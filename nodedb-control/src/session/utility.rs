@@ -33,6 +33,7 @@ pub(super) fn columns(list: &[(&str, DataType)]) -> Arc<[ResultColumn]> {
             name: (*name).to_owned(),
             data_type: *data_type,
             shown_as: None,
+            source: Default::default(),
         })
         .collect()
 }

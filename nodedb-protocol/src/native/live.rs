@@ -52,6 +52,7 @@ impl Encoder {
             name: name.to_owned(),
             data_type,
             shown_as: None,
+            source: Default::default(),
         });
         let all: Arc<[_]> = leading.into_iter().chain(columns.iter().cloned()).collect();
         Ok(Encoder {

@@ -123,19 +123,20 @@ async fn copy_binary(
     columns: &[ResultColumn],
 ) -> Result<(), Stop> {
     reply::copy_out(&mut socket.out, columns.len(), Format::Binary);
-    reply::copy_data(&mut socket.out, binary::HEADER);
     let mut sent = 0;
-    let mut row_bytes = BytesMut::new();
+    // The header is in the message of the first row, as PostgreSQL sends it. Some clients rely on that.
+    let mut row_bytes = BytesMut::from(&binary::HEADER[..]);
     while let Some(batch) = watched(socket, pin!(execution.next())).await?? {
         for row in 0..batch.num_rows() {
-            row_bytes.clear();
             value::copy_row(&mut row_bytes, &batch, columns, row)?;
             reply::copy_data(&mut socket.out, &row_bytes);
+            row_bytes.clear();
             socket.flush_if_full().await?;
         }
         sent += batch.num_rows() as u64;
     }
-    reply::copy_data(&mut socket.out, &binary::END);
+    row_bytes.extend_from_slice(&binary::END);
+    reply::copy_data(&mut socket.out, &row_bytes);
     reply::copy_done(&mut socket.out);
     count_rows(session, sent);
     complete(socket, &Tag::Changed("COPY", sent), sent);

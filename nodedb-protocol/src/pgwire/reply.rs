@@ -144,9 +144,8 @@ pub fn row_description(out: &mut BytesMut, columns: &[ResultColumn], formats: &[
         out.put_u16(columns.len() as u16);
         for (i, column) in columns.iter().enumerate() {
             string(out, &column.name);
-            // The column is not traced to a table: no client needs it to read the rows.
-            out.put_u32(0);
-            out.put_u16(0);
+            out.put_u32(column.source.table);
+            out.put_u16(column.source.number);
             let (oid, length, modifier) = match column.shown_as {
                 Some(shown) => (shown.oid(), shown.typlen(), -1),
                 None => {
@@ -249,6 +248,10 @@ pub fn failure(out: &mut BytesMut, severity: Severity, failure: &Failure, offset
         }
         if let Some(position) = failure.position() {
             field(b'P', &(position + offset).to_string());
+        }
+        // Drivers prepare a statement again when they see the name of this function of PostgreSQL.
+        if failure.message() == nodedb_control::node::plans::SHAPE_CHANGED {
+            field(b'R', "RevalidateCachedQuery");
         }
         let object = failure.object();
         for (code, name) in [

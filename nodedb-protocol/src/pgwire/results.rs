@@ -74,6 +74,7 @@ pub(super) async fn show(
         let form = Form {
             formats: &[],
             zone: session.time_zone(),
+            escapes_bytes: session.settings.escapes_bytes(),
         };
         if let Some(row) = execution.take_row() {
             value::data_row(&mut socket.out, &row, columns, form, &mut scratch)?;

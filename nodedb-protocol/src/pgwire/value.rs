@@ -46,6 +46,8 @@ pub struct Form<'a> {
     pub formats: &'a [Format],
     /// Of the session, for text.
     pub zone: &'a TimeZone,
+    /// `bytea_output` is `escape`.
+    pub escapes_bytes: bool,
 }
 
 /// The value of a parameter that the client sees as `shown`. `None` is NULL. `zone`: the session's.
@@ -342,6 +344,15 @@ fn fields(
             (Some(CatalogType::Numbers(element)), Format::Binary) => {
                 numbers(out, array, row, element)?;
             }
+            (_, Format::Text) if form.escapes_bytes && column.data_type == DataType::Bytea => {
+                row_cell(
+                    out,
+                    (&arrow_map::value_at(array, row, &DataType::Bytea)?).into(),
+                    format,
+                    form,
+                    scratch,
+                );
+            }
             _ if is_of_zone(column.data_type) && format == Format::Text => {
                 moment(out, array, row, &column.data_type, form.zone, scratch)?;
             }
@@ -359,6 +370,7 @@ pub fn copy_row(
     row: usize,
 ) -> Result<()> {
     let form = Form {
+        escapes_bytes: false,
         formats: &[Format::Binary],
         zone: &TimeZone::default(),
     };
@@ -463,7 +475,7 @@ pub fn data_row(
         for (i, column) in columns.iter().enumerate() {
             written = view
                 .column(i, &column.data_type)
-                .map(|value| row_cell(out, value, format_of(form.formats, i), form.zone, scratch));
+                .map(|value| row_cell(out, value, format_of(form.formats, i), form, scratch));
             if written.is_err() {
                 break;
             }
@@ -480,7 +492,7 @@ fn row_cell(
     out: &mut BytesMut,
     value: ValueRef<'_>,
     format: Format,
-    zone: &TimeZone,
+    form: Form<'_>,
     scratch: &mut String,
 ) {
     match value {
@@ -493,9 +505,21 @@ fn row_cell(
             let at = out.len();
             out.put_u32(0);
             match format {
+                Format::Text
+                    if form.escapes_bytes
+                        && let ValueRef::Bytea(bytes) = value =>
+                {
+                    for byte in bytes {
+                        match byte {
+                            b'\\' => out.put_slice(br"\\"),
+                            b' '..=b'~' => out.put_u8(*byte),
+                            _ => out.put_slice(format!("\\{byte:03o}").as_bytes()),
+                        }
+                    }
+                }
                 Format::Text => {
                     scratch.clear();
-                    text::format_in(&value.to_owned(), zone, scratch);
+                    text::format_in(&value.to_owned(), form.zone, scratch);
                     out.put_slice(scratch.as_bytes());
                 }
                 Format::Binary => encode_value(out, &value.to_owned()),
@@ -833,6 +857,7 @@ mod tests {
                 name: data_type.name(),
                 data_type: *data_type,
                 shown_as: None,
+                source: Default::default(),
             })
             .collect();
         let types: Vec<DataType> = values.iter().map(|(data_type, _)| *data_type).collect();
@@ -853,6 +878,7 @@ mod tests {
         for format in [Format::Text, Format::Binary] {
             let (mut from_row, mut from_batch) = (BytesMut::new(), BytesMut::new());
             let form = Form {
+                escapes_bytes: false,
                 formats: &[format],
                 zone: &zone,
             };
@@ -872,6 +898,7 @@ mod tests {
         // What is no row leaves nothing behind.
         let mut out = BytesMut::new();
         let form = Form {
+            escapes_bytes: false,
             formats: &[],
             zone: &zone,
         };

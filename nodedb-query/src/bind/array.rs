@@ -136,6 +136,15 @@ impl Binder<'_> {
     /// `int2vector` become one; their positions count from 0.
     pub(super) fn array_operand(&mut self, e: &ast::Expr) -> Result<(Expr, i32)> {
         let bound = self.expr(e)?;
+        if self.shown_as(&bound) == Some(CatalogType::Name) {
+            // A name is an array of its characters.
+            let characters = self.call(
+                "string_to_array",
+                vec![bound, Expr::Unknown(crate::expr::Unknown::Null)],
+                e.span(),
+            )?;
+            return Ok((characters, 0));
+        }
         let Some(CatalogType::Numbers(element)) = self.shown_as(&bound) else {
             let first = i32::from(!self.starts_at_zero(&bound));
             return Ok((bound, first));

@@ -415,6 +415,7 @@ impl Binder<'_> {
                             name: name.clone(),
                             data_type: *data_type,
                             shown_as: None,
+                            source: Default::default(),
                         };
                         (self.column_id(), column)
                     })
@@ -547,6 +548,7 @@ impl Binder<'_> {
                     name,
                     data_type: *data_type,
                     shown_as,
+                    source: Default::default(),
                 };
                 (*id, column)
             })

@@ -208,6 +208,7 @@ fn result_column(data_type: DataType) -> ResultColumn {
         name: String::new(),
         data_type,
         shown_as: None,
+        source: Default::default(),
     }
 }
 

@@ -177,6 +177,7 @@ impl Binder<'_> {
                     name: format!("{id:?}"),
                     data_type,
                     shown_as: None,
+                    source: Default::default(),
                 };
                 query.columns.push((*id, column));
             }

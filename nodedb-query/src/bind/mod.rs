@@ -423,7 +423,11 @@ impl<'a> Binder<'a> {
     fn read_template(&mut self, query: Query) -> Result<(Template, Vec<ResultColumn>)> {
         let mut query = self.show_names(query)?;
         self.attach_extras(&mut query.rel);
-        let columns = query.columns.iter().map(|(_, c)| c.clone()).collect();
+        let traced = |(id, c): &(ColumnId, ResultColumn)| ResultColumn {
+            source: query.rel.source_of(*id).unwrap_or_default(),
+            ..c.clone()
+        };
+        let columns = query.columns.iter().map(traced).collect();
         let key_read = rules::KeyRead::of(&query);
         let mut preparation = Preparation::default();
         let fold = &mut |e| Ok::<_, Infallible>(preparation.fold_node(e));
@@ -645,7 +649,12 @@ impl<'a> Binder<'a> {
                 explicit,
             }),
             e if e.data_type() == to => Ok(e),
-            e if plain(to) == DataType::Text(None) && self.registry_of(&e).is_some() => {
+            e if plain(to.element_or_self()) == DataType::Text(None)
+                && matches!(
+                    self.shown_as(&e),
+                    Some(CatalogType::Registered(_) | CatalogType::AllRegistered(_))
+                ) =>
+            {
                 let name = self.as_name(e)?;
                 self.convert(name, to, explicit)
             }

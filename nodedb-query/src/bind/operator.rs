@@ -262,16 +262,16 @@ impl Binder<'_> {
 
     /// `pg_typeof`: a NULL has the type of its expression too.
     fn type_name(&mut self, e: &Expr) -> Result<Expr> {
-        let name = match (self.registry_of(e), e) {
-            (Some(registry), _) => registry.type_name().into(),
+        let name = match (self.shown_as(e), e) {
+            (Some(shown), _) => shown.name().into(),
             (None, Expr::Unknown(Unknown::Null | Unknown::Text(..))) => "unknown".into(),
             (None, e) => match self.resolve_unknown(e.clone())?.data_type() {
                 own if own.user_oid().is_some() => {
-                    let names = self.catalog_type_names(true).into_iter();
-                    let mut names = names.filter(|(oid, _)| *oid == i64::from(own.oid()));
-                    names
-                        .next()
-                        .map_or(own.plain_name(), |(_, name)| name.into())
+                    let lookup = crate::catalog_tables::AccessLookup::new(
+                        &self.context.catalog,
+                        self.context.session,
+                    );
+                    lookup.format_type(own.oid().into(), -1).into()
                 }
                 other => other.plain_name(),
             },

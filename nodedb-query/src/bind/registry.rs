@@ -3,19 +3,18 @@
 //! Such a value is computed, compared and sorted as a bigint. It becomes its name where it is cast to text,
 //! given to a function that takes any type, or sent to the client.
 
-use nodedb_types::name::OWN_TEMPORARY;
-use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
 use super::{Binder, Query, type_of};
+use crate::catalog::SessionInfo;
 use crate::catalog::{CatalogType, Registry};
-use crate::catalog_tables as tables;
+use crate::catalog_tables::AccessLookup;
 use crate::expr::types::casts_on_assignment;
 use crate::expr::types::is_integer;
 use crate::expr::{Expr, Unknown};
-use crate::function::registry::{LOOKUP, NAME, oid_of};
+use crate::function::registry::{LOOKUP, NAME};
 use crate::function::{Argument, overloads};
 use crate::rel::Rel;
 
@@ -23,21 +22,6 @@ const TEXT: DataType = DataType::Text(None);
 
 fn text(value: impl Into<String>) -> Expr {
     Expr::Constant(Value::Text(value.into()), TEXT)
-}
-
-/// The names of objects, and their OIDs in the same order.
-fn lists(objects: Vec<(i64, String)>) -> Result<[Array; 2]> {
-    let values = |(oid, name)| (Value::Int8(oid), Value::Text(name));
-    let (oids, names): (Vec<Value>, Vec<Value>) = objects.into_iter().map(values).unzip();
-    let names = Array::new(Element::Text(None), &names)?;
-    Ok([names, Array::new(Element::Int8, &oids)?])
-}
-
-fn constants(arrays: [Array; 2]) -> [Expr; 2] {
-    arrays.map(|array| {
-        let data_type = DataType::Array(array.element());
-        Expr::Constant(Value::Array(array), data_type)
-    })
 }
 
 /// The OID below the call that marks it.
@@ -63,7 +47,7 @@ impl Binder<'_> {
     /// A cast to an object identifier type or to another type of the catalog.
     pub(super) fn registered_cast(&mut self, e: &ast::Expr, name: &str) -> Result<Expr> {
         let bound = self.expr(e)?;
-        if let Some(registry) = Registry::named(name).filter(|r| self.may_name(*r, &bound)) {
+        if let Some(registry) = Registry::named(name) {
             if registry == Registry::Relation {
                 self.note_relation_literal(e);
             }
@@ -77,9 +61,30 @@ impl Binder<'_> {
                 self.call(name, vec![number], Span::empty())
             }
             ("char", _) => self.call(name, vec![bound], Span::empty()),
-            // Built-in functions and plain names show as they are.
+            // The domains of `information_schema`.
             _ => self.convert(bound, TEXT, true),
         }
+    }
+
+    /// A cast to `regclass[]` or `regtype[]`.
+    pub(super) fn registered_array(&mut self, e: &ast::Expr, registry: Registry) -> Result<Expr> {
+        let (bound, _) = self.array_operand(e)?;
+        let oids = match type_of(&bound) {
+            Some(DataType::Array(element)) if is_integer(element.into()) => bound,
+            _ => {
+                let names = self.convert(bound, crate::function::array::TEXTS, true)?;
+                self.call(
+                    LOOKUP,
+                    vec![text(registry.type_name()), names, Expr::bool(true)],
+                    Span::empty(),
+                )?
+            }
+        };
+        self.call(
+            CatalogType::AllRegistered(registry).catalog_name(),
+            vec![oids],
+            Span::empty(),
+        )
     }
 
     /// A value on its way into a column of such a type.
@@ -96,22 +101,6 @@ impl Binder<'_> {
             }
             _ => Ok(e),
         }
-    }
-
-    /// Built-in functions have no OIDs, so `regproc` leaves a text as it is unless it names a user's routine.
-    fn may_name(&self, registry: Registry, e: &Expr) -> bool {
-        match e {
-            _ if registry != Registry::Routine => true,
-            Expr::Unknown(Unknown::Text(name, _)) => {
-                let found = |[names, oids]: [Array; 2]| oid_of(registry, name, true, &names, &oids);
-                self.accepted_names(registry).and_then(found).is_ok()
-            }
-            _ => type_of(e).is_some_and(is_integer),
-        }
-    }
-
-    pub(super) fn routine_names(&self) -> Vec<tables::RoutineName> {
-        tables::RoutineName::all(&self.context.catalog, self.context.session)
     }
 
     /// A name or a number as a value of an object identifier type. An unknown name is NULL unless `must_exist`.
@@ -137,15 +126,18 @@ impl Binder<'_> {
                 Expr::Constant(oid, DataType::Int8)
             }
             (_, Expr::Unknown(Unknown::Text(name, _))) => {
-                let [names, oids] = self.accepted_names(registry)?;
-                let oid = oid_of(registry, &name, must_exist, &names, &oids)?;
-                Expr::Constant(oid, DataType::Int8)
+                let session = SessionInfo {
+                    path: self.path.clone(),
+                    ..self.context.session.clone()
+                };
+                let oid = AccessLookup::new(&self.context.catalog, &session)
+                    .oid_of(registry, &name, must_exist)?;
+                Expr::Constant(oid.into(), DataType::Int8)
             }
             // A driver sends a name as text.
             (None | Some(DataType::Text(_) | DataType::Char(_)), name) => {
-                let [names, oids] = constants(self.accepted_names(registry)?);
                 let (registry, must_exist) = (text(registry.type_name()), Expr::bool(must_exist));
-                let arguments = vec![registry, name, must_exist, names, oids];
+                let arguments = vec![registry, name, must_exist];
                 self.call(LOOKUP, arguments, Span::empty())?
             }
             (Some(from), number) if is_integer(from) => number,
@@ -168,78 +160,19 @@ impl Binder<'_> {
         }
     }
 
-    /// Each object's name as it is shown.
-    fn shown_names(&self, registry: Registry) -> Vec<(i64, String)> {
-        let catalog = &self.context.catalog;
-        let quoted = |names: Vec<(i64, String)>| -> Vec<(i64, String)> {
-            let names = names.into_iter();
-            names.map(|(oid, n)| (oid, tables::quoted(&n))).collect()
-        };
-        match registry {
-            Registry::Schema => quoted(tables::namespace_names(catalog)),
-            Registry::Role => quoted(tables::role_names(catalog)),
-            Registry::Type => [tables::type_names(), self.catalog_type_names(false)].concat(),
-            Registry::Routine | Registry::Signature => {
-                let has_types = registry == Registry::Signature;
-                let names = self.routine_names().into_iter();
-                names
-                    .map(|name| (tables::routine_oid(&name.routine), name.shown(has_types)))
-                    .collect()
-            }
-            Registry::Relation => {
-                let names = self.visible_names().into_iter();
-                let shown = names.map(|(oid, name, is_visible)| match is_visible {
-                    true => (oid, tables::quoted(&name)),
-                    false => (oid, tables::qualified(&name)),
-                });
-                shown.collect()
-            }
-        }
-    }
-
-    /// Every spelling by which an object is found, and the OIDs in the same order.
-    fn accepted_names(&self, registry: Registry) -> Result<[Array; 2]> {
-        if let Registry::Routine | Registry::Signature = registry {
-            let spellings = |name: tables::RoutineName| {
-                let oid = tables::routine_oid(&name.routine);
-                let all = name.accepted(registry == Registry::Signature).into_iter();
-                all.map(move |spelling| (oid, spelling))
-            };
-            return lists(
-                self.routine_names()
-                    .into_iter()
-                    .flat_map(spellings)
-                    .collect(),
-            );
-        }
-        let mut all = self.shown_names(registry);
-        if registry == Registry::Relation {
-            for (oid, name) in tables::relation_names(&self.context.catalog) {
-                all.push((oid, tables::qualified(&name)));
-                if self.path.temporary.as_deref() == Some(name.schema()) {
-                    all.push((oid, [OWN_TEMPORARY, &tables::quoted(&name)].join(".")));
-                }
-            }
-        }
-        lists(all)
-    }
-
     /// An object identifier as its name, or as its number if there is no such object. Any other expression
     /// stays as it is.
     pub(super) fn as_name(&mut self, e: Expr) -> Result<Expr> {
-        match self.registry_of(&e) {
-            Some(registry) => self.name_in(registry, unmarked(e)),
-            None => Ok(e),
+        match self.shown_as(&e) {
+            Some(CatalogType::Registered(registry) | CatalogType::AllRegistered(registry)) => {
+                self.name_in(registry, unmarked(e))
+            }
+            _ => Ok(e),
         }
     }
 
     fn name_in(&mut self, registry: Registry, oid: Expr) -> Result<Expr> {
-        if registry == Registry::Type {
-            let no_modifier = Expr::Constant(Value::Null, DataType::Int4);
-            return self.format_type(oid, no_modifier);
-        }
-        let [names, oids] = constants(lists(self.shown_names(registry))?);
-        self.call(NAME, vec![oid, names, oids], Span::empty())
+        self.call(NAME, vec![text(registry.type_name()), oid], Span::empty())
     }
 
     /// The arguments of a call, with names for object identifiers if the function takes any type.
@@ -274,7 +207,12 @@ impl Binder<'_> {
 
     /// Replaces the object identifiers among a query's columns by their names.
     pub(super) fn show_names(&mut self, mut query: Query) -> Result<Query> {
-        let is_registered = |shown| matches!(shown, Some(CatalogType::Registered(_)));
+        let is_registered = |shown| {
+            matches!(
+                shown,
+                Some(CatalogType::Registered(_) | CatalogType::AllRegistered(_))
+            )
+        };
         if !query.columns.iter().any(|(_, c)| is_registered(c.shown_as)) {
             return Ok(query);
         }
@@ -282,9 +220,11 @@ impl Binder<'_> {
         for (id, column) in &mut query.columns {
             let mut e = Expr::column(*id, column.data_type);
             *id = self.column_id();
-            if let Some(CatalogType::Registered(registry)) = column.shown_as {
+            if let Some(CatalogType::Registered(registry) | CatalogType::AllRegistered(registry)) =
+                column.shown_as
+            {
                 e = self.name_in(registry, e)?;
-                (column.data_type, column.shown_as) = (TEXT, None);
+                (column.data_type, column.shown_as) = (e.data_type(), None);
             }
             expressions.push((*id, e));
         }

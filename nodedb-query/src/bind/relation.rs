@@ -13,6 +13,7 @@ use super::name::{NamedColumn, NamedRelation, fold_case, name_parts, schema_and_
 use super::permit::Relation;
 use crate::catalog::similar;
 use crate::catalog_tables::{self, INFORMATION_SCHEMA, PG_CATALOG};
+use crate::expr::Expr;
 use crate::rel::{ColumnId, Rel, Scan, VirtualRef};
 use crate::routine::is_listing;
 
@@ -176,12 +177,23 @@ impl Binder<'_> {
             .name
             .split_once('.')
             .map(|(schema, _)| schema.to_owned());
+        let oid = found.table.oid();
         let rel = Rel::Virtual {
             table: found,
             columns: columns.iter().map(|c| c.id).collect(),
         };
         let mut relation = named(name, columns, alias)?;
         relation.schema = schema.filter(|_| alias.is_none());
+        if let Some(oid) = oid {
+            let column = self.new_system_column(super::system_column::TABLEOID);
+            let value = self.call(
+                "oid",
+                vec![Expr::Constant(oid.into(), nodedb_types::DataType::Int8)],
+                sqlparser::tokenizer::Span::empty(),
+            )?;
+            self.merged_values.insert(column.id, value);
+            relation.system.push(column);
+        }
         Ok((rel, relation))
     }
 
@@ -229,9 +241,12 @@ impl Binder<'_> {
             let own = self.context.catalog.virtual_table(schema, name);
             let found = match own {
                 Some(table) => Some(table),
-                None => {
-                    catalog_tables::table(schema, name, &self.context.catalog, self.context.session)
-                }
+                None => catalog_tables::table(
+                    schema,
+                    name,
+                    &self.context.catalog,
+                    self.context.session,
+                )?,
             };
             if let Some(table) = found {
                 let name = format!("{schema}.{name}");

@@ -208,6 +208,7 @@ impl Binder<'_> {
                     name: c.name.clone(),
                     data_type: *data_type,
                     shown_as: self.catalog_types.get(id).copied(),
+                    source: Default::default(),
                 };
                 (*id, column)
             })
@@ -334,6 +335,7 @@ impl Binder<'_> {
                     name: format!("column{}", i + 1),
                     data_type: *data_type,
                     shown_as: self.catalog_types.get(id).copied(),
+                    source: Default::default(),
                 };
                 (*id, column)
             })

@@ -202,10 +202,11 @@ impl Binder<'_> {
         };
         if let Expr::Constant(Value::Int8(oid), _) = &sequence
             && tables::sequence_of_oid(*oid).is_none()
-            && let names = tables::relation_names(&self.context.catalog)
-            && let Some((_, other)) = names.iter().find(|(known, _)| known == oid)
+            && let Some(other) =
+                tables::AccessLookup::new(&self.context.catalog, self.context.session)
+                    .relation(&Value::Int8(*oid))?
         {
-            let message = format!("\"{other}\" is not a sequence");
+            let message = format!("\"{}\" is not a sequence", other.name);
             return Err(Failure::new(SqlState::WrongObjectType, message));
         }
         let mut bound = vec![sequence];

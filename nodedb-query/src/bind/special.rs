@@ -218,6 +218,9 @@ fn shape(modifiers: &[String], geography: bool) -> Result<DataType> {
 
 impl Binder<'_> {
     pub(super) fn cast(&mut self, e: &ast::Expr, to: &ast::DataType) -> Result<Expr> {
+        if let Some(CatalogType::AllRegistered(registry)) = catalog_type(to) {
+            return self.registered_array(e, registry);
+        }
         if let Some(name) = registered(to) {
             return self.registered_cast(e, &name);
         }

@@ -1,4 +1,4 @@
-//! The system columns `ctid` and `tableoid`.
+//! The system columns `ctid` and `tableoid`, and the table that a result column comes from.
 //!
 //! `ctid` is made from the row's surrogate, so it stays the same when the row is updated.
 
@@ -8,10 +8,12 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use super::Binder;
 use super::name::{NamedColumn, NamedRelation};
 use crate::catalog::CatalogType;
+use crate::catalog::ColumnSource;
 use crate::catalog_tables::table_oid;
+use crate::expr::ColumnId;
 use crate::expr::Expr;
 use crate::function::registry::TID_OF_ROW;
-use crate::rel::Scan;
+use crate::rel::{Rel, Scan};
 
 pub(super) const CTID: &str = "ctid";
 pub(super) const TABLEOID: &str = "tableoid";
@@ -54,18 +56,19 @@ impl Binder<'_> {
             data_type: DataType::Int8,
             outer,
         };
+        let position = Expr::Call {
+            function: &TID_OF_ROW,
+            arguments: vec![id],
+            returns: TID,
+        };
         if name == CTID {
-            return Ok(Expr::Call {
-                function: &TID_OF_ROW,
-                arguments: vec![id],
-                returns: TID,
-            });
+            return Ok(position);
         }
         // An outer join makes it NULL.
         let oid = Expr::Constant(Value::Int8(table_oid(&scan.collection)), DataType::Int8);
         let oid = Expr::Case {
             branches: vec![(
-                Expr::IsNull(Box::new(id)),
+                Expr::IsNull(Box::new(position)),
                 Expr::Constant(Value::Null, DataType::Int8),
             )],
             otherwise: Box::new(oid),
@@ -84,6 +87,29 @@ impl Binder<'_> {
             name: name.to_owned(),
             id,
             data_type: if name == CTID { TID } else { DataType::Int8 },
+        }
+    }
+}
+
+impl Rel {
+    /// The column of a table that one of its columns is, unchanged.
+    pub(super) fn source_of(&self, id: ColumnId) -> Option<ColumnSource> {
+        match self {
+            Rel::Scan(scan) => Some(ColumnSource {
+                number: scan.position(id)? as u16 + 1,
+                table: table_oid(&scan.collection) as u32,
+            }),
+            Rel::Project { input, expressions } => input.source_of(
+                expressions
+                    .iter()
+                    .find(|(own, _)| *own == id)?
+                    .1
+                    .as_column()?,
+            ),
+            _ => self
+                .inputs()
+                .into_iter()
+                .find_map(|input| input.source_of(id)),
         }
     }
 }

@@ -1,24 +1,20 @@
 //! Resolves the name of a type: a built-in one, or else a type of the catalog along the search path.
 
-use std::collections::HashSet;
-
 use nodedb_sql::name::ident;
 use nodedb_types::datatype::{RowType, oid};
-use nodedb_types::value::{Array, Element};
-use nodedb_types::{DataType, Failure, RelationName, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{self, Spanned};
 
 use super::name::schema_and_name;
 use super::record::call;
 use super::{BindContext, Binder, type_of};
 use crate::catalog::Catalog;
-use crate::catalog_tables::{named_types, qualified, quoted};
+
+use crate::expr::Expr;
 use crate::expr::types::common_type;
-use crate::expr::{CompareOp, Expr};
-use crate::function::array::TEXTS;
 use crate::function::resolve::undefined;
-use crate::function::user_type::{ENUM_FIRST, ENUM_LAST, ENUM_RANGE, TYPE_NAME};
-use crate::user_type::{Declared, declared, is_built_in};
+use crate::function::user_type::{ENUM_FIRST, ENUM_LAST, ENUM_RANGE};
+use crate::user_type::{Declared, declared};
 
 /// The type that a declaration names. Fails with 42704 for an unknown name, and with 0A000 for a domain and for a type
 /// of PostgreSQL that is not supported.
@@ -103,79 +99,6 @@ impl Binder<'_> {
             ));
         }
         Ok(Some(DataType::Record(row).into()))
-    }
-
-    /// Every type of the catalog by its OID, and whether its name alone means it.
-    fn visible_types(&self) -> Vec<(i64, RelationName, bool)> {
-        let all = named_types(&self.context.catalog);
-        let known: HashSet<&RelationName> = all.iter().map(|(_, name)| name).collect();
-        let entry = |(oid, name): &(i64, RelationName)| {
-            let meant = self.path.find(None, name, |name| known.contains(name));
-            (*oid, name.clone(), meant == *name && !is_built_in(name))
-        };
-        all.iter().map(entry).collect()
-    }
-
-    /// Every spelling by which those types and their arrays are found. `is_shown`: only the one that is printed.
-    pub(super) fn catalog_type_names(&self, is_shown: bool) -> Vec<(i64, String)> {
-        let mut all = Vec::new();
-        for (oid, name, is_visible) in self.visible_types() {
-            let long = (!is_shown || !is_visible).then(|| qualified(&name));
-            for name in is_visible.then(|| quoted(&name)).into_iter().chain(long) {
-                all.extend([(oid, name.clone()), (oid + 1, name + "[]")]);
-            }
-        }
-        all
-    }
-
-    /// The OIDs of the types that need their schema.
-    fn hidden_types(&self) -> Vec<i64> {
-        let hidden = self
-            .visible_types()
-            .into_iter()
-            .filter(|(.., is_visible)| !is_visible);
-        hidden.flat_map(|(oid, ..)| [oid, oid + 1]).collect()
-    }
-
-    /// `format_type(oid, modifier)`.
-    pub(super) fn format_type(&mut self, oid: Expr, modifier: Expr) -> Result<Expr> {
-        let oid = match type_of(&oid) {
-            None => self.coerce(oid, DataType::Int8)?,
-            Some(_) => oid,
-        };
-        let arguments = vec![self.copy(&oid)?, modifier];
-        let built_in = self.call(
-            "format_type",
-            arguments,
-            sqlparser::tokenizer::Span::empty(),
-        )?;
-        let mut known = self.catalog_type_names(true);
-        known.sort();
-        let values = |(oid, name)| (Value::Int8(oid), Value::Text(name));
-        let (oids, names): (Vec<Value>, Vec<Value>) = known.into_iter().map(values).unzip();
-        let oids = Value::Array(Array::new(Element::Int8, &oids)?);
-        let names = Value::Array(Array::new(Element::Text(None), &names)?);
-        let arguments = vec![
-            self.coerce(oid, DataType::Int8)?,
-            Expr::Constant(oids, DataType::Array(Element::Int8)),
-            Expr::Constant(names, TEXTS),
-        ];
-        let text = DataType::Text(None);
-        Ok(Expr::Coalesce(
-            vec![call(&TYPE_NAME, arguments, text), built_in],
-            text,
-        ))
-    }
-
-    /// `pg_type_is_visible(oid)`.
-    pub(super) fn is_type_visible(&mut self, oid: Expr) -> Result<Expr> {
-        let oid = Box::new(self.coerce(oid, DataType::Int8)?);
-        let constant = |oid| Expr::Constant(Value::Int8(oid), DataType::Int8);
-        let hidden: Vec<Expr> = self.hidden_types().into_iter().map(constant).collect();
-        Ok(match hidden.is_empty() {
-            true => Expr::Compare(CompareOp::GtEq, oid, Box::new(constant(0))),
-            false => Expr::InList(oid, hidden).negate(),
-        })
     }
 
     /// `enum_first`, `enum_last` and `enum_range`, whose labels come from the type of their arguments.

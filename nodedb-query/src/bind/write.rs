@@ -503,6 +503,7 @@ impl Binder<'_> {
                     name: String::new(),
                     data_type: *data_type,
                     shown_as: None,
+                    source: Default::default(),
                 };
                 (*id, column)
             })
@@ -603,6 +604,7 @@ impl Binder<'_> {
                     name: c.name.clone(),
                     data_type: c.data_type,
                     shown_as: None,
+                    source: Default::default(),
                 },
             ));
             expressions.push((id, e));

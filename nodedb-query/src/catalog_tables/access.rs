@@ -5,42 +5,38 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use nodedb_types::DatabaseId;
+use nodedb_types::access::Condition;
 use nodedb_types::access::{
     Access, Grant, ObjectKind, Part, Policy, PolicyCommand, Privilege, Privileges, merge,
 };
 use nodedb_types::acl::AclItem;
 use nodedb_types::role::{DefaultGrant, Role};
 use nodedb_types::{Collection, NamespaceId, RelationName, RoleId, Value};
-use sqlparser::ast;
 
-use super::lookup::{collection_oid, namespace_id_oid, policy_oid};
-use super::{NULL, Row, Snapshot, Table, oid, table_of, text};
-
-const PG: &str = "pg_catalog";
+use super::lookup::{namespace_id_oid, policy_oid};
+use super::table_oid;
+use super::{NULL, Snapshot, Table, Values, oid, table_of, text};
+use crate::bind::CallSite;
 
 pub(super) static TABLES: &[Table] = &[
     table_of(
-        PG,
         "pg_auth_members",
-        "roleid oid, member oid, grantor oid, admin_option bool",
+        "roleid, member, grantor, admin_option",
         memberships,
     ),
     table_of(
-        PG,
         "pg_default_acl",
-        "oid oid, defaclrole oid, defaclnamespace oid, defaclobjtype char, defaclacl text[]",
+        "oid, defaclrole, defaclnamespace, defaclobjtype, defaclacl",
         defaults,
     ),
     table_of(
-        PG,
         "pg_policy",
-        "oid oid, polname name, polrelid oid, polcmd char, polpermissive bool, polroles int8[], polqual text, polwithcheck text",
+        "oid, polname, polrelid, polcmd, polpermissive, polroles, polqual, polwithcheck",
         policies,
     ),
     table_of(
-        PG,
         "pg_policies",
-        "schemaname name, tablename name, policyname name, permissive text, roles text[], cmd text, qual text, with_check text",
+        "schemaname, tablename, policyname, permissive, roles, cmd, qual, with_check",
         policy_view,
     ),
 ];
@@ -126,7 +122,7 @@ impl Snapshot {
     }
 }
 
-fn memberships(snapshot: &Snapshot) -> Vec<Row> {
+fn memberships(snapshot: &Snapshot) -> Vec<Values> {
     let of_role = |role: Arc<Role>| {
         let row = |membership: &nodedb_types::role::Membership| {
             vec![
@@ -136,7 +132,7 @@ fn memberships(snapshot: &Snapshot) -> Vec<Row> {
                 Value::Bool(membership.is_admin),
             ]
         };
-        role.member_of.iter().map(row).collect::<Vec<Row>>()
+        role.member_of.iter().map(row).collect::<Vec<Values>>()
     };
     let roles = snapshot.catalog.roles().into_iter();
     roles.flat_map(of_role).collect()
@@ -168,7 +164,7 @@ fn defaults_of(
     grants
 }
 
-fn defaults(snapshot: &Snapshot) -> Vec<Row> {
+fn defaults(snapshot: &Snapshot) -> Vec<Values> {
     let names = Roles::of(snapshot);
     let database = snapshot.catalog.database().id;
     let kinds = [
@@ -177,7 +173,7 @@ fn defaults(snapshot: &Snapshot) -> Vec<Row> {
         (ObjectKind::Schema, "n"),
         (ObjectKind::Routine, "f"),
     ];
-    let mut rows: Vec<Row> = Vec::new();
+    let mut rows: Vec<Values> = Vec::new();
     for role in snapshot.catalog.roles() {
         for (kind, letter) in kinds {
             let own = role
@@ -201,33 +197,17 @@ fn defaults(snapshot: &Snapshot) -> Vec<Row> {
     rows
 }
 
-/// A condition with the parentheses that PostgreSQL puts around operators.
-fn condition(kept: Option<&String>) -> Value {
-    let Some(kept) = kept else {
-        return NULL;
-    };
-    let is_plain = |e: &ast::Expr| {
-        matches!(
-            e,
-            ast::Expr::Identifier(_)
-                | ast::Expr::CompoundIdentifier(_)
-                | ast::Expr::Value(_)
-                | ast::Expr::Function(_)
-                | ast::Expr::Nested(_)
-                | ast::Expr::Case { .. }
-                | ast::Expr::Cast { .. }
-        )
-    };
-    match nodedb_sql::parse::expression(kept) {
-        Ok(e) if !is_plain(&e) => text(format!("({kept})")),
-        _ => text(kept),
-    }
+fn condition(snapshot: &Snapshot, table: &Arc<Collection>, kept: Option<&Condition>) -> Value {
+    kept.map(|kept| {
+        super::stored::parenthesized(&snapshot.definition(CallSite::Policy(table, kept)))
+    })
+    .into()
 }
 
 fn each_policy(
     snapshot: &Snapshot,
-    mut row: impl FnMut(&Collection, usize, &Policy) -> Row,
-) -> Vec<Row> {
+    mut row: impl FnMut(&Arc<Collection>, usize, &Policy) -> Values,
+) -> Vec<Values> {
     let mut rows = Vec::new();
     for collection in snapshot.catalog.collections() {
         for (at, policy) in collection.policies.all.iter().enumerate() {
@@ -237,13 +217,13 @@ fn each_policy(
     rows
 }
 
-fn policies(snapshot: &Snapshot) -> Vec<Row> {
+fn policies(snapshot: &Snapshot) -> Vec<Values> {
     each_policy(snapshot, |collection, at, policy| {
         let roles = policy.roles.iter().map(|role| i64::from(role.0));
         vec![
             oid(policy_oid(collection, at)),
             text(&policy.name),
-            oid(collection_oid(collection.id)),
+            oid(table_oid(&collection)),
             text(match policy.command {
                 PolicyCommand::All => "*",
                 PolicyCommand::Select => "r",
@@ -253,13 +233,13 @@ fn policies(snapshot: &Snapshot) -> Vec<Row> {
             }),
             Value::Bool(policy.is_permissive),
             roles.collect::<Vec<i64>>().into(),
-            condition(policy.using.as_ref().map(|c| &c.text)),
-            condition(policy.check.as_ref().map(|c| &c.text)),
+            condition(snapshot, collection, policy.using.as_ref()),
+            condition(snapshot, collection, policy.check.as_ref()),
         ]
     })
 }
 
-fn policy_view(snapshot: &Snapshot) -> Vec<Row> {
+fn policy_view(snapshot: &Snapshot) -> Vec<Values> {
     let names = Roles::of(snapshot);
     each_policy(snapshot, |collection, _, policy| {
         let role = |role: &RoleId| match *role {
@@ -278,8 +258,8 @@ fn policy_view(snapshot: &Snapshot) -> Vec<Row> {
             }),
             roles.into(),
             text(policy.command.word()),
-            condition(policy.using.as_ref().map(|c| &c.text)),
-            condition(policy.check.as_ref().map(|c| &c.text)),
+            condition(snapshot, collection, policy.using.as_ref()),
+            condition(snapshot, collection, policy.check.as_ref()),
         ]
     })
 }

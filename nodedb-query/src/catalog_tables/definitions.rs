@@ -11,32 +11,25 @@ use std::sync::Arc;
 use nodedb_sql::print;
 
 use super::lookup::collection_oid;
-use super::{NULL, Row, Snapshot, Table, oid, table_of, text};
-use crate::bind::{BindContext, is_policy_shadowed, is_view_shadowed};
+use super::{NULL, Snapshot, Table, Values, oid, table_of, text};
+use crate::bind::{is_policy_shadowed, is_view_shadowed};
 use crate::property_graph::PropertyGraph;
 
 pub(super) static TABLES: &[Table] = &[
     table_of(
-        "pg_catalog",
         "ndb_view_dependencies",
-        "relid oid, refrelid oid",
+        "relid, refrelid",
         view_dependencies,
     ),
+    table_of("ndb_shadowed_definitions", "kind, name, relid", shadowed),
     table_of(
-        "pg_catalog",
-        "ndb_shadowed_definitions",
-        "kind text, name name, relid oid",
-        shadowed,
-    ),
-    table_of(
-        "pg_catalog",
         "ndb_property_graphs",
-        "oid oid, schema_name name, name name, owner name, definition text",
+        "oid, schema_name, name, owner, definition",
         property_graphs,
     ),
 ];
 
-fn property_graphs(snapshot: &Snapshot) -> Vec<Row> {
+fn property_graphs(snapshot: &Snapshot) -> Vec<Values> {
     let roles = snapshot.catalog.roles();
     let row = |graph: Arc<PropertyGraph>| {
         let owner = roles.iter().find(|role| role.id == graph.view.access.owner);
@@ -54,27 +47,26 @@ fn property_graphs(snapshot: &Snapshot) -> Vec<Row> {
     graphs.into_iter().map(row).collect()
 }
 
-fn view_dependencies(snapshot: &Snapshot) -> Vec<Row> {
-    let mut views = snapshot.catalog.view_definitions();
-    let graphs = snapshot.catalog.property_graphs();
-    views.extend(graphs.iter().map(|graph| graph.view.clone()));
-    let ids: BTreeMap<_, _> = views.iter().map(|view| (&view.name, view.id)).collect();
+fn view_dependencies(snapshot: &Snapshot) -> Vec<Values> {
+    let mut views = super::pg_class::all_views(snapshot);
+    views.extend(
+        snapshot
+            .catalog
+            .property_graphs()
+            .iter()
+            .map(|graph| (collection_oid(graph.view.id), graph.view.clone())),
+    );
+    let oids: BTreeMap<_, _> = views.iter().map(|(oid, view)| (&view.name, *oid)).collect();
     let mut rows = Vec::new();
-    for view in &views {
-        let reads = view.reads.iter().filter_map(|(name, _)| ids.get(name));
-        rows.extend(
-            reads.map(|read| vec![oid(collection_oid(view.id)), oid(collection_oid(*read))]),
-        );
+    for (own, view) in &views {
+        let reads = view.reads.iter().filter_map(|(name, _)| oids.get(name));
+        rows.extend(reads.map(|read| vec![oid(*own), oid(*read)]));
     }
     rows
 }
 
-fn shadowed(snapshot: &Snapshot) -> Vec<Row> {
-    let context = BindContext {
-        catalog: snapshot.catalog.clone(),
-        session: &snapshot.session,
-        text: "",
-    };
+fn shadowed(snapshot: &Snapshot) -> Vec<Values> {
+    let context = snapshot.context();
     let row = |kind: &str, name: &str, id| vec![text(kind), text(name), oid(collection_oid(id))];
     let mut rows = Vec::new();
     for view in snapshot.catalog.views() {
@@ -86,7 +78,7 @@ fn shadowed(snapshot: &Snapshot) -> Vec<Row> {
         for policy in &table.policies.all {
             let mut conditions = [&policy.using, &policy.check].into_iter().flatten();
             if conditions.any(|condition| is_policy_shadowed(&table, condition, &context)) {
-                rows.push(row("policy", &policy.name, table.id));
+                rows.push(row("policy", &policy.name, table.first_id()));
             }
         }
     }

@@ -4,31 +4,39 @@ use std::sync::Arc;
 
 use nodedb_types::comment::{Comments, Described};
 
+use super::Snapshot;
 use super::lookup::{
     check_oid, collection_oid, constraint_oid, index_oid, key_index_oid, namespace_oid,
     reference_oid, unique_oid,
 };
 use super::sequence::sequence_oid;
-use super::{Row, Snapshot, int, oid, text};
+use super::table_oid;
+use super::{Row, Table, named};
 use crate::catalog::Catalog;
 
 /// A comment with what it is about, as PostgreSQL numbers it.
 pub(crate) struct Description {
     pub object: i64,
-    /// The catalog's table that has the object: its OID and its name.
-    pub class: (i64, &'static str),
+    /// The catalog's table that has the object.
+    pub class: &'static str,
     /// The number of a column; 0 for the object itself.
     pub column: i32,
     pub text: String,
 }
 
-const RELATION: (i64, &str) = (1259, "pg_class");
-const NAMESPACE: (i64, &str) = (2615, "pg_namespace");
-const ROUTINE: (i64, &str) = (1255, "pg_proc");
-const TYPE: (i64, &str) = (1247, "pg_type");
-const TRIGGER: (i64, &str) = (2620, "pg_trigger");
-const EXTENSION: (i64, &str) = (3079, "pg_extension");
-const CONSTRAINT: (i64, &str) = (2606, "pg_constraint");
+pub(super) static TABLES: &[Table] = &[
+    named("pg_description", |snapshot| rows(snapshot, false)),
+    named("pg_shdescription", |snapshot| rows(snapshot, true)),
+];
+
+const DATABASE: &str = "pg_database";
+const RELATION: &str = "pg_class";
+const NAMESPACE: &str = "pg_namespace";
+const ROUTINE: &str = "pg_proc";
+const TYPE: &str = "pg_type";
+const TRIGGER: &str = "pg_trigger";
+const EXTENSION: &str = "pg_extension";
+const CONSTRAINT: &str = "pg_constraint";
 
 /// Every comment.
 pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
@@ -46,7 +54,7 @@ pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
         }
     };
     for collection in catalog.collections() {
-        let own = collection_oid(collection.id);
+        let own = table_oid(&collection);
         add(&collection.comments, &|what| match what {
             Described::Object => Some((own, RELATION, 0)),
             Described::Column(at) => Some((own, RELATION, *at as i32 + 1)),
@@ -105,9 +113,30 @@ pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
             Some((super::routine_oid(&routine), ROUTINE, 0))
         });
     }
+    all.extend(catalog.databases().iter().filter_map(|own| {
+        Some(Description {
+            object: own.id.oid().into(),
+            class: DATABASE,
+            column: 0,
+            text: own.comment.clone()?,
+        })
+    }));
+    if catalog
+        .namespaces()
+        .iter()
+        .all(|own| own.id != nodedb_types::NamespaceId::PUBLIC)
+        && catalog.schema_access(nodedb_types::name::PUBLIC).is_some()
+    {
+        all.push(Description {
+            object: super::lookup::PUBLIC_OID,
+            class: NAMESPACE,
+            column: 0,
+            text: "standard public schema".to_owned(),
+        });
+    }
     all.extend(catalog.extensions().iter().filter_map(|extension| {
         Some(Description {
-            object: collection_oid(extension.package.id),
+            object: super::extension::extension_oid(extension.package),
             class: EXTENSION,
             column: 0,
             text: extension.comment.clone()?,
@@ -117,20 +146,18 @@ pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
 }
 
 /// The object, the catalog's table and the column that a comment is about.
-type Place = (i64, (i64, &'static str), i32);
+type Place = (i64, &'static str, i32);
 
-/// The rows of `pg_description`.
-pub(super) fn rows(snapshot: &Snapshot) -> Vec<Row> {
+/// `is_shared`: of the objects that all databases have.
+fn rows(snapshot: &Snapshot, is_shared: bool) -> Vec<Row> {
     let row = |one: Description| {
-        vec![
-            oid(one.object),
-            oid(one.class.0),
-            int(one.column),
-            text(one.text),
-        ]
+        let mut row = row! { objoid: one.object, classoid: super::Layout::class(one.class), description: one.text };
+        row.extend((!is_shared).then(|| ("objsubid", one.column.into())));
+        row
     };
     descriptions(&snapshot.catalog)
         .into_iter()
+        .filter(|one| (one.class == DATABASE) == is_shared)
         .map(row)
         .collect()
 }

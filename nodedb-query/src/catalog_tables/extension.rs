@@ -2,38 +2,35 @@
 
 use super::access::owner_oid;
 use super::lookup::{collection_oid, namespace_names};
-use super::{NO, NULL, PG_CATALOG, Row, Snapshot, Table, YES, oid, table_of, text};
+use super::{NO, NULL, PG_CATALOG, Snapshot, Table, Values, YES, oid, table_of, text};
 use crate::extension::{Extension, PACKAGES, PLPGSQL, Package};
 
 pub(super) static TABLES: &[Table] = &[
     table_of(
-        PG_CATALOG,
         "pg_extension",
-        "oid oid, extname name, extowner oid, extnamespace oid, extrelocatable bool, extversion text, extconfig int8[], extcondition text[]",
+        "oid, extname, extowner, extnamespace, extrelocatable, extversion, extconfig, extcondition",
         installed,
     ),
     table_of(
-        PG_CATALOG,
         "pg_available_extensions",
-        "name name, default_version text, installed_version text, comment text",
+        "name, default_version, installed_version, comment",
         available,
     ),
     table_of(
-        PG_CATALOG,
         "pg_available_extension_versions",
-        "name name, version text, installed bool, superuser bool, trusted bool, relocatable bool, schema name, requires text[], comment text",
+        "name, version, installed, superuser, trusted, relocatable, schema, requires, comment",
         versions,
     ),
 ];
 
-fn installed(snapshot: &Snapshot) -> Vec<Row> {
+fn installed(snapshot: &Snapshot) -> Vec<Values> {
     let schemas = namespace_names(&snapshot.catalog);
     let row = |extension: &Extension| {
         let schema = schemas
             .iter()
             .find(|(_, name)| name == extension.name.schema());
         vec![
-            oid(collection_oid(extension.package.id)),
+            oid(extension_oid(extension.package)),
             text(extension.package.name),
             owner_oid(&extension.access),
             schema.map_or(NULL, |(id, _)| oid(*id)),
@@ -52,7 +49,7 @@ fn is_installed(snapshot: &Snapshot, package: &Package) -> bool {
     all.iter().any(|extension| extension.package == package)
 }
 
-fn available(snapshot: &Snapshot) -> Vec<Row> {
+fn available(snapshot: &Snapshot) -> Vec<Values> {
     let row = |package: &Package| {
         let installed = is_installed(snapshot, package).then_some(package.version);
         vec![
@@ -65,7 +62,7 @@ fn available(snapshot: &Snapshot) -> Vec<Row> {
     PACKAGES.into_iter().map(row).collect()
 }
 
-fn versions(snapshot: &Snapshot) -> Vec<Row> {
+fn versions(snapshot: &Snapshot) -> Vec<Values> {
     let row = |package: &Package| {
         vec![
             text(package.name),
@@ -80,4 +77,13 @@ fn versions(snapshot: &Snapshot) -> Vec<Row> {
         ]
     };
     PACKAGES.into_iter().map(row).collect()
+}
+
+/// `pg_dump` leaves out an extension with a low OID, as one that every database has.
+pub(super) fn extension_oid(package: &Package) -> i64 {
+    if *package == PLPGSQL {
+        13_564
+    } else {
+        collection_oid(package.id)
+    }
 }

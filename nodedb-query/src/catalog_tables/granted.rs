@@ -2,41 +2,59 @@
 //!
 //! Each table shows the rows that concern the session's role: grants by it, to it, or to PUBLIC.
 
+use nodedb_types::access::Privileges;
 use nodedb_types::access::{Access, Authority, Grant, ObjectKind, Part, Privilege};
 use nodedb_types::{RoleId, Value};
 
 use super::access::Roles;
 use super::privilege::{Relation, relations};
-use super::{Row, Snapshot, Table, table_of, text};
+use super::{Row, named, yes_or_no};
+use super::{Snapshot, Table, Values, table_of, text};
 
-const INFO: &str = "information_schema";
-const TABLE_GRANTS: &str = "grantor text, grantee text, table_catalog text, table_schema text, table_name text, privilege_type text, is_grantable text, with_hierarchy text";
+const TABLE_GRANTS: &str = "grantor, grantee, table_catalog, table_schema, table_name, privilege_type, is_grantable, with_hierarchy";
+
+const COLUMN_GRANTS: &str = "grantor, grantee, table_catalog, table_schema, table_name, column_name, privilege_type, is_grantable";
 
 pub(super) static TABLES: &[Table] = &[
-    table_of(INFO, "table_privileges", TABLE_GRANTS, |snapshot| {
+    table_of("table_privileges", TABLE_GRANTS, |snapshot| {
         on_tables(snapshot, false)
     }),
-    table_of(INFO, "role_table_grants", TABLE_GRANTS, |snapshot| {
+    table_of("role_table_grants", TABLE_GRANTS, |snapshot| {
         on_tables(snapshot, true)
     }),
+    table_of("column_privileges", COLUMN_GRANTS, |snapshot| {
+        on_columns(snapshot, false)
+    }),
+    table_of("role_column_grants", COLUMN_GRANTS, |snapshot| {
+        on_columns(snapshot, true)
+    }),
+    named("routine_privileges", |snapshot| {
+        on_routines(snapshot, false)
+    }),
+    named("role_routine_grants", |snapshot| {
+        on_routines(snapshot, true)
+    }),
+    named("usage_privileges", |snapshot| on_sequences(snapshot, false)),
+    named("role_usage_grants", |snapshot| on_sequences(snapshot, true)),
+    named("udt_privileges", |snapshot| on_types(snapshot, false)),
+    named("role_udt_grants", |snapshot| on_types(snapshot, true)),
     table_of(
-        INFO,
-        "column_privileges",
-        "grantor text, grantee text, table_catalog text, table_schema text, table_name text, column_name text, privilege_type text, is_grantable text",
-        on_columns,
+        "administrable_role_authorizations",
+        "grantee, role_name, is_grantable",
+        |snapshot| {
+            applicable_roles(snapshot)
+                .into_iter()
+                .filter(|row| row.last() == Some(&yes_or_no(true)))
+                .collect()
+        },
     ),
-    table_of(INFO, "enabled_roles", "role_name text", enabled_roles),
+    table_of("enabled_roles", "role_name", enabled_roles),
     table_of(
-        INFO,
         "applicable_roles",
-        "grantee text, role_name text, is_grantable text",
+        "grantee, role_name, is_grantable",
         applicable_roles,
     ),
 ];
-
-pub(super) fn yes_or_no(is_so: bool) -> Value {
-    text(if is_so { "YES" } else { "NO" })
-}
 
 fn has_role(who: &Authority, role: RoleId) -> bool {
     who.is_superuser || who.has_role(role)
@@ -69,7 +87,7 @@ struct Shown<'s> {
 
 impl Shown<'_> {
     /// From the grantor to the table's name.
-    fn head(&self, grant: &Grant) -> Row {
+    fn head(&self, grant: &Grant) -> Values {
         vec![
             text(self.roles.name(grant.by)),
             text(match grant.to {
@@ -93,12 +111,59 @@ impl Shown<'_> {
 }
 
 /// `is_own`: without what only everybody was granted.
-fn on_tables(snapshot: &Snapshot, is_own: bool) -> Vec<Row> {
+fn is_shown(who: &Authority, grant: &Grant, is_own: bool) -> bool {
+    has_role(who, grant.by) || (!is_own || grant.to != RoleId::PUBLIC) && has_role(who, grant.to)
+}
+
+/// A row for each grant of one privilege on an object that these columns name.
+fn of_privilege(
+    snapshot: &Snapshot,
+    (grants, wanted): (&[Grant], Privilege),
+    is_own: bool,
+    object: &Row,
+) -> Vec<Row> {
     let (roles, who) = (Roles::of(snapshot), snapshot.catalog.who());
-    let is_shown = |grant: &Grant| {
-        let is_to_own = (!is_own || grant.to != RoleId::PUBLIC) && has_role(&who, grant.to);
-        has_role(&who, grant.by) || is_to_own
-    };
+    let shown = each(grants)
+        .filter(|(grant, privilege, _)| *privilege == wanted && is_shown(&who, grant, is_own));
+    shown.map(|(grant, _, is_passable)| {
+let grantee = if grant.to == RoleId::PUBLIC { "PUBLIC".to_owned() } else { roles.name(grant.to) };
+let own = row! { grantor: roles.name(grant.by), grantee: grantee, privilege_type: wanted.word(), is_grantable: yes_or_no(is_passable || grant.to == grant.by) };
+[own, object.clone()].concat() }).collect()
+}
+
+fn on_routines(snapshot: &Snapshot, is_own: bool) -> Vec<Row> {
+    let database = snapshot.database();
+    snapshot.catalog.routines().iter().flat_map(|own| {
+let object = row! {
+    specific_catalog: database, specific_schema: own.name.schema(), specific_name: super::routine::specific_name(own),
+    routine_catalog: database, routine_schema: own.name.schema(), routine_name: &*own.name,
+};
+of_privilege(snapshot, (&own.access.whole(ObjectKind::Routine), Privilege::Execute), is_own, &object) }).collect()
+}
+
+fn on_sequences(snapshot: &Snapshot, is_own: bool) -> Vec<Row> {
+    snapshot.catalog.sequences().into_iter().map(|state| state.definition).flat_map(|own| {
+let object = row! { object_catalog: snapshot.database(), object_schema: own.name.schema(), object_name: &*own.name, object_type: "SEQUENCE" };
+of_privilege(snapshot, (&own.access.whole(ObjectKind::Sequence), Privilege::Usage), is_own, &object) }).collect()
+}
+
+/// Every role may use every type.
+fn on_types(snapshot: &Snapshot, is_own: bool) -> Vec<Row> {
+    let composites = snapshot
+        .catalog
+        .user_types()
+        .into_iter()
+        .filter(|own| matches!(own.body, crate::user_type::Body::Composite(_)));
+    composites.flat_map(|own| {
+let (by, what) = (own.access.owner, Privileges::of(Privilege::Usage));
+let grants = [by, RoleId::PUBLIC].map(|to| Grant { part: Part::Whole, to, by, what, passable: Privileges::NONE });
+let object = row! { udt_catalog: snapshot.database(), udt_schema: own.name.schema(), udt_name: &*own.name, privilege_type: "TYPE USAGE" };
+of_privilege(snapshot, (&grants, Privilege::Usage), is_own, &object) }).collect()
+}
+
+fn on_tables(snapshot: &Snapshot, is_own: bool) -> Vec<Values> {
+    let (roles, who) = (Roles::of(snapshot), snapshot.catalog.who());
+    let is_shown = |grant: &Grant| is_shown(&who, grant, is_own);
     let mut rows = Vec::new();
     for relation in &with_rows(snapshot) {
         let shown = Shown {
@@ -125,9 +190,9 @@ fn for_column(access: &Access, whole: &[Grant], at: usize) -> Vec<Grant> {
     whole.iter().copied().chain(own).collect()
 }
 
-fn on_columns(snapshot: &Snapshot) -> Vec<Row> {
+fn on_columns(snapshot: &Snapshot, is_own: bool) -> Vec<Values> {
     let (roles, who) = (Roles::of(snapshot), snapshot.catalog.who());
-    let is_shown = |grant: &&Grant| has_role(&who, grant.by) || has_role(&who, grant.to);
+    let is_shown = |grant: &&Grant| is_shown(&who, grant, is_own);
     let mut rows = Vec::new();
     for relation in &with_rows(snapshot) {
         let shown = Shown {
@@ -156,14 +221,14 @@ fn on_columns(snapshot: &Snapshot) -> Vec<Row> {
     rows
 }
 
-fn enabled_roles(snapshot: &Snapshot) -> Vec<Row> {
+fn enabled_roles(snapshot: &Snapshot) -> Vec<Values> {
     let who = snapshot.catalog.who();
     let roles = snapshot.catalog.roles().into_iter();
     let own = roles.filter(|role| has_role(&who, role.id));
     own.map(|role| vec![text(&*role.name)]).collect()
 }
 
-fn applicable_roles(snapshot: &Snapshot) -> Vec<Row> {
+fn applicable_roles(snapshot: &Snapshot) -> Vec<Values> {
     let (names, who) = (Roles::of(snapshot), snapshot.catalog.who());
     let mut rows = Vec::new();
     for role in snapshot.catalog.roles() {

@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use nodedb_types::datatype::TYPES;
+use nodedb_types::datatype::{CatalogType, TYPES};
 use nodedb_types::geo::{Kind, Subtype};
+use nodedb_types::limits::COLUMNS_MAX;
 use nodedb_types::name::PUBLIC;
-use nodedb_types::schema::{Namespace, Reference, ReferenceAction, ReferenceTiming, View};
+use nodedb_types::schema::Namespace;
 use nodedb_types::value::Element;
 use nodedb_types::{
-    Collection, CollectionId, DataType, Failure, Index, NamespaceId, RelationName, Result,
-    SqlState, Value,
+    Collection, CollectionId, DataType, Failure, Index, NamespaceId, RelationName, Result, SqlState,
 };
-use sqlparser::ast;
 
+use super::layout::Layout;
+use super::quoted;
 use super::sequence::sequence_oid;
 use crate::catalog::Catalog;
-use crate::function::quoted;
 
 pub(crate) const PG_CATALOG: &str = "pg_catalog";
 pub(crate) const INFORMATION_SCHEMA: &str = "information_schema";
@@ -27,7 +27,9 @@ const INDEX_OIDS: i64 = 2 << 24;
 const KEY_OIDS: i64 = 3 << 24;
 const CONSTRAINT_OIDS: i64 = 4 << 24;
 const CHECK_OIDS: i64 = 5 << 24;
-const UNIQUE_OIDS: i64 = 1 << 30;
+const UNIQUE_OIDS: i64 = 5 << 28;
+const DEFAULT_OIDS: i64 = 6 << 28;
+const RULE_OIDS: i64 = 13 << 28;
 const REFERENCE_OIDS: i64 = 1 << 31;
 const POLICY_OIDS: i64 = 3 << 30;
 /// Check constraints, foreign keys and policies of a collection that have OIDs of their own.
@@ -45,15 +47,17 @@ pub fn collection_oid(id: CollectionId) -> i64 {
 
 /// It stays the same when the table is rewritten.
 pub fn table_oid(table: &Collection) -> i64 {
-    collection_oid(table.id)
+    collection_oid(table.first_id())
 }
 
-/// The OID of the row type of a table, a view or a composite type, by that of the relation.
-pub(super) fn row_type_oid(relation: i64) -> Option<i64> {
-    let id = u32::try_from(relation - COLLECTION_OIDS)
-        .ok()
-        .filter(|_| relation < INDEX_OIDS)?;
-    Some(nodedb_types::value::oid::of_type(CollectionId(id)).into())
+/// Of the default of a column.
+pub(super) fn default_oid(table: &Collection, column: usize) -> i64 {
+    DEFAULT_OIDS + (i64::from(table.first_id().0) * COLUMNS_MAX as i64 + column as i64) % (1 << 28)
+}
+
+/// Of the rule that PostgreSQL would have behind a view.
+pub(super) fn rule_oid(view: i64) -> i64 {
+    RULE_OIDS + view
 }
 
 pub(crate) fn index_oid(index: &Index) -> i64 {
@@ -62,7 +66,7 @@ pub(crate) fn index_oid(index: &Index) -> i64 {
 
 /// The index that PostgreSQL would have behind a primary key.
 pub(crate) fn key_index_oid(collection: &Collection) -> i64 {
-    KEY_OIDS + i64::from(collection.id.0)
+    KEY_OIDS + i64::from(collection.first_id().0)
 }
 
 pub(super) fn domain_check_oid(domain: CollectionId, at: usize) -> i64 {
@@ -70,12 +74,12 @@ pub(super) fn domain_check_oid(domain: CollectionId, at: usize) -> i64 {
 }
 
 pub(crate) fn constraint_oid(collection: &Collection) -> i64 {
-    CONSTRAINT_OIDS + i64::from(collection.id.0)
+    CONSTRAINT_OIDS + i64::from(collection.first_id().0)
 }
 
 /// Of a collection's check constraint, by its position.
 pub(crate) fn check_oid(collection: &Collection, at: usize) -> i64 {
-    CHECK_OIDS + i64::from(collection.id.0) * CHECKS_MAX + at as i64
+    CHECK_OIDS + i64::from(collection.first_id().0) * CHECKS_MAX + at as i64
 }
 
 /// Of the constraint that has made a unique index.
@@ -85,12 +89,12 @@ pub(crate) fn unique_oid(index: &Index) -> i64 {
 
 /// Of a collection's foreign key, by its position.
 pub(crate) fn reference_oid(collection: &Collection, at: usize) -> i64 {
-    REFERENCE_OIDS + i64::from(collection.id.0) * CHECKS_MAX + at as i64
+    REFERENCE_OIDS + i64::from(collection.first_id().0) * CHECKS_MAX + at as i64
 }
 
 /// Of a collection's row policy, by its position.
 pub(crate) fn policy_oid(collection: &Collection, at: usize) -> i64 {
-    POLICY_OIDS + i64::from(collection.id.0) * CHECKS_MAX + at as i64
+    POLICY_OIDS + i64::from(collection.first_id().0) * CHECKS_MAX + at as i64
 }
 
 /// Names with a separator between them, in quotes or folded to lower case, as in `public."T"`. `None` for a text
@@ -165,238 +169,41 @@ pub(crate) fn quoted_columns(collection: &Collection, columns: &[usize]) -> Stri
     names.collect::<Vec<_>>().join(", ")
 }
 
-/// Every relation by OID: collections, their indexes, their keys' indexes, sequences, catalog tables.
-pub(crate) fn relation_names(catalog: &Arc<dyn Catalog>) -> Vec<(i64, RelationName)> {
-    let mut names = Vec::new();
-    for collection in catalog.collections() {
-        names.push((collection_oid(collection.id), collection.name.clone()));
-        if collection.has_primary_key() {
-            let key = collection.name.beside(collection.key_name());
-            names.push((key_index_oid(&collection), key));
-        }
-        for index in catalog.indexes(collection.id) {
-            names.push((index_oid(&index), index.name.clone()));
-        }
+/// The OID of the relation of this name.
+pub(crate) fn relation_oid(catalog: &Arc<dyn Catalog>, name: &RelationName) -> Option<i64> {
+    if let Some(table) = catalog.collection(name) {
+        return Some(table_oid(&table));
     }
-    let views = catalog.views().into_iter();
-    names.extend(views.map(|view| (collection_oid(view.id), view.name.clone())));
-    let graphs = catalog.property_graphs().into_iter();
-    names.extend(graphs.map(|graph| (collection_oid(graph.view.id), graph.name().clone())));
-    let sequences = catalog.sequences().into_iter().map(|s| s.definition);
-    names.extend(sequences.map(|s| (sequence_oid(&s), s.name.clone())));
-    let system = SYSTEM_RELATIONS.iter();
-    names.extend(system.map(|(oid, name)| (*oid, RelationName::new(PG_CATALOG, *name))));
-    names
-}
-
-/// OIDs that PostgreSQL gives its own catalogs, where clients ask by them.
-pub(crate) const SYSTEM_RELATIONS: &[(i64, &str)] = &[
-    (1247, "pg_type"),
-    (1249, "pg_attribute"),
-    (1255, "pg_proc"),
-    (1259, "pg_class"),
-    (1262, "pg_database"),
-    (2604, "pg_attrdef"),
-    (2606, "pg_constraint"),
-    (2610, "pg_index"),
-    (2615, "pg_namespace"),
-    (2601, "pg_am"),
-    (2609, "pg_description"),
-    (3079, "pg_extension"),
-];
-
-/// The query of every view.
-pub(crate) fn view_definitions(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Value)> {
-    let views = catalog.view_definitions().into_iter();
-    let definition = |view: &View| Value::Text(format!("{};", view.query));
-    views
-        .map(|view| (collection_oid(view.id), definition(&view)))
-        .collect()
-}
-
-/// `CREATE INDEX` of every index.
-pub fn index_definitions(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Value)> {
-    let mut definitions = Vec::new();
-    for collection in catalog.collections() {
-        if collection.has_primary_key() {
-            // reason: this is catalog text for clients, and the server never parses it.
-            let text = format!(
-                "CREATE UNIQUE INDEX {} ON {} USING btree ({})",
-                quoted(&collection.key_name()),
-                qualified(&collection.name),
-                quoted_columns(&collection, &collection.key)
-            );
-            definitions.push((key_index_oid(&collection), Value::Text(text)));
-        }
-        for index in catalog.indexes(collection.id) {
-            let text = index_definition(&collection, &index);
-            definitions.push((index_oid(&index), Value::Text(text)));
-        }
+    if let Ok(Some(layout)) = Layout::find(name.schema(), name) {
+        return Some(layout.oid);
     }
-    definitions
-}
-
-pub fn index_definition(collection: &Collection, index: &Index) -> String {
-    let columns: Vec<String> = index
-        .columns
-        .iter()
-        .enumerate()
-        .map(|(at, c)| {
-            let column = &collection.columns[*c];
-            let mut shown = match column.is_hidden {
-                true => shown_expression(collection, &column.name),
-                false => quoted(&column.name),
-            };
-            if let Some(class) = &index.operator_class {
-                shown = format!("{shown} {class}");
-            }
-            let order = index.declared_order(at);
-            let words = match (order.descending, order.nulls_first) {
-                (false, false) => "",
-                (false, true) => " NULLS FIRST",
-                (true, true) => " DESC",
-                (true, false) => " DESC NULLS LAST",
-            };
-            shown + words
-        })
-        .collect();
-    // reason: this is catalog text for clients, and the server never parses it.
-    let mut text = format!(
-        "CREATE {}INDEX {} ON {} USING {} ({})",
-        if index.unique.is_some() {
-            "UNIQUE "
-        } else {
-            ""
-        },
-        quoted(&index.name),
-        qualified(&collection.name),
-        index.method,
-        columns.join(", ")
-    );
-    if !index.included.is_empty() {
-        let included = quoted_columns(collection, &index.included);
-        text.push_str(&format!(" INCLUDE ({included})"));
+    if !catalog.has_relation(name) {
+        return None;
     }
-    if !index.options.is_empty() {
-        let options: Vec<String> = index
-            .options
-            .iter()
-            .map(|(name, value)| format!("{name}='{}'", value.replace('\'', "''")))
-            .collect();
-        text.push_str(&format!(" WITH ({})", options.join(", ")));
+    if let Some(sequence) = catalog.sequence(name) {
+        return Some(sequence_oid(&sequence));
     }
-    if let Some(condition) = &index.condition {
-        text.push_str(&format!(" WHERE ({condition})"));
-    }
-    text
-}
-
-/// An indexed expression. A field that has become a column is shown as any other column.
-fn shown_expression(collection: &Collection, expression: &str) -> String {
-    let column = match nodedb_sql::parse::expression(expression) {
-        Ok(ast::Expr::Nested(inner)) => match *inner {
-            ast::Expr::Identifier(name) => nodedb_sql::name::fold(&name).ok(),
-            _ => None,
-        },
-        _ => None,
-    };
-    match column.filter(|name| collection.column(name).is_some()) {
-        Some(name) => quoted(&name),
-        None => expression.to_owned(),
-    }
-}
-
-/// (index, number of the column in it, name).
-pub(crate) fn index_columns(catalog: &Arc<dyn Catalog>) -> Vec<(i64, i64, String)> {
-    let mut columns = Vec::new();
-    for collection in catalog.collections() {
-        let key = collection.key.iter();
-        for (i, column) in key.filter(|_| collection.has_primary_key()).enumerate() {
-            let name = collection.columns[*column].name.clone();
-            columns.push((key_index_oid(&collection), i as i64 + 1, name));
-        }
-        for index in catalog.indexes(collection.id) {
-            for (i, column) in index.columns.iter().enumerate() {
-                let name = collection.columns[*column].name.clone();
-                columns.push((index_oid(&index), i as i64 + 1, name));
-            }
-        }
-    }
-    columns
-}
-
-pub(crate) fn constraint_definitions(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Value)> {
-    let mut definitions = Vec::new();
-    for collection in catalog.collections() {
-        if collection.has_primary_key() {
-            let text = format!(
-                "PRIMARY KEY ({})",
-                quoted_columns(&collection, &collection.key)
-            );
-            definitions.push((constraint_oid(&collection), Value::Text(text)));
-        }
-        for (at, check) in collection.checks.iter().enumerate() {
-            let text = format!("CHECK (({}))", check.condition);
-            definitions.push((check_oid(&collection, at), Value::Text(text)));
-        }
-        for index in catalog.indexes(collection.id) {
-            if index.unique.is_some_and(|unique| unique.is_constraint) {
-                let text = format!("UNIQUE ({})", quoted_columns(&collection, &index.columns));
-                definitions.push((unique_oid(&index), Value::Text(text)));
-            }
-        }
-        for (at, reference) in collection.references.iter().enumerate() {
-            let text = reference_definition(catalog, &collection, reference);
-            definitions.push((reference_oid(&collection, at), Value::Text(text)));
-        }
-    }
-    for (oid, _, check) in super::user_type::domain_checks(catalog) {
-        definitions.push((oid, Value::Text(format!("CHECK (({}))", check.condition))));
-    }
-    definitions
-}
-
-fn reference_definition(
-    catalog: &Arc<dyn Catalog>,
-    collection: &Collection,
-    reference: &Reference,
-) -> String {
-    let all = catalog.collections();
-    let to = all.iter().find(|to| to.id == reference.to);
-    let to = to.map_or_else(String::new, |to| {
-        let columns = quoted_columns(to, &reference.to_columns);
-        let name = match to.name.schema() {
-            PUBLIC => quoted(&to.name),
-            _ => qualified(&to.name),
-        };
-        format!("{name}({columns})")
-    });
-    let columns = quoted_columns(collection, &reference.columns);
-    let mut text = format!("FOREIGN KEY ({columns}) REFERENCES {to}");
-    for (on, action) in [
-        ("UPDATE", reference.on_update),
-        ("DELETE", reference.on_delete),
-    ] {
-        if action != ReferenceAction::NoAction {
-            text.push_str(&format!(" ON {on} {}", action.name()));
-        }
-    }
-    text.push_str(match reference.timing {
-        ReferenceTiming::Always => "",
-        ReferenceTiming::Immediate => " DEFERRABLE",
-        ReferenceTiming::Deferred => " DEFERRABLE INITIALLY DEFERRED",
-    });
-    text
+    let found = super::privilege::relations(catalog)
+        .into_iter()
+        .find(|(_, known)| known.name == *name);
+    found.map(|(oid, _)| oid)
 }
 
 pub(crate) fn namespace_names(catalog: &Arc<dyn Catalog>) -> Vec<(i64, String)> {
     let mut names = vec![
         (PG_CATALOG_OID, PG_CATALOG.to_owned()),
-        (PUBLIC_OID, PUBLIC.to_owned()),
         (INFORMATION_SCHEMA_OID, INFORMATION_SCHEMA.to_owned()),
     ];
+    names.extend(
+        catalog
+            .schema_access(PUBLIC)
+            .map(|_| (PUBLIC_OID, PUBLIC.to_owned())),
+    );
     let made = catalog.namespaces().into_iter();
-    names.extend(made.map(|made| (namespace_oid(&made), made.name.to_string())));
+    names.extend(
+        made.filter(|made| made.id != NamespaceId::PUBLIC)
+            .map(|made| (namespace_oid(&made), made.name.to_string())),
+    );
     names
 }
 
@@ -421,21 +228,31 @@ pub(crate) fn role_names(catalog: &Arc<dyn Catalog>) -> Vec<(i64, String)> {
 
 /// The OID of the schema that a relation is in.
 pub(super) fn namespace_of(catalog: &Arc<dyn Catalog>, name: &RelationName) -> i64 {
-    if name.schema() == PUBLIC {
-        return PUBLIC_OID;
+    match name.schema() {
+        PG_CATALOG => return PG_CATALOG_OID,
+        INFORMATION_SCHEMA => return INFORMATION_SCHEMA_OID,
+        _ => {}
     }
     let mut all = catalog.namespaces().into_iter();
     let found = all.find(|known| &*known.name == name.schema());
-    found.map_or(0, |known| namespace_oid(&known))
+    found.map_or(
+        if name.schema() == PUBLIC {
+            PUBLIC_OID
+        } else {
+            0
+        },
+        |known| namespace_oid(&known),
+    )
 }
-
-/// Types of the catalog's own columns, with their OIDs.
-const CATALOG_TYPES: &[(&str, i64)] = &[("name", 19), ("oid", 26), ("oid[]", 1028)];
 
 /// Every name of every type, with the type's OID.
 pub(crate) fn type_names() -> Vec<(i64, String)> {
-    let own = CATALOG_TYPES.iter();
-    let mut names: Vec<(i64, String)> = own.map(|(n, oid)| (*oid, (*n).to_owned())).collect();
+    let spellings = |own: CatalogType| {
+        [own.name(), own.catalog_name()].map(|name| (own.oid().into(), name.to_owned()))
+    };
+    let own =
+        CatalogType::all().filter(|own| !matches!(own, CatalogType::Char | CatalogType::Chars));
+    let mut names: Vec<(i64, String)> = own.flat_map(spellings).collect();
     for known in TYPES {
         names.extend(
             known
@@ -459,14 +276,11 @@ pub(crate) fn format_type(oid: i64, modifier: i32) -> String {
     let known = u32::try_from(oid).ok().and_then(DataType::from_oid);
     match (oid, known) {
         (0, _) => "-".to_owned(),
-        (18, _) => "\"char\"".to_owned(),
-        (19, _) => "name".to_owned(),
-        (26, _) => "oid".to_owned(),
-        (1028, _) => "oid[]".to_owned(),
+
         (1043, _) if modifier > 4 => format!("character varying({})", modifier - 4),
-        (1043, _) => "character varying".to_owned(),
+
         (1015, _) if modifier > 4 => format!("character varying({})[]", modifier - 4),
-        (1015, _) => "character varying[]".to_owned(),
+        _ if let Some(own) = CatalogType::from_oid(oid as u32) => own.name().to_owned(),
         (1042, _) if modifier > 4 => format!("character({})", modifier - 4),
         (1042, _) => "character".to_owned(),
         (_, Some(data_type)) => sized(data_type, modifier).name(),

@@ -1,49 +1,58 @@
 //! `pg_catalog` and `information_schema` over a catalog snapshot.
 //!
-//! A table is a line in [`TABLES`]: its columns and, unless it is always empty here, how its rows are
-//! made from the snapshot. Arrays appear as their text. `oid`, `name` and
-//! `"char"` are computed with as bigint and text but are shown to clients as what they are; the
-//! reg* types are text. OIDs of
-//! relations are made from ids, so they stay what they are: a collection's own, an index's, a
-//! sequence's, and those of a primary key's index and constraint lie in ranges of their own.
+//! [`layout`] has the columns of every table. A table that can have rows also has a line in [`TABLES`], with the function
+//! that makes them from the snapshot. OIDs are made from ids, in a range for each kind of object ([`lookup`]).
+
+/// A [`Row`] of these columns and values.
+macro_rules! row {
+    ($($column:ident: $value:expr),* $(,)?) => {
+        vec![$((stringify!($column), nodedb_types::Value::from($value))),*]
+    };
+}
 
 mod access;
+mod built_in;
+mod constraint;
 mod definitions;
+mod depend;
 mod description;
 mod extension;
 mod granted;
+mod index;
+mod layout;
 mod lookup;
+mod names;
 mod pg_class;
 mod pg_other;
+mod pg_type;
 mod privilege;
 mod routine;
 mod schema;
 mod sequence;
+mod statistics;
+mod stored;
 mod trigger;
+mod usage;
 mod user_type;
 
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_types::arrow_map::BatchBuilder;
-use nodedb_types::{DataType, Result, Value};
+use nodedb_types::{DataType, Failure, Result, Value};
 
-use crate::catalog::{Catalog, CatalogType, ResultColumn, SessionInfo, VirtualTable};
-
+use crate::catalog::{Catalog, CatalogType, Registry, ResultColumn, SessionInfo, VirtualTable};
 pub use crate::function::quoted;
-pub(crate) use description::descriptions;
+pub use index::index_definition;
+use layout::Layout;
 pub(crate) use lookup::{
-    INFORMATION_SCHEMA, PG_CATALOG, constraint_definitions, format_type, index_columns,
-    index_definitions, namespace_names, relation_names, role_names, type_names, view_definitions,
+    INFORMATION_SCHEMA, PG_CATALOG, namespace_names, relation_oid, type_names,
 };
-pub use lookup::{
-    collection_oid, index_definition, names_in, no_relation, qualified, relation_name, table_oid,
-};
+pub use lookup::{names_in, no_relation, qualified, relation_name, table_oid};
+pub(crate) use names::Definition;
 pub(crate) use privilege::{AccessLookup, Relation};
-pub(crate) use routine::{RoutineName, routine_oid, routine_texts};
+pub(crate) use routine::{RoutineName, routine_oid};
 pub(crate) use sequence::{sequence_of_oid, sequence_table};
-pub(crate) use trigger::trigger_definitions;
-pub(crate) use user_type::named_types;
 
 /// What a table's rows are made from.
 struct Snapshot {
@@ -58,112 +67,133 @@ impl Snapshot {
         all.retain(|table| table.materialized.is_none());
         all
     }
-}
 
-type Row = Vec<Value>;
-
-/// A table of the catalog.
-struct Table {
-    schema: &'static str,
-    name: &'static str,
-    /// Names and types, as in `relname text, relnatts int2`.
-    columns: &'static str,
-    /// `None`: there is never a row.
-    rows: Option<fn(&Snapshot) -> Vec<Row>>,
-}
-
-const fn table_of(
-    schema: &'static str,
-    name: &'static str,
-    columns: &'static str,
-    rows: fn(&Snapshot) -> Vec<Row>,
-) -> Table {
-    Table {
-        schema,
-        name,
-        columns,
-        rows: Some(rows),
+    fn database(&self) -> &str {
+        &self.session.database
     }
 }
 
-const fn empty(schema: &'static str, name: &'static str, columns: &'static str) -> Table {
+/// Columns with their values. The others have their [`Layout::defaults`]. A column of the type `regproc` may get the
+/// name of a built-in function.
+type Row = Vec<(&'static str, Value)>;
+/// The values of a row, in the order of a list of columns.
+type Values = Vec<Value>;
+
+/// A table that can have rows.
+struct Table {
+    name: &'static str,
+    rows: Rows,
+}
+
+enum Rows {
+    Named(fn(&Snapshot) -> Vec<Row>),
+    /// With the names of the columns, separated by commas.
+    Listed(&'static str, fn(&Snapshot) -> Vec<Values>),
+}
+
+const fn named(name: &'static str, rows: fn(&Snapshot) -> Vec<Row>) -> Table {
     Table {
-        schema,
         name,
-        columns,
-        rows: None,
+        rows: Rows::Named(rows),
+    }
+}
+
+const fn table_of(
+    name: &'static str,
+    columns: &'static str,
+    rows: fn(&Snapshot) -> Vec<Values>,
+) -> Table {
+    Table {
+        name,
+        rows: Rows::Listed(columns, rows),
     }
 }
 
 static TABLES: &[&[Table]] = &[
+    access::TABLES,
+    built_in::TABLES,
+    constraint::TABLES,
+    definitions::TABLES,
+    depend::TABLES,
+    description::TABLES,
+    extension::TABLES,
+    granted::TABLES,
+    index::TABLES,
     pg_class::TABLES,
     pg_other::TABLES,
-    access::TABLES,
-    schema::TABLES,
-    granted::TABLES,
-    sequence::TABLES,
+    pg_type::TABLES,
     routine::TABLES,
-    definitions::TABLES,
-    user_type::TABLES,
+    schema::TABLES,
+    sequence::TABLES,
+    statistics::TABLES,
     trigger::TABLES,
-    extension::TABLES,
+    usage::TABLES,
+    user_type::TABLES,
 ];
 
-impl Table {
-    fn columns(&self) -> Vec<ResultColumn> {
-        self.columns
-            .split(',')
-            .map(|column| {
-                let mut words = column.split_whitespace();
-                let name = words.next().unwrap_or_default().to_owned();
-                let word = words.next();
-                let shown_as = match word {
-                    Some("oid") => Some(CatalogType::Oid),
-                    Some("char") => Some(CatalogType::Char),
-                    Some("name") => Some(CatalogType::Name),
-                    Some("int2vector") => Some(CatalogType::Numbers(DataType::Int2)),
-                    Some("oidvector") => Some(CatalogType::Numbers(DataType::Int8)),
-                    _ => None,
-                };
-                let data_type = match shown_as {
-                    Some(shown) => shown.computed_as(),
-                    None => word
-                        .and_then(DataType::from_spelling)
-                        .unwrap_or(DataType::Text(None)),
-                };
-                ResultColumn {
-                    name,
-                    data_type,
-                    shown_as,
-                }
-            })
-            .collect()
+impl Rows {
+    fn of(&self, snapshot: &Snapshot) -> Vec<Row> {
+        match self {
+            Rows::Named(rows) => rows(snapshot),
+            Rows::Listed(columns, rows) => rows(snapshot)
+                .into_iter()
+                .map(|values| listed(columns, values))
+                .collect(),
+        }
     }
+}
+
+fn listed(columns: &'static str, values: Values) -> Row {
+    debug_assert_eq!(columns.split(',').count(), values.len(), "{columns}");
+    columns.split(',').map(str::trim).zip(values).collect()
 }
 
 /// A table bound to a snapshot.
 struct Bound {
-    table: &'static Table,
+    layout: &'static Layout,
+    rows: Option<&'static Rows>,
     snapshot: Snapshot,
 }
 
 impl VirtualTable for Bound {
     fn columns(&self) -> Vec<ResultColumn> {
-        self.table.columns()
+        self.layout.columns.clone()
     }
 
     fn rows(&self) -> Result<RecordBatch> {
-        let columns = self.columns();
+        let columns = &self.layout.columns;
         let fields: Vec<(String, DataType)> = columns
             .iter()
             .map(|c| (c.name.clone(), c.data_type))
             .collect();
         let mut builder = BatchBuilder::new(&fields);
-        let rows = self.table.rows.map_or_else(Vec::new, |f| f(&self.snapshot));
-        for row in rows {
-            debug_assert_eq!(row.len(), columns.len(), "{}", self.table.name);
-            for (i, value) in row.into_iter().enumerate() {
-                builder.push_value(i, &value.coerce(&columns[i].data_type)?)?;
+        let mut given: Vec<Option<Value>> = vec![None; columns.len()];
+        for row in self
+            .rows
+            .map_or_else(Vec::new, |rows| rows.of(&self.snapshot))
+        {
+            let mut next = 0;
+            for (name, value) in row {
+                // Rows list their columns mostly in order.
+                let at = (next..columns.len())
+                    .chain(0..next)
+                    .find(|at| columns[*at].name == name);
+                let at = at.ok_or_else(|| {
+                    Failure::internal(format!("{} has no column {name}", self.layout.name))
+                })?;
+                next = at + 1;
+                given[at] = Some(match (value, columns[at].shown_as) {
+                    (Value::Text(name), Some(CatalogType::Registered(Registry::Routine))) => {
+                        oid(built_in::oid_of(&name))
+                    }
+                    (value, _) => value.coerce(&columns[at].data_type)?,
+                });
+            }
+            for (at, value) in given.iter_mut().enumerate() {
+                builder.push_value(
+                    at,
+                    value.take().as_ref().unwrap_or(&self.layout.defaults[at]),
+                )?;
             }
             builder.end_row();
         }
@@ -171,28 +201,38 @@ impl VirtualTable for Bound {
     }
 
     fn is_always_empty(&self) -> bool {
-        self.table.rows.is_none()
+        self.rows.is_none()
+    }
+
+    fn oid(&self) -> Option<i64> {
+        Some(self.layout.oid)
     }
 }
 
-/// A table of the system catalog, if there is one of that name.
+/// A table of the system catalog, if there is one of that name. Fails with 0A000 for one that only PostgreSQL has.
 pub(crate) fn table(
     schema: &str,
     name: &str,
     catalog: &Arc<dyn Catalog>,
     session: &SessionInfo,
-) -> Option<Arc<dyn VirtualTable>> {
+) -> Result<Option<Arc<dyn VirtualTable>>> {
+    let Some(layout) = Layout::find(schema, name)? else {
+        return Ok(None);
+    };
     let table = TABLES
         .iter()
-        .flat_map(|t| t.iter())
-        .find(|t| t.schema == schema && t.name == name)?;
-    Some(Arc::new(Bound {
-        table,
-        snapshot: Snapshot {
-            catalog: catalog.clone(),
-            session: session.clone(),
-        },
-    }))
+        .copied()
+        .flatten()
+        .find(|table| table.name == name);
+    let snapshot = Snapshot {
+        catalog: catalog.clone(),
+        session: session.clone(),
+    };
+    Ok(Some(Arc::new(Bound {
+        layout,
+        rows: table.map(|table| &table.rows),
+        snapshot,
+    })))
 }
 
 fn text(s: impl Into<String>) -> Value {
@@ -207,22 +247,30 @@ fn int(n: i32) -> Value {
     Value::Int4(n)
 }
 
+fn yes_or_no(is_so: bool) -> Value {
+    text(if is_so { "YES" } else { "NO" })
+}
+
+/// An array, or NULL instead of an empty one.
+fn list_or_null<T>(items: impl IntoIterator<Item = T>) -> Value
+where
+    Vec<T>: Into<Value>,
+{
+    let items: Vec<T> = items.into_iter().collect();
+    if items.is_empty() { NULL } else { items.into() }
+}
+
+/// An `int2vector` or an `oidvector`.
+fn numbers<T: ToString>(items: impl IntoIterator<Item = T>) -> Value {
+    text(
+        items
+            .into_iter()
+            .map(|item| item.to_string())
+            .collect::<Vec<_>>()
+            .join(" "),
+    )
+}
+
 const NULL: Value = Value::Null;
 const YES: Value = Value::Bool(true);
 const NO: Value = Value::Bool(false);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_table_has_names_and_types() {
-        for table in TABLES.iter().flat_map(|t| t.iter()) {
-            let columns = table.columns();
-            assert!(!columns.is_empty());
-            for column in &columns {
-                assert!(!column.name.is_empty(), "{}", table.name);
-            }
-        }
-    }
-}

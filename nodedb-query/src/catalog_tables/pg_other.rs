@@ -1,216 +1,57 @@
-//! The other tables of `pg_catalog`: namespaces, types, methods, roles, settings, and those that
-//! have no rows here but that clients read.
+//! Schemas, databases, roles, settings, collations and change streams in `pg_catalog`.
 
 use std::sync::Arc;
 
-use nodedb_bridge::op::CONTRACTS;
+use nodedb_types::DatabaseId;
 use nodedb_types::Value;
 use nodedb_types::access::Part;
-use nodedb_types::datatype::TYPES;
+use nodedb_types::database::StoredSettings;
 use nodedb_types::role::{Right, Role};
-use nodedb_types::schema::{Stream, View};
+use nodedb_types::schema::Stream;
 
 use super::access::{Roles, owner_oid};
-use super::description;
-use super::lookup::{OWNER_OID, PG_CATALOG_OID, PUBLIC_OID, collection_oid, namespace_names};
-use super::{NO, NULL, Row, Snapshot, Table, YES, empty, int, oid, table_of, text};
-
-const PG: &str = "pg_catalog";
+use super::lookup::{OWNER_OID, PG_CATALOG_OID, namespace_names};
+use super::table_oid;
+use super::{NO, NULL, Snapshot, Table, Values, YES, int, oid, table_of, text};
+use super::{Row, list_or_null, named};
 
 pub(super) static TABLES: &[Table] = &[
-    table_of(
-        PG,
-        "pg_namespace",
-        "oid oid, nspname name, nspowner oid, nspacl text[]",
+    table_of("pg_namespace", "oid, nspname, nspowner, nspacl",
         namespaces,
     ),
-    table_of(
-        PG,
-        "pg_type",
-        "oid oid, typname name, typnamespace oid, typowner oid, typlen int2, typbyval bool, typtype char, typcategory char, typispreferred bool, typisdefined bool, typdelim char, typrelid oid, typsubscript oid, typelem oid, typarray oid, typinput text, typoutput text, typreceive text, typsend text, typmodin text, typmodout text, typanalyze text, typalign char, typstorage char, typnotnull bool, typbasetype oid, typtypmod int4, typndims int4, typcollation oid, typdefaultbin text, typdefault text, typacl text[]",
-        types,
-    ),
-    table_of(
-        PG,
-        "pg_am",
-        "oid oid, amname name, amhandler text, amtype char",
-        methods,
-    ),
-    table_of(
-        PG,
-        "pg_database",
-        "oid oid, datname name, datdba oid, encoding int4, datlocprovider char, datistemplate bool, datallowconn bool, datconnlimit int4, datfrozenxid int8, datminmxid int8, dattablespace oid, datcollate text, datctype text, daticulocale text, datcollversion text, datacl text[]",
-        databases,
-    ),
-    table_of(
-        PG,
-        "pg_roles",
-        "rolname name, rolsuper bool, rolinherit bool, rolcreaterole bool, rolcreatedb bool, rolcanlogin bool, rolreplication bool, rolconnlimit int4, rolpassword text, rolvaliduntil timestamptz, rolbypassrls bool, rolconfig text[], oid oid",
+
+
+    named("pg_database", databases), named("pg_db_role_setting", stored_settings), named("pg_group", groups),
+named("collations", |snapshot| standard_collations(snapshot, &row! { pad_attribute: "NO PAD" })),
+named("collation_character_set_applicability", |snapshot| standard_collations(snapshot, &row! { character_set_name: "UTF8" })),
+    table_of("pg_roles", "rolname, rolsuper, rolinherit, rolcreaterole, rolcreatedb, rolcanlogin, rolreplication,
+         rolconnlimit, rolpassword, rolvaliduntil, rolbypassrls, rolconfig, oid",
         roles,
     ),
-    table_of(
-        PG,
-        "pg_user",
-        "usename name, usesysid oid, usecreatedb bool, usesuper bool, userepl bool, usebypassrls bool, passwd text, valuntil timestamptz, useconfig text",
+    table_of("pg_user", "usename, usesysid, usecreatedb, usesuper, userepl, usebypassrls, passwd, valuntil, useconfig",
         users,
     ),
-    table_of(
-        PG,
-        "pg_settings",
-        "name text, setting text, unit text, category text, short_desc text, extra_desc text, context text, vartype text, source text, min_val text, max_val text, enumvals text, boot_val text, reset_val text, sourcefile text, sourceline int4, pending_restart bool",
+    table_of("pg_settings", "name, setting, unit, category, short_desc, extra_desc, context, vartype, source, min_val, max_val,
+         enumvals, boot_val, reset_val, sourcefile, sourceline, pending_restart",
         settings,
     ),
     // NodeDB's own.
-    table_of(
-        PG,
-        "ndb_streams",
-        "name name, collection name, retention_bytes int8, created_ts int8, relid oid, acl text[], columns text, filter text, snapshot bool, format text",
+    table_of("ndb_streams", "name, collection, retention_bytes, created_ts, relid, acl, columns, filter, snapshot, format",
         streams,
     ),
-    table_of(
-        PG,
-        "pg_collation",
-        "oid oid, collname name, collnamespace oid, collowner oid, collprovider char, collisdeterministic bool, collencoding int4, collcollate text, collctype text, colliculocale text, collversion text",
+    table_of("pg_collation", "oid, collname, collnamespace, collowner, collprovider, collisdeterministic, collencoding,
+         collcollate, collctype, colliculocale, collversion",
         collations,
     ),
-    table_of(
-        PG,
-        "pg_tablespace",
-        "oid oid, spcname name, spcowner oid, spcacl text[], spcoptions text[]",
+    table_of("pg_tablespace", "oid, spcname, spcowner, spcacl, spcoptions",
         tablespaces,
     ),
-    table_of(
-        PG,
-        "pg_description",
-        "objoid oid, classoid oid, objsubid int4, description text",
-        description::rows,
-    ),
-    empty(
-        PG,
-        "pg_shdescription",
-        "objoid oid, classoid oid, description text",
-    ),
-    empty(
-        PG,
-        "pg_operator",
-        "oid oid, oprname name, oprnamespace oid, oprowner oid, oprkind char, oprcanmerge bool, oprcanhash bool, oprleft oid, oprright oid, oprresult oid, oprcom oid, oprnegate oid, oprcode text, oprrest text, oprjoin text",
-    ),
-    empty(
-        PG,
-        "pg_opclass",
-        "oid oid, opcmethod oid, opcname name, opcnamespace oid, opcowner oid, opcfamily oid, opcintype oid, opcdefault bool, opckeytype oid",
-    ),
-    empty(
-        PG,
-        "pg_aggregate",
-        "aggfnoid oid, aggkind char, aggnumdirectargs int2",
-    ),
-    empty(
-        PG,
-        "pg_cast",
-        "oid oid, castsource oid, casttarget oid, castfunc oid, castcontext char, castmethod char",
-    ),
-    empty(
-        PG,
-        "pg_rewrite",
-        "oid oid, rulename name, ev_class oid, ev_type char, ev_enabled char, is_instead bool, ev_qual text, ev_action text",
-    ),
-    empty(
-        PG,
-        "pg_publication",
-        "oid oid, pubname name, pubowner oid, puballtables bool, pubinsert bool, pubupdate bool, pubdelete bool, pubtruncate bool, pubviaroot bool",
-    ),
-    empty(
-        PG,
-        "pg_publication_rel",
-        "oid oid, prpubid oid, prrelid oid, prqual text, prattrs int2[]",
-    ),
-    empty(
-        PG,
-        "pg_publication_namespace",
-        "oid oid, pnpubid oid, pnnspid oid",
-    ),
-    empty(
-        PG,
-        "pg_statistic_ext",
-        "oid oid, stxrelid oid, stxname name, stxnamespace oid, stxowner oid, stxstattarget int4, stxkeys text, stxkind text[], stxexprs text",
-    ),
-    empty(
-        PG,
-        "pg_range",
-        "rngtypid oid, rngsubtype oid, rngmultitypid oid, rngcollation oid, rngsubopc oid, rngcanonical text, rngsubdiff text",
-    ),
-    empty(
-        PG,
-        "pg_foreign_table",
-        "ftrelid oid, ftserver oid, ftoptions text[]",
-    ),
-    empty(
-        PG,
-        "pg_foreign_server",
-        "oid oid, srvname name, srvowner oid, srvfdw oid, srvtype text, srvversion text, srvacl text[], srvoptions text[]",
-    ),
-    empty(
-        PG,
-        "pg_partitioned_table",
-        "partrelid oid, partstrat text, partnatts int2, partdefid oid, partattrs text, partclass text, partcollation text, partexprs text",
-    ),
-    empty(
-        PG,
-        "pg_db_role_setting",
-        "setdatabase oid, setrole oid, setconfig text[]",
-    ),
-    empty(
-        PG,
-        "pg_event_trigger",
-        "oid oid, evtname name, evtevent name, evtowner oid, evtfoid oid, evtenabled text, evttags text[]",
-    ),
-    table_of(
-        PG,
-        "pg_views",
-        "schemaname name, viewname name, viewowner name, definition text",
-        views,
-    ),
-    table_of(
-        PG,
-        "pg_matviews",
-        "schemaname name, matviewname name, matviewowner name, tablespace name, hasindexes bool, ispopulated bool, definition text",
-        materialized_views,
-    ),
+
+
+
 ];
 
-fn views(snapshot: &Snapshot) -> Vec<Row> {
-    let roles = Roles::of(snapshot);
-    let row = |view: Arc<View>| {
-        vec![
-            text(view.name.schema()),
-            text(&*view.name),
-            text(roles.name(view.access.owner)),
-            text(format!("{};", view.query)),
-        ]
-    };
-    snapshot.catalog.views().into_iter().map(row).collect()
-}
-
-fn materialized_views(snapshot: &Snapshot) -> Vec<Row> {
-    let roles = Roles::of(snapshot);
-    let row = |view: Arc<nodedb_types::Collection>| {
-        let materialized = view.materialized.as_ref()?;
-        Some(vec![
-            text(view.name.schema()),
-            text(&*view.name),
-            text(roles.name(view.access.owner)),
-            NULL,
-            Value::Bool(!snapshot.catalog.indexes(view.id).is_empty()),
-            Value::Bool(materialized.is_populated),
-            text(format!("{};", materialized.query)),
-        ])
-    };
-    let all = snapshot.catalog.collections().into_iter();
-    all.filter_map(row).collect()
-}
-
-fn namespaces(snapshot: &Snapshot) -> Vec<Row> {
+fn namespaces(snapshot: &Snapshot) -> Vec<Values> {
     let roles = Roles::of(snapshot);
     let row = |(id, name): (i64, String)| {
         let access = snapshot.schema_access(&name);
@@ -220,152 +61,72 @@ fn namespaces(snapshot: &Snapshot) -> Vec<Row> {
     names.map(row).collect()
 }
 
-/// `related`: the OIDs of the type's elements and of its arrays.
-pub(super) fn type_row(
-    id: i64,
-    name: &str,
-    namespace: i64,
-    length: i16,
-    category: &str,
-    related: (i64, i64),
-) -> Row {
-    let collation = if category == "S" { 100 } else { 0 };
-    vec![
-        oid(id),
-        text(name),
-        oid(namespace),
-        oid(OWNER_OID),
-        Value::Int2(length),
-        Value::Bool((1..=8).contains(&length)),
-        text(if category == "P" || name == "_record" {
-            "p"
-        } else {
-            "b"
-        }),
-        text(category),
-        NO,
-        YES,
-        text(","),
-        oid(0),
-        oid(0),
-        oid(related.0),
-        oid(related.1),
-        text(if category == "A" {
-            "array_in".to_owned()
-        } else {
-            format!("{name}in")
-        }),
-        text(format!("{name}out")),
-        text(format!("{name}recv")),
-        text(format!("{name}send")),
-        text("-"),
-        text("-"),
-        text("-"),
-        text("i"),
-        text("p"),
-        NO,
-        oid(0),
-        int(-1),
-        int(0),
-        oid(collation),
-        NULL,
-        NULL,
-        NULL,
-    ]
+fn databases(snapshot: &Snapshot) -> Vec<Row> {
+    let roles = Roles::of(snapshot);
+    snapshot.catalog.databases().iter().map(|own| row! {
+    oid: i64::from(own.id.oid()), datname: &*own.name, datdba: owner_oid(&own.access), encoding: 6, datlocprovider: "c",
+    datistemplate: own.is_template, datallowconn: own.allows_connections,
+    datconnlimit: own.connections_max.map_or(-1, |most| most as i32),
+    dattablespace: 1663, datcollate: "C", datctype: "C", datacl: roles.acl(&own.access),
+}).collect()
 }
 
-fn types(snapshot: &Snapshot) -> Vec<Row> {
+/// `name=value` of each.
+fn configuration(settings: Option<&StoredSettings>) -> Value {
+    list_or_null(
+        settings
+            .into_iter()
+            .flatten()
+            .map(|(name, value)| format!("{name}={value}")),
+    )
+}
+
+fn stored_settings(snapshot: &Snapshot) -> Vec<Row> {
     let mut rows = Vec::new();
-    for known in TYPES {
-        let id = i64::from(known.oid);
-        let namespace = match id < 16_384 {
-            true => PG_CATALOG_OID,
-            false => PUBLIC_OID,
-        };
-        let related = (0, known.array.map_or(0, |array| array.oid.into()));
-        let (name, length) = (known.catalog_name, known.length);
-        rows.push(type_row(
-            id,
-            name,
-            namespace,
-            length,
-            known.category,
-            related,
-        ));
-    }
-    for known in TYPES {
-        if let Some(array) = known.array {
-            let (id, related) = (array.oid.into(), (known.oid.into(), 0));
-            rows.push(type_row(
-                id,
-                array.catalog_name,
-                PG_CATALOG_OID,
-                -1,
-                "A",
-                related,
-            ));
+    let mut add = |database: Option<DatabaseId>, role: u32, settings: &StoredSettings| {
+        if !settings.is_empty() {
+            rows.push(row! { setdatabase: i64::from(database.map_or(0, DatabaseId::oid)), setrole: i64::from(role), setconfig: configuration(Some(settings)) });
         }
+    };
+    snapshot
+        .catalog
+        .databases()
+        .iter()
+        .for_each(|own| add(Some(own.id), 0, &own.settings));
+    for role in snapshot.catalog.roles() {
+        role.settings
+            .iter()
+            .for_each(|(database, settings)| add(*database, role.id.0, settings));
     }
-    rows.push(type_row(18, "char", PG_CATALOG_OID, 1, "S", (0, 0)));
-    rows.push(type_row(19, "name", PG_CATALOG_OID, 64, "S", (0, 0)));
-    rows.push(type_row(26, "oid", PG_CATALOG_OID, 4, "N", (0, 1028)));
-    rows.push(type_row(1028, "_oid", PG_CATALOG_OID, -1, "A", (26, 0)));
-    rows.extend(super::user_type::type_rows(snapshot));
     rows
 }
 
-/// The OID of an index or table method: PostgreSQL's where it has one.
-pub(super) fn method_oid(name: &str) -> i64 {
-    match name {
-        "heap" => 2,
-        "btree" => 403,
-        other => {
-            let place = CONTRACTS.iter().position(|c| c.method == other);
-            place.map_or(0, |place| 14_000 + place as i64)
-        }
-    }
-}
-
-fn methods(_: &Snapshot) -> Vec<Row> {
-    let row = |name: &str, kind: &str| {
-        vec![
-            oid(method_oid(name)),
-            text(name),
-            text(format!("{name}handler")),
-            text(kind),
-        ]
+fn groups(snapshot: &Snapshot) -> Vec<Row> {
+    let roles = snapshot.catalog.roles();
+    let row = |group: &Arc<Role>| {
+        let members = roles.iter().filter(|role| {
+            role.member_of
+                .iter()
+                .any(|membership| membership.of == group.id)
+        });
+        row! { groname: &*group.name, grosysid: i64::from(group.id.0), grolist: members.map(|role| i64::from(role.id.0)).collect::<Vec<_>>() }
     };
-    std::iter::once(row("heap", "t"))
-        .chain(CONTRACTS.iter().map(|c| row(c.method, "i")))
+    roles
+        .iter()
+        .filter(|role| !role.has(Right::Login))
+        .map(row)
         .collect()
 }
 
-/// The OID of the one database.
-pub(super) const DATABASE_OID: i64 = 5;
-
-fn databases(snapshot: &Snapshot) -> Vec<Row> {
-    let access = snapshot.catalog.database().access.clone();
-    vec![vec![
-        oid(DATABASE_OID),
-        text(&snapshot.session.database),
-        owner_oid(&access),
-        int(6),
-        text("c"),
-        NO,
-        YES,
-        int(-1),
-        oid(0),
-        oid(0),
-        oid(1663),
-        text("C"),
-        text("C"),
-        NULL,
-        NULL,
-        Roles::of(snapshot).acl(&access),
-    ]]
+/// The rows of `information_schema` about each collation.
+fn standard_collations(snapshot: &Snapshot, more: &Row) -> Vec<Row> {
+    let row = |own: Values| {
+        [row! { collation_catalog: snapshot.database(), collation_schema: super::PG_CATALOG, collation_name: own[1].clone() }, more.clone()].concat()
+    };
+    collations(snapshot).into_iter().map(row).collect()
 }
 
-fn roles(snapshot: &Snapshot) -> Vec<Row> {
+fn roles(snapshot: &Snapshot) -> Vec<Values> {
     let roles = snapshot.catalog.roles().into_iter();
     let row = |role: Arc<Role>| {
         let has = |right| Value::Bool(role.has(right));
@@ -381,14 +142,14 @@ fn roles(snapshot: &Snapshot) -> Vec<Row> {
             text("********"),
             role.valid_until.map_or(NULL, Value::TimestampTz),
             has(Right::BypassRls),
-            NULL,
+            configuration(role.settings.get(&None)),
             oid(i64::from(role.id.0)),
         ]
     };
     roles.map(row).collect()
 }
 
-fn users(snapshot: &Snapshot) -> Vec<Row> {
+fn users(snapshot: &Snapshot) -> Vec<Values> {
     let users = snapshot.catalog.roles().into_iter();
     let row = |role: Arc<Role>| {
         let has = |right| Value::Bool(role.has(right));
@@ -401,7 +162,7 @@ fn users(snapshot: &Snapshot) -> Vec<Row> {
             has(Right::BypassRls),
             text("********"),
             role.valid_until.map_or(NULL, Value::TimestampTz),
-            NULL,
+            configuration(role.settings.get(&None)),
         ]
     };
     users
@@ -410,7 +171,7 @@ fn users(snapshot: &Snapshot) -> Vec<Row> {
         .collect()
 }
 
-fn settings(snapshot: &Snapshot) -> Vec<Row> {
+fn settings(snapshot: &Snapshot) -> Vec<Values> {
     snapshot
         .catalog
         .settings()
@@ -420,7 +181,7 @@ fn settings(snapshot: &Snapshot) -> Vec<Row> {
         .map(|s| {
             vec![
                 text(s.name),
-                text(&s.value),
+                text(&*s.value),
                 NULL,
                 text("Settings"),
                 text(s.description),
@@ -431,8 +192,8 @@ fn settings(snapshot: &Snapshot) -> Vec<Row> {
                 NULL,
                 NULL,
                 NULL,
-                text(&s.value),
-                text(&s.value),
+                text(&*s.value),
+                text(&*s.value),
                 NULL,
                 NULL,
                 NO,
@@ -441,7 +202,7 @@ fn settings(snapshot: &Snapshot) -> Vec<Row> {
         .collect()
 }
 
-fn streams(snapshot: &Snapshot) -> Vec<Row> {
+fn streams(snapshot: &Snapshot) -> Vec<Values> {
     let collections = snapshot.catalog.collections();
     let roles = Roles::of(snapshot);
     let row = |stream: Arc<Stream>| {
@@ -458,7 +219,7 @@ fn streams(snapshot: &Snapshot) -> Vec<Row> {
             text(&*collection.name),
             Value::Int8(stream.retention_bytes as i64),
             Value::Int8(stream.created.0 as i64),
-            oid(collection_oid(collection.id)),
+            oid(table_oid(&collection)),
             roles.part_acl(&collection.access, Part::Stream(stream.id)),
             Value::from(options.columns.as_ref().map(listed)),
             Value::from(options.filter.clone()),
@@ -478,7 +239,7 @@ fn streams(snapshot: &Snapshot) -> Vec<Row> {
         .collect()
 }
 
-fn collations(_: &Snapshot) -> Vec<Row> {
+fn collations(_: &Snapshot) -> Vec<Values> {
     [(100, "default"), (950, "C"), (951, "POSIX")]
         .into_iter()
         .map(|(id, name)| {
@@ -499,7 +260,7 @@ fn collations(_: &Snapshot) -> Vec<Row> {
         .collect()
 }
 
-fn tablespaces(_: &Snapshot) -> Vec<Row> {
+fn tablespaces(_: &Snapshot) -> Vec<Values> {
     vec![vec![
         oid(1663),
         text("pg_default"),

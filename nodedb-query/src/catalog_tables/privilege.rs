@@ -1,4 +1,4 @@
-//! Lookups for the privilege functions: roles, relations and schemas, by name or by OID.
+//! Lookups for the functions that read the catalog: roles, relations and schemas, by name or by OID.
 //!
 //! Such a function may be called with other names for each row, so it gets the whole catalog that its statement
 //! was bound against. Relations are listed when the first call asks for one.
@@ -12,11 +12,9 @@ use nodedb_types::schema::View;
 use nodedb_types::sequence::Sequence;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState, Value};
 
-use super::lookup::{
-    PG_CATALOG, SYSTEM_RELATIONS, collection_oid, index_oid, key_index_oid, namespace_names,
-    no_relation, relation_name,
-};
+use super::lookup::{PG_CATALOG, collection_oid, namespace_names, no_relation, relation_name};
 use super::sequence::sequence_oid;
+use super::table_oid;
 use super::{RoutineName, Snapshot, routine_oid, table};
 use crate::bind::denied;
 use crate::catalog::{Catalog, Registry, SessionInfo};
@@ -35,17 +33,15 @@ enum Object {
     Table(Arc<Collection>),
     View(Arc<View>),
     Sequence(Arc<Sequence>),
-    /// An index, which has the owner of its table.
-    Index(Access),
-    /// A table of the catalog.
-    System(Access),
+    /// An index, a property graph, a composite type or a table of the catalog.
+    Other(Access),
 }
 
 impl Relation {
-    fn system(name: &str) -> Relation {
+    fn system(name: RelationName) -> Relation {
         Relation {
-            name: RelationName::new(PG_CATALOG, name),
-            object: Object::System(Access::open(ObjectKind::Table, Privilege::Select)),
+            name,
+            object: Object::Other(Access::open(ObjectKind::Table, Privilege::Select)),
         }
     }
 
@@ -61,7 +57,7 @@ impl Relation {
             Object::Table(table) => &table.access,
             Object::View(view) => &view.access,
             Object::Sequence(sequence) => &sequence.access,
-            Object::Index(access) | Object::System(access) => access,
+            Object::Other(access) => access,
         }
     }
 
@@ -94,16 +90,15 @@ pub(super) fn relations(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Relation)> {
         all.push((oid, Relation { name, object }));
     };
     for table in catalog.collections() {
-        let index = || Object::Index(Access::of(table.access.owner));
-        if table.has_primary_key() {
-            let name = table.name.beside(table.key_name());
-            add(key_index_oid(&table), &name, index());
-        }
-        for own in catalog.indexes(table.id) {
-            add(index_oid(&own), &own.name, index());
+        for own in super::index::of_table(catalog, &table) {
+            add(
+                own.oid,
+                &own.index.name,
+                Object::Other(Access::of(table.access.owner)),
+            );
         }
         let name = table.name.clone();
-        add(collection_oid(table.id), &name, Object::Table(table));
+        add(table_oid(&table), &name, Object::Table(table));
     }
     for view in catalog.views() {
         let name = view.name.clone();
@@ -113,8 +108,29 @@ pub(super) fn relations(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Relation)> {
         let name = sequence.name.clone();
         add(sequence_oid(&sequence), &name, Object::Sequence(sequence));
     }
-    let system = SYSTEM_RELATIONS.iter();
-    all.extend(system.map(|(oid, name)| (*oid, Relation::system(name))));
+    for graph in catalog.property_graphs() {
+        add(
+            collection_oid(graph.view.id),
+            graph.name(),
+            Object::Other(graph.view.access.clone()),
+        );
+    }
+    for own in catalog
+        .user_types()
+        .iter()
+        .filter(|own| matches!(own.body, crate::user_type::Body::Composite(_)))
+    {
+        add(
+            collection_oid(own.id),
+            &own.name,
+            Object::Other(own.access.clone()),
+        );
+    }
+    all.extend(
+        super::layout::LAYOUTS
+            .iter()
+            .map(|layout| (layout.oid, Relation::system(layout.name.clone()))),
+    );
     all
 }
 
@@ -125,8 +141,9 @@ struct Relations {
 
 /// The catalog that a statement with such functions was bound against.
 pub(crate) struct AccessLookup {
-    snapshot: Snapshot,
+    pub(super) snapshot: Snapshot,
     relations: OnceLock<Relations>,
+    pub(super) maps: super::names::Maps,
 }
 
 /// The 42704 for a role that there is not.
@@ -147,6 +164,7 @@ impl AccessLookup {
                 session: session.clone(),
             },
             relations: OnceLock::new(),
+            maps: Default::default(),
         }
     }
 
@@ -221,10 +239,10 @@ impl AccessLookup {
             return Ok(known.by_oid.get(found).cloned());
         }
         let schema = schema.as_deref().unwrap_or(PG_CATALOG);
-        let is_system = table(schema, &name, catalog, session).is_some()
+        let is_system = table(schema, &name, catalog, session)?.is_some()
             || catalog.virtual_table(schema, &name).is_some();
         match is_system {
-            true => Ok(Some(Relation::system(&name))),
+            true => Ok(Some(Relation::system(RelationName::new(schema, name)))),
             false => Err(no_relation(text)),
         }
     }

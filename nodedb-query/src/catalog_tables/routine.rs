@@ -1,4 +1,4 @@
-//! Functions and procedures as `pg_catalog` and `information_schema` show them. Built-in functions are not listed.
+//! Functions and procedures as `pg_catalog` and `information_schema` show them.
 
 use std::sync::Arc;
 
@@ -9,66 +9,43 @@ use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, RelationName, Value};
 
 use super::access::{Roles, owner_oid};
-use super::lookup::{INFORMATION_SCHEMA, PG_CATALOG, collection_oid, namespace_of};
-use super::{NO, NULL, Row, Snapshot, Table, YES, int, oid, qualified, quoted, table_of, text};
+use super::lookup::{PG_CATALOG, collection_oid, namespace_of};
+use super::yes_or_no;
+use super::{NO, NULL, Snapshot, Table, Values, YES, int, oid, qualified, quoted, table_of, text};
+use super::{listed, named};
 use crate::catalog::{Catalog, SessionInfo};
 use crate::function::Volatility;
 use crate::routine::{Declared, Form, Language, Mode, Parallel, Parameter, Routine, RoutineKind};
 
 pub(super) static TABLES: &[Table] = &[
-    table_of(
-        PG_CATALOG,
-        "pg_proc",
-        "oid oid, proname name, pronamespace oid, proowner oid, prolang oid, procost float4, prorows float4, provariadic oid, prosupport text, prokind char, prosecdef bool, proleakproof bool, proisstrict bool, proretset bool, provolatile char, proparallel char, pronargs int2, pronargdefaults int2, prorettype oid, proargtypes oidvector, proallargtypes int8[], proargmodes text[], proargnames text[], proargdefaults text, protrftypes int8[], prosrc text, probin text, prosqlbody text, proconfig text[], proacl text[]",
-        procedures,
-    ),
-    table_of(
-        PG_CATALOG,
-        "pg_language",
-        "oid oid, lanname name, lanowner oid, lanispl bool, lanpltrusted bool, lanplcallfoid oid, laninline oid, lanvalidator oid, lanacl text[]",
+    named("pg_proc", |snapshot| super::built_in::procedures().chain(procedures(snapshot).into_iter().map(|own| listed(PROCEDURE_COLUMNS, own))).collect()),
+    table_of("pg_language", "oid, lanname, lanowner, lanispl, lanpltrusted, lanplcallfoid, laninline, lanvalidator, lanacl",
         languages,
     ),
-    table_of(
-        PG_CATALOG,
-        "ndb_routine_dependencies",
-        "proid oid, refid oid",
+    table_of("ndb_routine_dependencies", "proid, refid",
         dependencies,
     ),
-    table_of(
-        INFORMATION_SCHEMA,
-        "routines",
-        "specific_catalog text, specific_schema text, specific_name text, routine_catalog text, routine_schema text, routine_name text, routine_type text, data_type text, type_udt_schema text, type_udt_name text, routine_body text, routine_definition text, external_name text, external_language text, parameter_style text, is_deterministic text, sql_data_access text, is_null_call text, security_type text",
+    table_of("routines", "specific_catalog, specific_schema, specific_name, routine_catalog, routine_schema, routine_name,
+         routine_type, data_type, type_udt_schema, type_udt_name, routine_body, routine_definition,
+         external_name, external_language, parameter_style, is_deterministic, sql_data_access, is_null_call,
+         security_type",
         routines,
     ),
-    table_of(
-        INFORMATION_SCHEMA,
-        "parameters",
-        "specific_catalog text, specific_schema text, specific_name text, ordinal_position int4, parameter_mode text, parameter_name text, data_type text, udt_schema text, udt_name text, parameter_default text",
+    table_of("parameters", "specific_catalog, specific_schema, specific_name, ordinal_position, parameter_mode, parameter_name,
+         data_type, udt_schema, udt_name, parameter_default",
         parameters,
     ),
 ];
+
+const PROCEDURE_COLUMNS: &str = "oid, proname, pronamespace, proowner, prolang, procost, prorows, provariadic, prosupport, prokind,
+         prosecdef, proleakproof, proisstrict, proretset, provolatile, proparallel, pronargs,
+         pronargdefaults, prorettype, proargtypes, proallargtypes, proargmodes, proargnames, proargdefaults,
+         protrftypes, prosrc, probin, prosqlbody, proconfig, proacl";
 
 const LANGUAGES: [(&str, i64); 3] = [("internal", 12), ("sql", 14), ("plpgsql", 13_000)];
 
 pub(crate) fn routine_oid(routine: &Routine) -> i64 {
     collection_oid(routine.id)
-}
-
-/// What a function such as `pg_get_functiondef` gives for every routine; `None` for the name of another function.
-pub(crate) fn routine_texts(
-    function: &str,
-    catalog: &Arc<dyn Catalog>,
-) -> Option<Vec<(i64, Value)>> {
-    let of: fn(&Routine) -> Option<String> = match function {
-        "pg_get_functiondef" => |routine| Some(routine.definition()),
-        "pg_get_function_arguments" => |routine| Some(routine.arguments_text(true)),
-        "pg_get_function_identity_arguments" => |routine| Some(routine.arguments_text(false)),
-        "pg_get_function_result" => Routine::result_text,
-        "pg_get_function_sqlbody" => Routine::unquoted_body,
-        _ => return None,
-    };
-    let entry = |routine: Arc<Routine>| Some((routine_oid(&routine), text(of(&routine)?)));
-    Some(catalog.routines().into_iter().filter_map(entry).collect())
 }
 
 /// A routine as `regproc` and `regprocedure` name it.
@@ -89,7 +66,12 @@ impl RoutineName {
                 !name.is_temporary() && others.any(|other| *other.key() == *key)
             };
             RoutineName {
-                is_visible: session.path.find(None, &routine.name, has_same) == routine.name,
+                is_visible: session
+                    .path
+                    .schemas
+                    .iter()
+                    .any(|schema| **schema == *routine.name.schema())
+                    && session.path.find(None, &routine.name, has_same) == routine.name,
                 is_unique: catalog.routines_named(&routine.name).len() == 1,
                 routine,
             }
@@ -142,7 +124,7 @@ fn actual(snapshot: &Snapshot, declared: &Declared) -> Option<DataType> {
     }
 }
 
-fn type_oid(snapshot: &Snapshot, declared: &Declared) -> i64 {
+pub(super) fn type_oid(snapshot: &Snapshot, declared: &Declared) -> i64 {
     i64::from(match declared {
         Declared::Polymorphic(polymorphic) => polymorphic.identity().1,
         Declared::Named {
@@ -217,7 +199,7 @@ fn source(routine: &Routine) -> Value {
     })
 }
 
-fn procedures(snapshot: &Snapshot) -> Vec<Row> {
+fn procedures(snapshot: &Snapshot) -> Vec<Values> {
     let roles = Roles::of(snapshot);
     let row = |routine: Arc<Routine>| {
         let attributes = &routine.attributes;
@@ -270,10 +252,10 @@ fn procedures(snapshot: &Snapshot) -> Vec<Row> {
 }
 
 /// The tables, views and other routines that must exist before each routine can be created.
-fn dependencies(snapshot: &Snapshot) -> Vec<Row> {
+fn dependencies(snapshot: &Snapshot) -> Vec<Values> {
     let catalog = &snapshot.catalog;
     let id_of = |name: &RelationName| match catalog.collection(name) {
-        Some(table) => Some(table.id),
+        Some(table) => Some(table.first_id()),
         None if let Some(graph) = catalog.property_graph(name) => Some(graph.view.id),
         None => Some(catalog.view(name)?.id),
     };
@@ -287,7 +269,7 @@ fn dependencies(snapshot: &Snapshot) -> Vec<Row> {
     rows
 }
 
-fn languages(snapshot: &Snapshot) -> Vec<Row> {
+fn languages(snapshot: &Snapshot) -> Vec<Values> {
     let owner = owner_oid(&snapshot.schema_access(PG_CATALOG));
     let row = |(name, number): (&str, i64)| {
         let is_procedural = Value::Bool(name == Language::PlPgSql.name());
@@ -307,12 +289,16 @@ fn shown(snapshot: &Snapshot) -> impl Iterator<Item = Arc<Routine>> {
 }
 
 /// The catalog, the schema and the name that tell a routine from its overloads.
-fn specific(snapshot: &Snapshot, routine: &Routine) -> Row {
+fn specific(snapshot: &Snapshot, routine: &Routine) -> Values {
     vec![
         text(&snapshot.session.database),
         text(routine.name.schema()),
-        text(format!("{}_{}", &*routine.name, routine_oid(routine))),
+        text(specific_name(routine)),
     ]
+}
+
+pub(super) fn specific_name(routine: &Routine) -> String {
+    format!("{}_{}", &*routine.name, routine_oid(routine))
 }
 
 /// A type as the standard names it, its schema and its own name.
@@ -339,9 +325,9 @@ fn described(snapshot: &Snapshot, declared: &Declared) -> [Value; 3] {
     ]
 }
 
-fn routines(snapshot: &Snapshot) -> Vec<Row> {
+fn routines(snapshot: &Snapshot) -> Vec<Values> {
     let who = snapshot.catalog.who();
-    let yes_or_no = |is: bool| text(if is { "YES" } else { "NO" });
+
     let row = |routine: Arc<Routine>| {
         let attributes = &routine.attributes;
         let is_function = routine.kind == RoutineKind::Function;
@@ -380,7 +366,7 @@ fn routines(snapshot: &Snapshot) -> Vec<Row> {
     shown(snapshot).map(row).collect()
 }
 
-fn parameters(snapshot: &Snapshot) -> Vec<Row> {
+fn parameters(snapshot: &Snapshot) -> Vec<Values> {
     let who = snapshot.catalog.who();
     let mut rows = Vec::new();
     for routine in shown(snapshot) {

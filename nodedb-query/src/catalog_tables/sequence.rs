@@ -1,4 +1,4 @@
-//! Sequences: as relations of one row, and in `pg_sequence`, `pg_sequences`, `pg_depend` and
+//! Sequences: as relations of one row, and in `pg_sequence`, `pg_sequences` and
 //! `information_schema.sequences`.
 
 use std::sync::Arc;
@@ -7,44 +7,27 @@ use arrow::array::RecordBatch;
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::sequence::Sequence;
-use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SequenceId, Value};
+use nodedb_types::{DataType, Failure, RelationName, Result, SequenceId, Value};
 
 use super::access::Roles;
-use super::lookup::collection_oid;
-use super::{NULL, Row, Snapshot, Table, int, oid, table_of, text};
+use super::{NULL, Snapshot, Table, Values, int, oid, table_of, text};
 use crate::catalog::{Catalog, ResultColumn, SequenceState, VirtualTable};
 
 /// First OID of sequences; above those of everything else.
 const SEQUENCE_OIDS: i64 = 1 << 30;
 
-const PG: &str = "pg_catalog";
-
-/// The OID of `pg_class` itself, which names the kind of both ends of a dependency.
-const PG_CLASS: i64 = 1259;
-
 pub(super) static TABLES: &[Table] = &[
-    table_of(
-        PG,
-        "pg_sequence",
-        "seqrelid oid, seqtypid oid, seqstart int8, seqincrement int8, seqmax int8, seqmin int8, seqcache int8, seqcycle bool",
+    table_of("pg_sequence", "seqrelid, seqtypid, seqstart, seqincrement, seqmax, seqmin, seqcache, seqcycle",
         definitions,
     ),
-    table_of(
-        PG,
-        "pg_sequences",
-        "schemaname name, sequencename name, sequenceowner name, data_type text, start_value int8, min_value int8, max_value int8, increment_by int8, cycle bool, cache_size int8, last_value int8",
+    table_of("pg_sequences", "schemaname, sequencename, sequenceowner, data_type, start_value, min_value, max_value, increment_by,
+         cycle, cache_size, last_value",
         view,
     ),
-    table_of(
-        PG,
-        "pg_depend",
-        "classid oid, objid oid, objsubid int4, refclassid oid, refobjid oid, refobjsubid int4, deptype char",
-        dependencies,
-    ),
-    table_of(
-        "information_schema",
-        "sequences",
-        "sequence_catalog text, sequence_schema text, sequence_name text, data_type text, numeric_precision int4, numeric_precision_radix int4, numeric_scale int4, start_value text, minimum_value text, maximum_value text, increment text, cycle_option text",
+
+    table_of("sequences", "sequence_catalog, sequence_schema, sequence_name, data_type, numeric_precision,
+         numeric_precision_radix, numeric_scale, start_value, minimum_value, maximum_value, increment,
+         cycle_option",
         information,
     ),
 ];
@@ -58,21 +41,7 @@ pub(crate) fn sequence_of_oid(oid: i64) -> Option<SequenceId> {
     u32::try_from(id).ok().map(SequenceId)
 }
 
-/// The sequence behind an identity column.
-pub(super) fn of_identity(
-    catalog: &Arc<dyn Catalog>,
-    collection: &Collection,
-    column: usize,
-) -> Option<Arc<Sequence>> {
-    let is_its = |sequence: &Arc<Sequence>| {
-        let owner = sequence.owner;
-        owner.is_some_and(|o| o.is_identity && o.collection == collection.id && o.column == column)
-    };
-    let mut all = catalog.sequences().into_iter().map(|s| s.definition);
-    all.find(is_its)
-}
-
-fn definitions(snapshot: &Snapshot) -> Vec<Row> {
+fn definitions(snapshot: &Snapshot) -> Vec<Values> {
     let row = |state: SequenceState| {
         let sequence = state.definition;
         vec![
@@ -89,7 +58,7 @@ fn definitions(snapshot: &Snapshot) -> Vec<Row> {
     snapshot.catalog.sequences().into_iter().map(row).collect()
 }
 
-fn view(snapshot: &Snapshot) -> Vec<Row> {
+fn view(snapshot: &Snapshot) -> Vec<Values> {
     let roles = Roles::of(snapshot);
     let row = |state: SequenceState| {
         let (sequence, position) = (state.definition, state.position);
@@ -101,7 +70,7 @@ fn view(snapshot: &Snapshot) -> Vec<Row> {
             text(sequence.name.schema()),
             text(&*sequence.name),
             text(roles.name(sequence.access.owner)),
-            text(sequence.data_type.name()),
+            oid(sequence.data_type.oid().into()),
             Value::Int8(sequence.start),
             Value::Int8(sequence.min),
             Value::Int8(sequence.max),
@@ -117,25 +86,7 @@ fn view(snapshot: &Snapshot) -> Vec<Row> {
     snapshot.catalog.sequences().into_iter().map(row).collect()
 }
 
-/// Which sequence belongs to which column.
-fn dependencies(snapshot: &Snapshot) -> Vec<Row> {
-    let row = |state: SequenceState| {
-        let owner = state.definition.owner?;
-        Some(vec![
-            oid(PG_CLASS),
-            oid(sequence_oid(&state.definition)),
-            int(0),
-            oid(PG_CLASS),
-            oid(collection_oid(owner.collection)),
-            int(owner.column as i32 + 1),
-            text(if owner.is_identity { "i" } else { "a" }),
-        ])
-    };
-    let all = snapshot.catalog.sequences().into_iter();
-    all.filter_map(row).collect()
-}
-
-fn information(snapshot: &Snapshot) -> Vec<Row> {
+fn information(snapshot: &Snapshot) -> Vec<Values> {
     let kind = ObjectKind::Sequence;
     let row = |state: SequenceState| {
         let sequence = state.definition;
@@ -199,6 +150,7 @@ impl VirtualTable for SequenceTable {
             name: name.to_owned(),
             data_type,
             shown_as: None,
+            source: Default::default(),
         };
         COLUMNS.map(column).into()
     }

@@ -12,20 +12,25 @@ use nodedb_types::{Collection, RelationName, Value};
 use sqlparser::ast::{Expr, ObjectName};
 
 use super::lookup::collection_oid;
-use super::{NULL, Row, Snapshot, Table, int, oid, table_of, text};
+use super::stored::{bare, parenthesized};
+use super::table_oid;
+use super::{NULL, Snapshot, Table, Values, int, oid, table_of, text};
 use crate::catalog::Catalog;
 
 pub(super) static TABLES: &[Table] = &[
     table_of(
-        "pg_catalog",
         "pg_trigger",
-        "oid oid, tgrelid oid, tgparentid oid, tgname name, tgfoid oid, tgtype int2, tgenabled char, tgisinternal bool, tgconstrrelid oid, tgconstrindid oid, tgconstraint oid, tgdeferrable bool, tginitdeferred bool, tgnargs int2, tgattr text, tgargs bytea, tgqual text, tgoldtable text, tgnewtable text",
+        "oid, tgrelid, tgparentid, tgname, tgfoid, tgtype, tgenabled, tgisinternal, tgconstrrelid,
+         tgconstrindid, tgconstraint, tgdeferrable, tginitdeferred, tgnargs, tgattr, tgargs, tgqual,
+         tgoldtable, tgnewtable",
         pg_trigger,
     ),
     table_of(
-        "information_schema",
         "triggers",
-        "trigger_catalog text, trigger_schema text, trigger_name text, event_manipulation text, event_object_catalog text, event_object_schema text, event_object_table text, action_order int4, action_condition text, action_statement text, action_orientation text, action_timing text, action_reference_old_table text, action_reference_new_table text, action_reference_old_row text, action_reference_new_row text, created timestamptz",
+        "trigger_catalog, trigger_schema, trigger_name, event_manipulation, event_object_catalog,
+         event_object_schema, event_object_table, action_order, action_condition, action_statement,
+         action_orientation, action_timing, action_reference_old_table, action_reference_new_table,
+         action_reference_old_row, action_reference_new_row, created",
         triggers,
     ),
 ];
@@ -66,7 +71,7 @@ fn type_bits(trigger: &Trigger) -> i16 {
     i16::from(trigger.is_per_row) + timing + trigger.events.iter().map(event).sum::<i16>()
 }
 
-fn pg_trigger(snapshot: &Snapshot) -> Vec<Row> {
+fn pg_trigger(snapshot: &Snapshot) -> Vec<Values> {
     let row = |(table, trigger): (Arc<Collection>, Arc<Trigger>)| {
         let numbers: Vec<String> = trigger
             .columns
@@ -79,7 +84,7 @@ fn pg_trigger(snapshot: &Snapshot) -> Vec<Row> {
             .flat_map(|argument| argument.bytes().chain([0]));
         vec![
             oid(collection_oid(trigger.id)),
-            oid(collection_oid(table.id)),
+            oid(table_oid(&table)),
             oid(0),
             text(&*trigger.name),
             oid(collection_oid(trigger.routine)),
@@ -106,7 +111,7 @@ fn pg_trigger(snapshot: &Snapshot) -> Vec<Row> {
     all(&snapshot.catalog).into_iter().map(row).collect()
 }
 
-fn triggers(snapshot: &Snapshot) -> Vec<Row> {
+fn triggers(snapshot: &Snapshot) -> Vec<Values> {
     let (mut rows, who) = (Vec::new(), snapshot.catalog.who());
     let is_visible = |table: &Collection| {
         use nodedb_types::access::Privilege::{
@@ -123,7 +128,7 @@ fn triggers(snapshot: &Snapshot) -> Vec<Row> {
         .into_iter()
         .filter(|(table, _)| is_visible(table))
     {
-        let shown = definition(&snapshot.catalog, &table, &trigger, true);
+        let shown = definition(snapshot, &table, &trigger, true);
         let call = shown
             .find("EXECUTE FUNCTION ")
             .map_or("", |at| &shown[at..]);
@@ -147,7 +152,7 @@ fn triggers(snapshot: &Snapshot) -> Vec<Row> {
                 schema,
                 text(&*table.name),
                 int(table.triggers.iter().filter(is_earlier).count() as i32),
-                condition(&trigger)
+                condition(snapshot, &trigger)
                     .map(|condition| print::text(&condition))
                     .into(),
                 text(call),
@@ -169,35 +174,35 @@ fn triggers(snapshot: &Snapshot) -> Vec<Row> {
 }
 
 /// `WHEN`, with the parentheses that PostgreSQL puts around an operator.
-fn condition(trigger: &Trigger) -> Option<Expr> {
-    Some(match parse::expression(trigger.condition.as_ref()?).ok()? {
-        plain @ (Expr::CompoundIdentifier(_)
-        | Expr::Value(_)
-        | Expr::Function(_)
-        | Expr::Nested(_)) => plain,
-        other => Expr::Nested(Box::new(other)),
-    })
+fn condition(snapshot: &Snapshot, trigger: &Trigger) -> Option<Expr> {
+    parse::expression(&parenthesized(
+        &snapshot.expression(trigger.condition.as_ref()?),
+    ))
+    .ok()
 }
 
 /// The `CREATE TRIGGER` statement. With `is_pretty`, a table in `public` has no schema, and `WHEN` is shown as written.
-fn definition(
-    catalog: &Arc<dyn Catalog>,
+pub(super) fn definition(
+    snapshot: &Snapshot,
     table: &Collection,
     trigger: &Trigger,
     is_pretty: bool,
 ) -> String {
     let object = |name: &RelationName, is_short: bool| -> ObjectName {
-        let schema = (!is_short || name.schema() != PUBLIC).then(|| ident(name.schema()));
+        let schema = (!is_short || name.schema() != PUBLIC || !snapshot.sees_public())
+            .then(|| ident(name.schema()));
         schema
             .into_iter()
             .chain([ident(name)])
             .collect::<Vec<_>>()
             .into()
     };
-    let function = catalog
+    let function = snapshot
+        .catalog
         .routine(trigger.routine)
         .map(|routine| object(&routine.name, true));
-    let written = || parse::expression(trigger.condition.as_ref()?).ok();
+    let written =
+        || parse::expression(&bare(&snapshot.expression(trigger.condition.as_ref()?))).ok();
     print::text(&TriggerStatement {
         name: ident(&trigger.name),
         table: object(&table.name, is_pretty),
@@ -218,24 +223,10 @@ fn definition(
             condition: if is_pretty {
                 written()
             } else {
-                condition(trigger)
+                condition(snapshot, trigger)
             },
             function: function.unwrap_or(ObjectName(Vec::new())),
             arguments: trigger.arguments.to_vec(),
         })),
     })
-}
-
-/// The answers of `pg_get_triggerdef`, by OID.
-pub(crate) fn trigger_definitions(
-    catalog: &Arc<dyn Catalog>,
-    is_pretty: bool,
-) -> Vec<(i64, Value)> {
-    let entry = |(table, trigger): (Arc<Collection>, Arc<Trigger>)| {
-        (
-            collection_oid(trigger.id),
-            text(definition(catalog, &table, &trigger, is_pretty)),
-        )
-    };
-    all(catalog).into_iter().map(entry).collect()
 }

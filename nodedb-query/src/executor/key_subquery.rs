@@ -223,6 +223,7 @@ async fn evaluate(
         name: "key".to_owned(),
         data_type,
         shown_as: None,
+        source: Default::default(),
     };
     let query = Query {
         rel: keys.rel,

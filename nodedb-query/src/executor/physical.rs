@@ -581,6 +581,7 @@ fn values(columns: &Columns, rows: &[Vec<Expr>]) -> Result<Built> {
             name: format!("{id:?}"),
             data_type: *t,
             shown_as: None,
+            source: Default::default(),
         });
         named.collect()
     };

@@ -335,6 +335,7 @@ async fn evaluate(
         name: "probe".to_owned(),
         data_type,
         shown_as: None,
+        source: Default::default(),
     };
     let query = Query {
         rel: subquery.rel,

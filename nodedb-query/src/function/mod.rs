@@ -11,6 +11,7 @@ pub(crate) mod arithmetic;
 pub(crate) mod array;
 pub(crate) mod bit;
 mod bytes;
+pub(crate) mod catalog;
 pub(crate) mod compare;
 mod crypto;
 pub(crate) mod datetime;
@@ -135,7 +136,7 @@ pub(crate) enum Kernel {
     Lock(fn(&[Value], &dyn AdvisoryLocks) -> Result<Value>),
     /// Queues a notification, in the same order.
     Notify(fn(&[Value], &dyn Notifications) -> Result<Value>),
-    /// Tells what roles may do.
+    /// Reads the catalog.
     Access(fn(&[Value], &AccessLookup) -> Result<Value>),
 }
 
@@ -381,6 +382,7 @@ static TABLES: &[&[Function]] = &[
     record::FUNCTIONS,
     system::FUNCTIONS,
     registry::FUNCTIONS,
+    catalog::FUNCTIONS,
     privilege::FUNCTIONS,
     sequence::FUNCTIONS,
     advisory::FUNCTIONS,

@@ -5,10 +5,9 @@
 
 use nodedb_types::datatype::table::tid;
 use nodedb_types::limits::NAME_BYTES_MAX;
-use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::{Argument, BOOL, Function, INT8, TEXT, TEXT_TYPE, TEXTS, arguments, row};
+use super::{Function, INT8, TEXT, TEXT_TYPE, arguments, row};
 use crate::catalog::{Registry, names_in, no_relation, quoted, relation_name};
 use crate::catalog_tables::type_names;
 
@@ -17,7 +16,8 @@ pub(crate) const LOOKUP: &str = "registered_oid";
 /// The function from an OID to a name.
 pub(crate) const NAME: &str = "registered_name";
 
-const OIDS: Argument = Argument::Is(DataType::Array(Element::Int8));
+pub(super) const OIDS_TYPE: DataType = DataType::Array(nodedb_types::value::Element::Int8);
+pub(super) const OIDS: super::Argument = super::Argument::Is(OIDS_TYPE);
 
 /// A name in the spelling in which the binder lists it.
 pub(crate) fn canonical(registry: Registry, text: &str) -> Result<String> {
@@ -77,54 +77,6 @@ pub(crate) fn missing(registry: Registry, text: &str) -> Failure {
     Failure::new(state, format!("{what} \"{text}\" does not exist"))
 }
 
-/// The OID that stands at the position of a name. Without such a name the result is NULL unless `must_exist`.
-pub(crate) fn oid_of(
-    registry: Registry,
-    text: &str,
-    must_exist: bool,
-    names: &Array,
-    oids: &Array,
-) -> Result<Value> {
-    let number = if text == "-" { "0" } else { text };
-    if must_exist && let Ok(oid) = number.parse::<u32>() {
-        return Ok(Value::Int8(oid.into()));
-    }
-    let names = names.items()?;
-    let position = |wanted: String| {
-        let wanted = Value::Text(wanted);
-        names.iter().position(|name| *name == wanted)
-    };
-    // The name of a type of the catalog is written like that of a relation.
-    let element = text.trim_end().trim_end_matches("[]");
-    let own = (registry == Registry::Type).then(|| canonical(Registry::Relation, element).ok());
-    let own = own
-        .flatten()
-        .map(|name| name + &text.trim_end()[element.len()..]);
-    match own
-        .and_then(position)
-        .or(position(canonical(registry, text)?))
-    {
-        Some(at) => oids.get(at),
-        None if must_exist => Err(missing(registry, text)),
-        None => Ok(Value::Null),
-    }
-}
-
-fn lookup(values: &[Value]) -> Result<Value> {
-    arguments!(values, Value::Text(kind), Value::Text(text), Value::Bool(must_exist), Value::Array(names), Value::Array(oids) => {
-        let registry = Registry::named(kind).ok_or_else(|| missing(Registry::Type, kind))?;
-        oid_of(registry, text, *must_exist, names, oids)
-    })
-}
-
-fn name_of(oid: i64, names: &Array, oids: &Array) -> Result<Value> {
-    match oids.items()?.iter().position(|o| *o == Value::Int8(oid)) {
-        Some(at) => names.get(at),
-        None if oid == 0 => Ok("-".into()),
-        None => Ok(Value::Text(oid.to_string())),
-    }
-}
-
 /// A negative integer stands for the OID that has the same bits.
 fn checked_oid(n: i64) -> Result<Value> {
     let oid = u32::try_from(n).or_else(|_| i32::try_from(n).map(i32::cast_unsigned));
@@ -161,6 +113,20 @@ pub(super) static FUNCTIONS: &[Function] = &[
     marker(Registry::Routine),
     marker(Registry::Signature),
     row(
+        "_regclass",
+        &[OIDS],
+        OIDS_TYPE,
+        |v| arguments!(v, oids => Ok(oids.clone())),
+        "OIDs that are shown as the names of their relations",
+    ),
+    row(
+        "_regtype",
+        &[OIDS],
+        OIDS_TYPE,
+        |v| arguments!(v, oids => Ok(oids.clone())),
+        "OIDs that are shown as the names of their types",
+    ),
+    row(
         "oid",
         &[INT8],
         DataType::Int8,
@@ -180,20 +146,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
         TEXT_TYPE,
         |v| arguments!(v, Value::Text(text) => Ok(text[..text.floor_char_boundary(NAME_BYTES_MAX)].into())),
         "the cast to name: cut to the length of an identifier",
-    ),
-    row(
-        LOOKUP,
-        &[TEXT, TEXT, BOOL, TEXTS, OIDS],
-        DataType::Int8,
-        lookup,
-        "the OID of an object by its name",
-    ),
-    row(
-        NAME,
-        &[INT8, TEXTS, OIDS],
-        TEXT_TYPE,
-        |v| arguments!(v, Value::Int8(oid), Value::Array(names), Value::Array(oids) => name_of(*oid, names, oids)),
-        "the name of an object by its OID",
     ),
 ];
 

@@ -123,6 +123,12 @@ static FUNCTIONS: &[SetFunction] = &[
         H3INDEX,
         cell::children,
     ),
+    set(OPTION_NAME, &[TEXTS], T, |v| {
+        options(v, |name, _| name.into())
+    }),
+    set(OPTION_VALUE, &[TEXTS], T, |v| {
+        options(v, |_, value| value.into())
+    }),
     // There are no partitions.
     set("pg_partition_ancestors", &[OID], OID, |_| Ok(Vec::new())),
 ];
@@ -138,6 +144,8 @@ const JSON_POSITION: &str = "json_each.ordinality";
 const JSONB_POSITION: &str = "jsonb_each.ordinality";
 const FIELD_PATH: &str = "jsonb_fields.path";
 const FIELD_TYPE: &str = "jsonb_fields.type";
+const OPTION_NAME: &str = "pg_options_to_table.option_name";
+const OPTION_VALUE: &str = "pg_options_to_table.option_value";
 const DUMP_PATH: &str = "st_dump.path";
 const DUMP_SHAPE: &str = "st_dump.geom";
 
@@ -149,6 +157,9 @@ pub(crate) fn record(name: &str) -> Option<&'static [(&'static str, &'static str
         "jsonb_each_text" => Some(&[("key", EACH_KEY), ("value", EACH_TEXT)]),
         "json_each" => Some(&[("key", JSON_KEY), ("value", JSON_VALUE)]),
         "json_each_text" => Some(&[("key", JSON_KEY), ("value", JSON_TEXT)]),
+        "pg_options_to_table" => {
+            Some(&[("option_name", OPTION_NAME), ("option_value", OPTION_VALUE)])
+        }
         "jsonb_fields" => Some(&[("path", FIELD_PATH), ("type", FIELD_TYPE)]),
         "st_dump" => Some(&[("path", DUMP_PATH), ("geom", DUMP_SHAPE)]),
         _ => None,
@@ -266,4 +277,16 @@ fn string_to_table(values: &[Value]) -> Result<Vec<Value>> {
         Value::Array(parts) => parts.items(),
         _ => Ok(Vec::new()),
     }
+}
+
+/// A part of each `name=value` in an array.
+fn options(values: &[Value], part: fn(&str, Option<&str>) -> Value) -> Result<Vec<Value>> {
+    let of = |item: Value| match item {
+        Value::Text(option) => option.split_once('=').map_or_else(
+            || part(&option, None),
+            |(name, value)| part(name, Some(value)),
+        ),
+        other => other,
+    };
+    arguments!(values, Value::Array(all) => Ok(all.items()?.into_iter().map(of).collect()))
 }

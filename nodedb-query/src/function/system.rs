@@ -1,6 +1,5 @@
 //! System information functions, and helpers of catalog queries.
 
-use nodedb_types::datatype::table::bit::BIT;
 use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
 
 use super::{
@@ -25,7 +24,6 @@ fn text(s: impl Into<String>) -> Result<Value> {
     Ok(Value::Text(s.into()))
 }
 
-/// A type's name for an OID and a type modifier.
 fn current_setting(values: &[Value]) -> Result<Value> {
     arguments!(values, Value::Text(name), Value::Bool(missing_ok), Value::Array(all) => {
         let all = all.items()?;
@@ -42,28 +40,6 @@ fn current_setting(values: &[Value]) -> Result<Value> {
             )),
         }
     })
-}
-
-fn format_type(values: &[Value]) -> Result<Value> {
-    let [Value::Int8(oid), modifier] = values else {
-        return Ok(Value::Null);
-    };
-    // `character` would be read as `character(1)`.
-    if *oid == i64::from(DataType::BPCHAR.oid())
-        && matches!(modifier, Value::Int4(-1) | Value::Int8(-1))
-    {
-        return text(DataType::BPCHAR.name());
-    }
-    // `bit` would be read as `bit(1)`, so it has quotes unless the modifier is not given.
-    if *oid == i64::from(BIT.oid()) && modifier.is_null() {
-        return text(BIT.plain_name());
-    }
-    let modifier = match modifier {
-        Value::Int4(m) => i64::from(*m),
-        Value::Int8(m) => *m,
-        _ => -1,
-    };
-    text(crate::catalog_tables::format_type(*oid, modifier as i32))
 }
 
 const T: DataType = TEXT_TYPE;
@@ -161,22 +137,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "the schemas that names are looked up in",
     ),
     row(
-        "format_type",
-        &[INT8, INT4],
-        T,
-        format_type,
-        "a type's name",
-    )
-    .sees_null(),
-    row(
-        "format_type",
-        &[INT8, INT8],
-        T,
-        format_type,
-        "a type's name",
-    )
-    .sees_null(),
-    row(
         "pg_typeof",
         &[Argument::Any],
         T,
@@ -190,14 +150,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
         T,
         |v| arguments!(v, Value::Int4(n) => text(if *n == 6 { "UTF8" } else { "" })),
         "name of an encoding",
-    ),
-    // The binder knows the roles; this is for a number that none has.
-    row(
-        "pg_get_userbyid",
-        &[INT8],
-        T,
-        |v| arguments!(v, Value::Int8(oid) => text(format!("unknown (OID={oid})"))),
-        "name of a role",
     ),
     // The binder adds the settings, as an array of names and values.
     row(

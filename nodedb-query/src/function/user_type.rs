@@ -2,12 +2,10 @@
 
 use nodedb_types::datatype::{Enum, Label};
 use nodedb_types::failure::Object;
-use nodedb_types::row::ValueRef;
-use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::record::internal;
-use super::{Argument, Function, arguments, wrong_arguments};
+use super::{Argument, Function, wrong_arguments};
 
 const ANY: &[Argument] = &[Argument::Any];
 
@@ -23,27 +21,6 @@ pub(crate) static ENUM_RANGE: Function = internal("enum_range", ANY, range).vari
 /// and the name of each constraint.
 pub(crate) static DOMAIN_CHECK: Function =
     internal("domain_check", ANY, check).variadic().sees_null();
-
-/// The name at the position of an OID among ascending OIDs, or NULL.
-pub(crate) static TYPE_NAME: Function = internal("type_name", ANY, |values, _| {
-    arguments!(values, Value::Int8(oid), Value::Array(oids), Value::Array(names) => {
-        position(*oid, oids).map_or(Ok(Value::Null), |at| names.get(at))
-    })
-})
-.variadic();
-
-fn position(oid: i64, oids: &Array) -> Option<usize> {
-    let (mut low, mut high) = (0, oids.len());
-    while low < high {
-        let middle = low.midpoint(high);
-        match oids.view().get(middle).ok()? {
-            ValueRef::Int8(known) if known == oid => return Some(middle),
-            ValueRef::Int8(known) if known < oid => low = middle + 1,
-            _ => high = middle,
-        }
-    }
-    None
-}
 
 fn enum_of(data_type: &DataType) -> Result<Enum> {
     Enum::of(data_type.element_or_self())

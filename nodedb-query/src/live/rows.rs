@@ -138,6 +138,7 @@ impl RowQuery {
             name: "key".to_owned(),
             data_type: DataType::Bytea,
             shown_as: None,
+            source: Default::default(),
         };
         let columns = query.columns.iter().map(|(_, c)| c.clone()).collect();
         Ok(Some(RowQuery {

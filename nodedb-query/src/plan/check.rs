@@ -154,6 +154,7 @@ impl VirtualTable for RowsTable {
             name: column.name.clone(),
             data_type: column.data_type,
             shown_as: None,
+            source: Default::default(),
         });
         columns.collect()
     }

@@ -78,6 +78,7 @@ impl Projection {
                 name: String::new(),
                 data_type,
                 shown_as: None,
+                source: Default::default(),
             };
             (column, Expr::column(ColumnId(at), data_type))
         };

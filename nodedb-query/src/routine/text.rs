@@ -26,7 +26,7 @@ impl fmt::Display for Declared {
 
 impl Routine {
     /// The list of parameters, without the columns of `RETURNS TABLE`.
-    pub(crate) fn arguments_text(&self, with_defaults: bool) -> String {
+    pub(crate) fn arguments_text(&self, with_defaults: bool, is_qualified: bool) -> String {
         let one = |parameter: &Parameter| {
             let mode = match parameter.mode {
                 Mode::In if self.kind == RoutineKind::Procedure => "IN ",
@@ -37,20 +37,25 @@ impl Routine {
             };
             let default = parameter.default.as_ref().filter(|_| with_defaults);
             let default = default.map(|value| format!(" DEFAULT {value}"));
-            [mode, &named(parameter), &default.unwrap_or_default()].concat()
+            [
+                mode,
+                &named(parameter, is_qualified),
+                &default.unwrap_or_default(),
+            ]
+            .concat()
         };
         let all = self.parameters.iter().filter(|p| p.mode != Mode::Table);
         all.map(one).collect::<Vec<_>>().join(", ")
     }
 
     /// What follows `RETURNS`; `None` for a procedure.
-    pub(crate) fn result_text(&self) -> Option<String> {
+    pub(crate) fn result_text(&self, is_qualified: bool) -> Option<String> {
         let columns = self.parameters.iter().filter(|p| p.mode == Mode::Table);
-        let columns: Vec<String> = columns.map(named).collect();
+        let columns: Vec<String> = columns.map(|column| named(column, is_qualified)).collect();
         (self.kind == RoutineKind::Function).then(|| match self.returns_set {
             true if !columns.is_empty() => format!("TABLE({})", columns.join(", ")),
-            true => format!("SETOF {}", self.returns),
-            false => self.returns.to_string(),
+            true => format!("SETOF {}", type_text(&self.returns, is_qualified)),
+            false => type_text(&self.returns, is_qualified),
         })
     }
 
@@ -66,10 +71,13 @@ impl Routine {
     /// The statement that creates or replaces it.
     pub(crate) fn definition(&self) -> String {
         let (kind, name) = (self.kind.name().to_uppercase(), qualified(&self.name));
-        let arguments = self.arguments_text(true);
+        let arguments = self.arguments_text(true, false);
         // reason: it is shown to users and written to dumps; the server does not parse it.
         let mut lines = vec![format!("CREATE OR REPLACE {kind} {name}({arguments})")];
-        lines.extend(self.result_text().map(|text| format!(" RETURNS {text}")));
+        lines.extend(
+            self.result_text(false)
+                .map(|text| format!(" RETURNS {text}")),
+        );
         lines.push(format!(" LANGUAGE {}", self.language.name()));
         lines.extend(Some(self.attributes_text()).filter(|text| !text.is_empty()));
         for (name, value) in &self.attributes.settings {
@@ -118,9 +126,20 @@ impl Routine {
     }
 }
 
-fn named(parameter: &Parameter) -> String {
+/// `is_qualified`: a type in `public` has its schema too.
+fn type_text(declared: &Declared, is_qualified: bool) -> String {
+    match declared {
+        Declared::Named { name, .. } if is_qualified && name.schema() == PUBLIC => {
+            format!("{PUBLIC}.{declared}")
+        }
+        _ => declared.to_string(),
+    }
+}
+
+fn named(parameter: &Parameter, is_qualified: bool) -> String {
+    let of = type_text(&parameter.declared, is_qualified);
     match &parameter.name {
-        Some(name) => format!("{} {}", quoted(name), parameter.declared),
-        None => parameter.declared.to_string(),
+        Some(name) => format!("{} {of}", quoted(name)),
+        None => of,
     }
 }

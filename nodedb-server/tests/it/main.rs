@@ -6,6 +6,7 @@ mod audit;
 mod conflicts;
 mod constraints;
 mod cursors;
+mod databases;
 mod details;
 mod http;
 mod key;

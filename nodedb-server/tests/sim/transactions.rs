@@ -308,3 +308,38 @@ fn an_index_that_has_waited_for_a_rewrite_loses_no_write() -> Result<(), Down> {
     assert_eq!(server.rows("SELECT id FROM docs")?.len(), 1);
     Ok(())
 }
+
+#[test]
+fn a_rewrite_that_has_waited_for_a_referring_table_keeps_its_foreign_key() -> Result<(), Down> {
+    let mut machine = Machine::new(1);
+    let mut server = machine.start(1)?;
+    server.rows("CREATE TABLE parent (id INT PRIMARY KEY, n INT)")?;
+    server.rows("CREATE TABLE child (parent INT REFERENCES parent, n INT)")?;
+    server.rows("INSERT INTO parent VALUES (1, 1)")?;
+    let (mut first, mut second) = (server.connect(), server.connect());
+    let first =
+        server.run(async move { first.sql("BEGIN;\nTRUNCATE child").await.map(|_| first) })?;
+    let is_done = Rc::new(Cell::new(false));
+    let done = is_done.clone();
+    server.spawn(async move {
+        done.set(
+            second
+                .sql("ALTER TABLE parent ALTER n TYPE BIGINT")
+                .await
+                .is_ok(),
+        )
+    });
+    (0..500).for_each(|_| server.step());
+    server
+        .run(async move { first.expect("it has begun").sql("COMMIT").await })?
+        .expect("it ends");
+    server.until(|_| is_done.get())?;
+    server.rows("INSERT INTO child VALUES (1, 1)")?;
+    let mut third = server.connect();
+    assert!(
+        server
+            .run(async move { third.sql("DELETE FROM parent").await })?
+            .is_err()
+    );
+    Ok(())
+}

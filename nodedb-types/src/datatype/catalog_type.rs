@@ -23,6 +23,8 @@ pub enum CatalogType {
     Numbers(DataType),
     /// An OID that is read and shown as the name of its object.
     Registered(Registry),
+    /// An array of those. Only relations and types have one.
+    AllRegistered(Registry),
 }
 
 /// What an object identifier type such as `regclass` identifies.
@@ -60,7 +62,7 @@ impl Registry {
 
 /// Each type with its OID, its name in `pg_type`, and its name in SQL.
 #[rustfmt::skip]
-const ALL: [(CatalogType, u32, &str, &str); 16] = [
+const ALL: [(CatalogType, u32, &str, &str); 18] = [
     (CatalogType::Char, 18, "char", "\"char\""),
     (CatalogType::Name, 19, "name", "name"),
     (CatalogType::Numbers(DataType::Int2), 22, "int2vector", "int2vector"),
@@ -75,6 +77,8 @@ const ALL: [(CatalogType, u32, &str, &str); 16] = [
     (CatalogType::Registered(Registry::Signature), 2202, "regprocedure", "regprocedure"),
     (CatalogType::Registered(Registry::Relation), 2205, "regclass", "regclass"),
     (CatalogType::Registered(Registry::Type), 2206, "regtype", "regtype"),
+    (CatalogType::AllRegistered(Registry::Relation), 2210, "_regclass", "regclass[]"),
+    (CatalogType::AllRegistered(Registry::Type), 2211, "_regtype", "regtype[]"),
     (CatalogType::Registered(Registry::Schema), 4089, "regnamespace", "regnamespace"),
     (CatalogType::Registered(Registry::Role), 4096, "regrole", "regrole"),
 ];
@@ -121,6 +125,7 @@ impl CatalogType {
     pub fn element(self) -> Option<CatalogType> {
         match self {
             CatalogType::Oids => Some(CatalogType::Oid),
+            CatalogType::AllRegistered(registry) => Some(CatalogType::Registered(registry)),
             CatalogType::Chars => Some(CatalogType::Char),
             CatalogType::Names => Some(CatalogType::Name),
             CatalogType::Varchars => Some(CatalogType::Varchar),
@@ -141,7 +146,7 @@ impl CatalogType {
     pub fn computed_as(self) -> DataType {
         match self {
             CatalogType::Oid | CatalogType::Registered(_) => DataType::Int8,
-            CatalogType::Oids => DataType::Array(Element::Int8),
+            CatalogType::Oids | CatalogType::AllRegistered(_) => DataType::Array(Element::Int8),
             CatalogType::Chars | CatalogType::Names | CatalogType::Varchars => {
                 DataType::Array(Element::Text(None))
             }

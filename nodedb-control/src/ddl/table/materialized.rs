@@ -92,6 +92,7 @@ fn collection_of(
         name,
         data_type,
         shown_as: None,
+        source: Default::default(),
     });
     let table = CreateTable::new(statement.name.clone());
     let table = create::collection_as(table, &columns.collect::<Vec<_>>(), &ddl.catalog())?;

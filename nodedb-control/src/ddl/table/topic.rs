@@ -30,6 +30,7 @@ pub async fn create(ddl: &DdlContext, new: &CreateTopic, stop: &mut Stop) -> Res
         name: name.to_owned(),
         data_type,
         shown_as: None,
+        source: Default::default(),
     };
     let table = collection_as(
         CreateTable::new(new.name.clone()),

@@ -61,6 +61,7 @@ pub(in crate::pgwire) async fn execute(
     let form = Form {
         formats: &portal.formats,
         zone: session.time_zone(),
+        escapes_bytes: session.settings.escapes_bytes(),
     };
     let (sent, rest) = match rest.is_none() && !execution.has_batches() {
         true => (row(form, &mut execution, socket)?, None),

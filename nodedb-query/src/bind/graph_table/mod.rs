@@ -227,6 +227,7 @@ impl Binder<'_> {
                     name,
                     data_type,
                     shown_as,
+                    source: Default::default(),
                 },
             ));
             expressions.push((id, value));

@@ -105,6 +105,7 @@ pub fn result_of(
         name: String::new(),
         data_type: result.data_type(),
         shown_as: None,
+        source: Default::default(),
     };
     Ok(Projection::new(vec![column], vec![result]))
 }
@@ -144,6 +145,10 @@ const TEXT_COLUMN: ResultColumn = ResultColumn {
     name: String::new(),
     data_type: DataType::Text(None),
     shown_as: None,
+    source: crate::catalog::ColumnSource {
+        table: 0,
+        number: 0,
+    },
 };
 
 /// A statement of an unquoted body with resolved names. What it names is added to [`Routine::requires`].

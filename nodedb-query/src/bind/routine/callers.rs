@@ -70,6 +70,19 @@ impl CallSite<'_> {
         }
     }
 
+    /// The text of a view or of a policy's condition, in which every name of an object has its schema.
+    pub(crate) fn with_every_schema(self, context: &BindContext<'_>) -> Result<String> {
+        let mut binder = Binder::new(context, &[]);
+        (binder.defines_view, binder.path, binder.resolver) =
+            (true, Arc::default(), Some(Resolver::with_every_schema()));
+        budget::scope(|| self.bind(&mut binder))?;
+        let edits = binder.resolver.unwrap_or_default().edits;
+        Ok(match self {
+            CallSite::View(view) => edits.text(&parse::query(&view.query)?),
+            other => edits.text(&parse::expression(other.text())?),
+        })
+    }
+
     fn bind(self, binder: &mut Binder<'_>) -> Result<()> {
         match self {
             CallSite::View(view) => {

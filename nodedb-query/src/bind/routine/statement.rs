@@ -139,6 +139,7 @@ impl Binder<'_> {
             name: name.to_owned(),
             data_type,
             shown_as: None,
+            source: Default::default(),
         };
         let expressions: Vec<_> = arguments
             .into_iter()

@@ -53,6 +53,7 @@ impl Binder<'_> {
                 name,
                 data_type,
                 shown_as,
+                source: Default::default(),
             };
             columns.push((id, column));
         }

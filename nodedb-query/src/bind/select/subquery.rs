@@ -44,6 +44,7 @@ impl Binder<'_> {
             name: "array".to_owned(),
             data_type: returns,
             shown_as: None,
+            source: Default::default(),
         };
         let query = Query {
             rel: Rel::Aggregate {

@@ -433,6 +433,7 @@ impl Binder<'_> {
                 name: name.to_owned(),
                 data_type,
                 shown_as: None,
+                source: Default::default(),
             };
             (self.column_id(), column)
         });

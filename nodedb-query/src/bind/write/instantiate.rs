@@ -447,6 +447,7 @@ impl WriteTemplate {
                     name: format!("{id:?}"),
                     data_type: e.data_type(),
                     shown_as: None,
+                    source: Default::default(),
                 };
                 (*id, column)
             })

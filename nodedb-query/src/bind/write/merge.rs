@@ -338,6 +338,7 @@ impl Binder<'_> {
                 name: format!("{id:?}"),
                 data_type: e.data_type(),
                 shown_as: None,
+                source: Default::default(),
             };
             (*id, column)
         });

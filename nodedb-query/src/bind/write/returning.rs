@@ -46,6 +46,9 @@ impl Binder<'_> {
                     "a subquery or volatile function in RETURNING",
                 ));
             }
+            if read.iter().any(|(id, _)| scan.identity.contains(id)) {
+                return Err(Failure::unsupported("ctid or tableoid in RETURNING"));
+            }
             let mut searches = self.extras.values().flatten();
             if let Some(search) = searches.find(|x| read.iter().any(|(id, _)| *id == x.column)) {
                 let name = search.function.name;
@@ -55,6 +58,7 @@ impl Binder<'_> {
                 name,
                 data_type: e.data_type(),
                 shown_as: None,
+                source: Default::default(),
             });
             expressions.push(positioned(e, &mut |id| {
                 // Columns of what it is joined with are read behind the row.

@@ -1,0 +1,400 @@
+//! `pg_depend`. `pg_dump` orders a dump by it, and finds the sequence of a serial column in it.
+
+use std::collections::HashMap;
+
+use nodedb_sql::parse;
+use nodedb_sql::print::Print;
+use nodedb_types::datatype::oid::of_type;
+use nodedb_types::{Collection, Column, DataType, RelationName};
+
+use super::constraint::{self, Kind as ConstraintKind};
+use super::extension::extension_oid;
+use super::layout::Layout;
+use super::lookup::{collection_oid, default_oid, namespace_of, policy_oid, rule_oid, table_oid};
+use super::pg_class::{all_views, has_default};
+use super::pg_type::{EXTENSION_TYPES, built_in_types};
+use super::sequence::sequence_oid;
+use super::stored::{Kind, columns_in};
+use super::{Row, Snapshot, Table, index, named, routine_oid};
+use crate::bind::CallSite;
+use crate::extension::PLPGSQL;
+use crate::user_type::Body;
+
+pub(super) static TABLES: &[Table] = &[named("pg_depend", dependencies)];
+
+/// The table of the catalog that has an object, its OID, and the number of a column or 0.
+#[derive(Clone, Copy)]
+pub(super) struct Object(pub &'static str, pub i64, pub i32);
+
+/// `deptype`: only `CASCADE` drops the dependent object; it goes with the other; it is a part of the other; it is a
+/// member of an extension.
+const NORMAL: &str = "n";
+const AUTOMATIC: &str = "a";
+const INTERNAL: &str = "i";
+const MEMBER: &str = "e";
+
+pub(super) struct Edge {
+    pub dependent: Object,
+    pub required: Object,
+    kind: &'static str,
+}
+
+fn relation(oid: i64) -> Object {
+    Object("pg_class", oid, 0)
+}
+
+fn column(table: &Collection, at: usize) -> Object {
+    Object("pg_class", table_oid(table), at as i32 + 1)
+}
+
+fn a_type(oid: u32) -> Object {
+    Object("pg_type", oid.into(), 0)
+}
+
+struct Graph<'a> {
+    snapshot: &'a Snapshot,
+    relations: HashMap<RelationName, i64>,
+    edges: Vec<Edge>,
+}
+
+pub(super) fn edges(snapshot: &Snapshot) -> Vec<Edge> {
+    let relations = super::privilege::relations(&snapshot.catalog)
+        .into_iter()
+        .map(|(oid, own)| (own.name, oid));
+    let mut graph = Graph {
+        snapshot,
+        relations: relations.collect(),
+        edges: Vec::new(),
+    };
+    graph.tables();
+    graph.indexes();
+    graph.constraints();
+    graph.views();
+    graph.sequences();
+    graph.types();
+    graph.routines();
+    graph.extensions();
+    graph.edges
+}
+
+impl Graph<'_> {
+    fn add(&mut self, dependent: Object, required: Object, kind: &'static str) {
+        self.edges.push(Edge {
+            dependent,
+            required,
+            kind,
+        });
+    }
+
+    fn in_schema(&mut self, object: Object, name: &RelationName) {
+        self.add(
+            object,
+            Object(
+                "pg_namespace",
+                namespace_of(&self.snapshot.catalog, name),
+                0,
+            ),
+            NORMAL,
+        );
+    }
+
+    fn on_relation(&mut self, object: Object, name: &RelationName) {
+        if let Some(oid) = self.relations.get(name) {
+            self.add(object, relation(*oid), NORMAL);
+        }
+    }
+
+    fn on_type(&mut self, object: Object, of: DataType) {
+        let of = of.element_or_self().oid();
+        if i64::from(of) >= EXTENSION_TYPES {
+            self.add(object, a_type(of), NORMAL);
+        }
+    }
+
+    fn on_column_type(&mut self, object: Object, column: &Column) {
+        match column.domain {
+            Some(domain) => self.add(object, a_type(of_type(domain)), NORMAL),
+            None => self.on_type(object, column.data_type),
+        }
+    }
+
+    /// On what a definition names. A call counts for every overload.
+    fn on_tree(&mut self, object: Object, tree: &impl Print) {
+        let catalog = &self.snapshot.catalog;
+        for mention in self.snapshot.mentions(tree) {
+            match mention.kind {
+                Kind::Relation => self.on_relation(object, &mention.name),
+                Kind::Type => catalog
+                    .user_type(&mention.name)
+                    .into_iter()
+                    .for_each(|own| self.add(object, a_type(own.oid()), NORMAL)),
+                Kind::Routine => catalog
+                    .routines_named(&mention.name)
+                    .iter()
+                    .for_each(|own| {
+                        self.add(object, Object("pg_proc", routine_oid(own), 0), NORMAL)
+                    }),
+            }
+        }
+    }
+
+    fn on_expression(&mut self, object: Object, text: &str) {
+        if let Ok(tree) = parse::expression(text) {
+            self.on_tree(object, &tree);
+        }
+    }
+
+    fn tables(&mut self) {
+        for table in self.snapshot.catalog.collections() {
+            let own = relation(table_oid(&table));
+            self.in_schema(own, &table.name);
+            self.add(a_type(of_type(table.id)), own, INTERNAL);
+            for (at, of) in table.shown() {
+                self.on_column_type(column(&table, at), of);
+                if let Some(text) = of.default.as_ref().filter(|_| has_default(of)) {
+                    let default = Object("pg_attrdef", default_oid(&table, at), 0);
+                    self.add(
+                        default,
+                        column(&table, at),
+                        if of.is_generated { INTERNAL } else { AUTOMATIC },
+                    );
+                    self.on_expression(default, text);
+                }
+            }
+            for (at, policy) in table.policies.all.iter().enumerate() {
+                let object = Object("pg_policy", policy_oid(&table, at), 0);
+                self.add(object, own, AUTOMATIC);
+                for condition in [&policy.using, &policy.check].into_iter().flatten() {
+                    condition
+                        .reads
+                        .iter()
+                        .for_each(|(name, _)| self.on_relation(object, name));
+                    self.on_expression(object, &condition.text);
+                }
+            }
+        }
+        for (table, trigger) in super::trigger::all(&self.snapshot.catalog) {
+            let object = Object("pg_trigger", collection_oid(trigger.id), 0);
+            self.add(object, relation(table_oid(&table)), AUTOMATIC);
+            self.add(
+                object,
+                Object("pg_proc", collection_oid(trigger.routine), 0),
+                NORMAL,
+            );
+        }
+    }
+
+    fn indexes(&mut self) {
+        for listed in index::all(&self.snapshot.catalog) {
+            let (own, table) = (relation(listed.oid), &listed.table);
+            let texts: Vec<&str> = listed
+                .expressions()
+                .chain(listed.index.condition.as_deref())
+                .collect();
+            texts.iter().for_each(|text| self.on_expression(own, text));
+            if listed.index.is_constraint() {
+                self.add(
+                    own,
+                    Object("pg_constraint", constraint::oid_of_index(&listed), 0),
+                    INTERNAL,
+                );
+                continue;
+            }
+            let plain = listed.columns().filter(|at| !table.columns[*at].is_hidden);
+            plain
+                .chain(texts.iter().flat_map(|text| columns_in(table, text)))
+                .for_each(|at| self.add(own, column(table, at), AUTOMATIC));
+        }
+    }
+
+    fn constraints(&mut self) {
+        for constraint in constraint::all(&self.snapshot.catalog) {
+            let own = Object("pg_constraint", constraint.oid, 0);
+            if let Some(table) = constraint.table() {
+                constraint
+                    .columns()
+                    .into_iter()
+                    .for_each(|at| self.add(own, column(table, at), AUTOMATIC));
+            }
+            match &constraint.kind {
+                ConstraintKind::Indexed(_) => {}
+                ConstraintKind::Check(_, check) => self.on_expression(own, &check.condition),
+                ConstraintKind::OfDomain(domain, check) => {
+                    self.add(own, a_type(domain.oid()), AUTOMATIC);
+                    self.on_expression(own, &check.condition);
+                }
+                ConstraintKind::Foreign(_, key, to) => {
+                    key.to_columns
+                        .iter()
+                        .for_each(|at| self.add(own, column(&to.table, *at), NORMAL));
+                    self.add(own, relation(to.oid), NORMAL);
+                }
+            }
+        }
+    }
+
+    fn views(&mut self) {
+        let routines = self.snapshot.catalog.routines();
+        for (oid, view) in all_views(self.snapshot) {
+            let rule = Object("pg_rewrite", rule_oid(oid), 0);
+            self.add(rule, relation(oid), INTERNAL);
+            if self.snapshot.catalog.view(&view.name).is_some() {
+                self.in_schema(relation(oid), &view.name);
+                self.add(a_type(of_type(view.id)), relation(oid), INTERNAL);
+                view.columns
+                    .iter()
+                    .for_each(|(_, of)| self.on_type(relation(oid), *of));
+            }
+            view.reads
+                .iter()
+                .for_each(|(name, _)| self.on_relation(rule, name));
+            if routines
+                .iter()
+                .any(|routine| view.query.contains(&*routine.name))
+            {
+                for called in CallSite::View(&view).routines(&self.snapshot.context()) {
+                    self.add(rule, Object("pg_proc", collection_oid(called), 0), NORMAL);
+                }
+            }
+        }
+    }
+
+    fn sequences(&mut self) {
+        let tables: HashMap<_, _> = self
+            .snapshot
+            .catalog
+            .collections()
+            .into_iter()
+            .map(|table| (table.id, table))
+            .collect();
+        for sequence in self
+            .snapshot
+            .catalog
+            .sequences()
+            .into_iter()
+            .map(|state| state.definition)
+        {
+            let own = relation(sequence_oid(&sequence));
+            self.in_schema(own, &sequence.name);
+            if let Some(owner) = sequence.owner
+                && let Some(table) = tables.get(&owner.collection)
+            {
+                self.add(
+                    own,
+                    column(table, owner.column),
+                    if owner.is_identity {
+                        INTERNAL
+                    } else {
+                        AUTOMATIC
+                    },
+                );
+            }
+        }
+    }
+
+    fn types(&mut self) {
+        for own in self.snapshot.catalog.user_types() {
+            let object = a_type(own.oid());
+            self.in_schema(object, &own.name);
+            self.add(a_type(own.oid() + 1), object, INTERNAL);
+            match &own.body {
+                Body::Enum(_) => {}
+                Body::Domain(domain) => {
+                    self.on_column_type(
+                        object,
+                        &Column {
+                            domain: domain.base.domain,
+                            ..Column::new("", domain.base.data_type)
+                        },
+                    );
+                    domain
+                        .default
+                        .iter()
+                        .for_each(|text| self.on_expression(object, text));
+                }
+                Body::Composite(composite) => {
+                    self.add(relation(collection_oid(own.id)), object, INTERNAL);
+                    for field in composite.fields().iter() {
+                        self.on_type(
+                            Object("pg_class", collection_oid(own.id), field.slot as i32 + 1),
+                            field.data_type,
+                        );
+                    }
+                }
+            }
+        }
+    }
+
+    fn routines(&mut self) {
+        for routine in self.snapshot.catalog.routines() {
+            let own = Object("pg_proc", routine_oid(&routine), 0);
+            self.in_schema(own, &routine.name);
+            routine
+                .required_relations()
+                .for_each(|name| self.on_relation(own, name));
+            for called in routine
+                .requires
+                .routines
+                .iter()
+                .filter(|id| **id != routine.id)
+            {
+                self.add(own, Object("pg_proc", collection_oid(*called), 0), NORMAL);
+            }
+            for declared in routine
+                .parameters
+                .iter()
+                .map(|parameter| &parameter.declared)
+                .chain([&routine.returns])
+            {
+                let oid = super::routine::type_oid(self.snapshot, declared);
+                if oid >= EXTENSION_TYPES {
+                    self.add(own, Object("pg_type", oid, 0), NORMAL);
+                }
+            }
+        }
+    }
+
+    /// The types that extensions bring to PostgreSQL are always there, and a dump must not define them. Each is a
+    /// member of its extension, or of `plpgsql` while that is not installed.
+    fn extensions(&mut self) {
+        let installed = self.snapshot.catalog.extensions();
+        for extension in installed.iter().filter(|own| *own.package != PLPGSQL) {
+            self.in_schema(
+                Object("pg_extension", extension_oid(extension.package), 0),
+                &extension.name,
+            );
+        }
+        for own in built_in_types()
+            .into_iter()
+            .filter(|own| own.oid >= EXTENSION_TYPES && own.category != "A")
+        {
+            let package = installed
+                .iter()
+                .map(|own| own.package)
+                .find(|package| package.types.contains(&(own.oid as u32)));
+            self.add(
+                Object("pg_type", own.oid, 0),
+                Object(
+                    "pg_extension",
+                    extension_oid(package.unwrap_or(&PLPGSQL)),
+                    0,
+                ),
+                MEMBER,
+            );
+        }
+    }
+}
+
+fn dependencies(snapshot: &Snapshot) -> Vec<Row> {
+    let row = |Edge {
+                   dependent,
+                   required,
+                   kind,
+               }| {
+        row! {
+            classid: Layout::class(dependent.0), objid: dependent.1, objsubid: dependent.2,
+            refclassid: Layout::class(required.0), refobjid: required.1, refobjsubid: required.2, deptype: kind,
+        }
+    };
+    edges(snapshot).into_iter().map(row).collect()
+}

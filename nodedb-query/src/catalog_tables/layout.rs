@@ -1,0 +1,104 @@
+//! The columns of the system's tables and views, read from `layouts.txt`.
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use nodedb_types::{DataType, Failure, RelationName, Result, Value};
+
+use crate::catalog::{CatalogType, ResultColumn};
+
+pub(super) struct Layout {
+    pub name: RelationName,
+    pub oid: i64,
+    pub is_view: bool,
+    pub columns: Vec<ResultColumn>,
+    /// What each column has in a row that does not give it: NULL, or its type's zero if it is never NULL.
+    pub defaults: Vec<Value>,
+}
+
+pub(super) static LAYOUTS: LazyLock<Vec<Layout>> = LazyLock::new(|| {
+    let lines = include_str!("layouts.txt")
+        .lines()
+        .filter(|line| !line.starts_with('#'));
+    lines
+        .map(|line| Layout::read(line).expect("layouts.txt is well-formed"))
+        .collect()
+});
+
+/// By name alone: no two schemas have the same.
+static BY_NAME: LazyLock<HashMap<&str, &Layout>> = LazyLock::new(|| {
+    LAYOUTS
+        .iter()
+        .map(|layout| (&*layout.name, layout))
+        .collect()
+});
+
+/// Tables and views of PostgreSQL that would have rows, and are not there.
+const UNSUPPORTED: &str = "data_type_privileges pg_authid pg_backend_memory_contexts pg_config pg_cursors \
+    pg_file_settings pg_hba_file_rules pg_ident_file_mappings pg_locks pg_prepared_statements pg_shadow \
+    pg_shdepend pg_shmem_allocations pg_stat_archiver pg_stat_bgwriter pg_stat_gssapi pg_stat_recovery_prefetch \
+    pg_stat_slru pg_stat_wal pg_stat_xact_all_tables pg_stat_xact_sys_tables pg_stat_xact_user_tables \
+    pg_timezone_abbrevs pg_timezone_names routine_column_usage routine_sequence_usage sql_features \
+    sql_implementation_info sql_parts sql_sizing view_column_usage";
+
+impl Layout {
+    /// Fails with 0A000 for one that only PostgreSQL has.
+    pub fn find(schema: &str, name: &str) -> Result<Option<&'static Layout>> {
+        let is_in_schema = || {
+            schema
+                == if name.starts_with("pg_") {
+                    super::PG_CATALOG
+                } else {
+                    super::INFORMATION_SCHEMA
+                }
+        };
+        match BY_NAME.get(name) {
+            Some(layout) => Ok(Some(*layout).filter(|layout| layout.name.schema() == schema)),
+            None if is_in_schema() && UNSUPPORTED.split(' ').any(|known| known == name) => {
+                Err(Failure::unsupported(format!("{schema}.{name}")))
+            }
+            None => Ok(None),
+        }
+    }
+
+    /// The OID of a table of `pg_catalog`, as `pg_depend` and `pg_description` name the kind of an object.
+    pub fn class(name: &str) -> i64 {
+        BY_NAME.get(name).map_or(0, |layout| layout.oid)
+    }
+
+    fn read(line: &str) -> Option<Layout> {
+        let (head, list) = line.split_once(": ")?;
+        let [name, oid, kind] = head.split(' ').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let (schema, name) = name.split_once('.')?;
+        let (mut columns, mut defaults) = (Vec::new(), Vec::new());
+        for column in list.split(", ") {
+            let (name, declared) = column.split_once(' ')?;
+            let type_name = declared.trim_end_matches('!');
+            let shown_as = CatalogType::named(type_name);
+            let data_type = shown_as
+                .map(CatalogType::computed_as)
+                .or_else(|| DataType::from_spelling(type_name))?;
+            defaults.push(match data_type {
+                _ if declared == type_name => Value::Null,
+                DataType::Bool => Value::Bool(false),
+                DataType::Text(_) => Value::from(""),
+                _ => Value::Int4(0).coerce(&data_type).unwrap_or(Value::Null),
+            });
+            columns.push(ResultColumn {
+                name: name.to_owned(),
+                data_type,
+                shown_as,
+                source: Default::default(),
+            });
+        }
+        Some(Layout {
+            name: RelationName::new(schema, name),
+            oid: oid.parse().ok()?,
+            is_view: kind == "view",
+            columns,
+            defaults,
+        })
+    }
+}

@@ -1,0 +1,381 @@
+//! What the functions of the catalog look up by OID or by name: names of objects, definitions and comments.
+//!
+//! Each map is built when the first call of a statement needs it.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, OnceLock};
+
+use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
+use nodedb_types::schema::View;
+use nodedb_types::trigger::Trigger;
+use nodedb_types::{Collection, RelationName, Result};
+
+use super::constraint::{self, Constraint};
+use super::description::descriptions;
+use super::index::{self, Listed};
+use super::lookup::{collection_oid, format_type, role_names, rule_oid};
+use super::pg_type::{EXTENSION_TYPES, POLYMORPHIC};
+use super::privilege::{AccessLookup, relations};
+use super::user_type::named_types;
+use super::{
+    PG_CATALOG, RoutineName, Snapshot, built_in, namespace_names, qualified, quoted, routine_oid,
+    type_names,
+};
+use crate::catalog::Registry;
+use crate::function::registry::{canonical, missing};
+use crate::routine::Routine;
+
+/// The objects of one kind.
+#[derive(Default)]
+struct Names {
+    shown: HashMap<i64, String>,
+    /// Every spelling by which one is found.
+    accepted: HashMap<String, i64>,
+    /// Those that need their schema.
+    hidden: HashSet<i64>,
+}
+
+/// The comments of one object: the catalog's table that has it, the column or 0, and the text.
+type Comments = Vec<(&'static str, i32, String)>;
+
+#[derive(Default)]
+pub(super) struct Maps {
+    names: [OnceLock<Names>; 6],
+    indexes: OnceLock<HashMap<i64, Listed>>,
+    constraints: OnceLock<HashMap<i64, Constraint>>,
+    views: OnceLock<HashMap<i64, Arc<View>>>,
+    triggers: OnceLock<HashMap<i64, (Arc<Collection>, Arc<Trigger>)>>,
+    routines: OnceLock<HashMap<i64, Arc<Routine>>>,
+    comments: OnceLock<HashMap<i64, Comments>>,
+}
+
+/// What a function such as `pg_get_indexdef` gives.
+#[derive(Clone, Copy)]
+pub(crate) enum Definition {
+    Index,
+    /// One column of an index, from 1.
+    IndexColumn(usize),
+    Constraint,
+    Trigger,
+    View,
+    Rule,
+    Routine,
+    Arguments,
+    IdentityArguments,
+    Result,
+    Body,
+}
+
+impl Names {
+    fn add(&mut self, oid: i64, shown: String, others: impl IntoIterator<Item = String>) {
+        for name in std::iter::once(shown.clone()).chain(others) {
+            self.accepted.entry(name).or_insert(oid);
+        }
+        self.shown.entry(oid).or_insert(shown);
+    }
+
+    /// An object in a schema. `suffix` follows each spelling.
+    fn add_named(
+        &mut self,
+        snapshot: &Snapshot,
+        oid: i64,
+        name: &RelationName,
+        is_visible: bool,
+        suffix: &str,
+    ) {
+        let (short, long) = (quoted(name) + suffix, qualified(name) + suffix);
+        let is_own = snapshot.session.path.temporary.as_deref() == Some(name.schema());
+        let others = [long.clone()]
+            .into_iter()
+            .chain(is_own.then(|| format!("{OWN_TEMPORARY}.{short}")));
+        self.add(oid, if is_visible { short } else { long }, others);
+        self.hidden.extend((!is_visible).then_some(oid));
+    }
+
+    fn of(snapshot: &Snapshot, registry: Registry) -> Names {
+        let (catalog, mut names) = (&snapshot.catalog, Names::default());
+        match registry {
+            Registry::Schema => namespace_names(catalog)
+                .into_iter()
+                .for_each(|(oid, name)| names.add(oid, quoted(&name), [])),
+            Registry::Role => role_names(catalog)
+                .into_iter()
+                .for_each(|(oid, name)| names.add(oid, quoted(&name), [])),
+            Registry::Relation => {
+                let all = relations(catalog)
+                    .into_iter()
+                    .map(|(oid, own)| (oid, own.name))
+                    .collect();
+                for (oid, name, is_visible) in with_visibility(snapshot, all) {
+                    names.add_named(snapshot, oid, &name, is_visible, "");
+                }
+            }
+            Registry::Type => {
+                for (oid, name) in type_names()
+                    .into_iter()
+                    .chain(POLYMORPHIC.map(|(oid, name)| (oid, name.to_owned())))
+                {
+                    names.accepted.extend(
+                        (oid >= EXTENSION_TYPES).then(|| (format!("{PUBLIC}.{name}"), oid)),
+                    );
+                    names.accepted.entry(name).or_insert(oid);
+                }
+                names
+                    .shown
+                    .extend(POLYMORPHIC.map(|(oid, name)| (oid, quoted(name))));
+                for (oid, name, is_visible) in with_visibility(snapshot, named_types(catalog)) {
+                    let is_visible = is_visible && !crate::user_type::is_built_in(&name);
+                    names.add_named(snapshot, oid, &name, is_visible, "");
+                    names.add_named(snapshot, oid + 1, &name, is_visible, "[]");
+                }
+            }
+            Registry::Routine | Registry::Signature => {
+                let has_types = registry == Registry::Signature;
+                for name in RoutineName::all(catalog, &snapshot.session) {
+                    let oid = routine_oid(&name.routine);
+                    names.shown.insert(oid, name.shown(has_types));
+                    names.accepted.extend(
+                        name.accepted(has_types)
+                            .into_iter()
+                            .map(|spelling| (spelling, oid)),
+                    );
+                    names.hidden.extend((!name.is_visible).then_some(oid));
+                }
+                for (oid, own) in built_in::routines() {
+                    let types = || {
+                        own.arguments
+                            .iter()
+                            .map(|of| {
+                                POLYMORPHIC
+                                    .iter()
+                                    .find(|(oid, _)| oid == of)
+                                    .map_or_else(|| format_type(*of, -1), |(_, name)| quoted(name))
+                            })
+                            .collect::<Vec<_>>()
+                            .join(",")
+                    };
+                    let name = if has_types {
+                        format!("{}({})", quoted(&own.name), types())
+                    } else {
+                        quoted(&own.name)
+                    };
+                    names.add(oid, name.clone(), [format!("{PG_CATALOG}.{name}")]);
+                }
+            }
+        }
+        names
+    }
+}
+
+/// Each object with whether its name alone means it.
+fn with_visibility(
+    snapshot: &Snapshot,
+    all: Vec<(i64, RelationName)>,
+) -> Vec<(i64, RelationName, bool)> {
+    let known: HashSet<&RelationName> = all.iter().map(|(_, name)| name).collect();
+    let is_visible = |name: &RelationName| {
+        let meant = snapshot
+            .session
+            .path
+            .find(None, name, |name| known.contains(name));
+        *name == meant && snapshot.is_in_path(name)
+            || name.schema() == PG_CATALOG && !known.contains(&meant)
+    };
+    all.iter()
+        .map(|(oid, name)| (*oid, name.clone(), is_visible(name)))
+        .collect()
+}
+
+impl AccessLookup {
+    fn names(&self, registry: Registry) -> &Names {
+        self.maps.names[registry as usize].get_or_init(|| Names::of(&self.snapshot, registry))
+    }
+
+    /// The name of an object, or its number if there is none.
+    pub(crate) fn name_of(&self, registry: Registry, oid: i64) -> String {
+        match self.names(registry).shown.get(&oid) {
+            Some(name) => name.clone(),
+            None if oid == 0 => "-".to_owned(),
+            None if registry == Registry::Type => self.format_type(oid, -1),
+            None => oid.to_string(),
+        }
+    }
+
+    /// The OID of an object by its name. Without such an object the result is `None`, unless it `must_exist`.
+    pub(crate) fn oid_of(
+        &self,
+        registry: Registry,
+        text: &str,
+        must_exist: bool,
+    ) -> Result<Option<i64>> {
+        if must_exist && let Ok(oid) = (if text == "-" { "0" } else { text }).parse::<u32>() {
+            return Ok(Some(oid.into()));
+        }
+        let accepted = &self.names(registry).accepted;
+        // The name of a type of the catalog is written like that of a relation.
+        let element = text.trim_end().trim_end_matches("[]");
+        let own = (registry == Registry::Type)
+            .then(|| canonical(Registry::Relation, element).ok())
+            .flatten();
+        let own = own.map(|name| name + &text.trim_end()[element.len()..]);
+        if registry == Registry::Type && text.trim() == "\"char\"" {
+            return Ok(Some(crate::catalog::CatalogType::Char.oid().into()));
+        }
+        match own
+            .and_then(|name| accepted.get(&name))
+            .or(accepted.get(&canonical(registry, text)?))
+        {
+            None if must_exist => Err(missing(registry, text)),
+            found => Ok(found.copied()),
+        }
+    }
+
+    pub(crate) fn is_visible(&self, registry: Registry, oid: i64) -> bool {
+        !self.names(registry).hidden.contains(&oid)
+    }
+
+    pub(crate) fn format_type(&self, oid: i64, modifier: i32) -> String {
+        let built_in = format_type(oid, modifier);
+        let is_of_extension =
+            oid >= EXTENSION_TYPES && oid < collection_oid(nodedb_types::CollectionId(0));
+        match self.names(Registry::Type).shown.get(&oid) {
+            Some(name) => name.clone(),
+            None if is_of_extension && !self.snapshot.sees_public() && self.is_installed(oid) => {
+                format!("{PUBLIC}.{built_in}")
+            }
+            None => built_in,
+        }
+    }
+
+    /// Whether an extension that is installed has this type or its elements.
+    fn is_installed(&self, oid: i64) -> bool {
+        let of = nodedb_types::DataType::from_oid(oid as u32).map(|of| of.element_or_self().oid());
+        self.snapshot
+            .catalog
+            .extensions()
+            .iter()
+            .any(|own| of.is_some_and(|of| own.package.types.contains(&of)))
+    }
+
+    pub(crate) fn temporary_schema(&self) -> i64 {
+        let own = self.snapshot.session.path.temporary.as_deref();
+        namespace_names(&self.snapshot.catalog)
+            .into_iter()
+            .find(|(_, name)| Some(&**name) == own)
+            .map_or(0, |(oid, _)| oid)
+    }
+
+    pub(crate) fn role_name(&self, oid: i64) -> Option<String> {
+        role_names(&self.snapshot.catalog)
+            .into_iter()
+            .find(|(known, _)| *known == oid)
+            .map(|(_, name)| name)
+    }
+
+    /// `class`: the catalog's table that has the object. `column`: 0 for the object itself.
+    pub(crate) fn comment(&self, oid: i64, class: Option<&str>, column: i32) -> Option<&str> {
+        let all = self.maps.comments.get_or_init(|| {
+            let mut all: HashMap<i64, Comments> = HashMap::new();
+            for one in descriptions(&self.snapshot.catalog) {
+                all.entry(one.object)
+                    .or_default()
+                    .push((one.class, one.column, one.text));
+            }
+            all
+        });
+        let found = all
+            .get(&oid)?
+            .iter()
+            .find(|own| own.1 == column && class.is_none_or(|class| class == own.0));
+        found.map(|own| &*own.2)
+    }
+
+    /// `None` if there is no such object.
+    pub(crate) fn definition(&self, what: Definition, oid: i64, is_pretty: bool) -> Option<String> {
+        let (snapshot, maps) = (&self.snapshot, &self.maps);
+        let (catalog, show) = (&snapshot.catalog, &|text: &str| snapshot.expression(text));
+        let index = || {
+            maps.indexes
+                .get_or_init(|| {
+                    index::all(catalog)
+                        .into_iter()
+                        .map(|own| (own.oid, own))
+                        .collect()
+                })
+                .get(&oid)
+        };
+        let view = |oid| {
+            maps.views
+                .get_or_init(|| super::pg_class::all_views(snapshot).into_iter().collect())
+                .get(&oid)
+        };
+        let routine = || {
+            let all = maps.routines.get_or_init(|| {
+                catalog
+                    .routines()
+                    .into_iter()
+                    .map(|own| (routine_oid(&own), own))
+                    .collect()
+            });
+            all.get(&oid)
+        };
+        let is_qualified = !snapshot.sees_public();
+        match what {
+            Definition::Index => {
+                let Listed { table, index, .. } = index()?;
+                let name = if is_pretty {
+                    snapshot.shown_name(&table.name)
+                } else {
+                    qualified(&table.name)
+                };
+                Some(index::definition(table, &name, index, show))
+            }
+            Definition::IndexColumn(number) => {
+                let listed = index()?;
+                Some(
+                    listed
+                        .columns()
+                        .nth(number - 1)
+                        .map_or_else(String::new, |column| {
+                            index::value(&listed.table, column, show)
+                        }),
+                )
+            }
+            Definition::Constraint => {
+                let all = maps.constraints.get_or_init(|| {
+                    constraint::all(catalog)
+                        .into_iter()
+                        .map(|own| (own.oid, own))
+                        .collect()
+                });
+                Some(all.get(&oid)?.definition(snapshot, is_pretty))
+            }
+            Definition::Trigger => {
+                let all = maps.triggers.get_or_init(|| {
+                    super::trigger::all(catalog)
+                        .into_iter()
+                        .map(|own| (collection_oid(own.1.id), own))
+                        .collect()
+                });
+                all.get(&oid).map(|(table, trigger)| {
+                    super::trigger::definition(snapshot, table, trigger, is_pretty)
+                })
+            }
+            Definition::View => Some(snapshot.query_of(view(oid)?)),
+            Definition::Rule => {
+                let view = view(oid - rule_oid(0))?;
+                // reason: this is catalog text for clients, and the server never parses it.
+                Some(format!(
+                    "CREATE RULE \"_RETURN\" AS ON SELECT TO {} DO INSTEAD {}",
+                    qualified(&view.name),
+                    snapshot.query_of(view)
+                ))
+            }
+            Definition::Routine => Some(routine()?.definition()),
+            Definition::Arguments => Some(routine()?.arguments_text(true, is_qualified)),
+            Definition::IdentityArguments => Some(routine()?.arguments_text(false, is_qualified)),
+            Definition::Result => routine()?.result_text(is_qualified),
+            Definition::Body => routine()?.unquoted_body(),
+        }
+    }
+}

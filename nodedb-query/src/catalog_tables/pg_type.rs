@@ -1,0 +1,320 @@
+//! `pg_type` and `pg_range`.
+
+use nodedb_types::access::Access;
+use nodedb_types::datatype::oid::of_type;
+use nodedb_types::datatype::{CatalogType, TYPES};
+use nodedb_types::{CollectionId, Column, DataType, RelationName};
+
+use super::access::owner_oid;
+use super::lookup::{
+    OWNER_OID, PG_CATALOG_OID, PUBLIC_OID, collection_oid, namespace_of, table_oid,
+};
+use super::{Row, Snapshot, Table, built_in, named};
+use crate::user_type::{Body, Declared};
+
+pub(super) static TABLES: &[Table] = &[named("pg_type", types), named("pg_range", ranges)];
+
+/// Types from this OID on come from extensions in PostgreSQL, and are in the schema `public`.
+pub(super) const EXTENSION_TYPES: i64 = 16_384;
+
+/// Pseudo-types that only signatures have.
+pub(super) const POLYMORPHIC: [(i64, &str); 4] = [
+    (705, "unknown"),
+    (2276, "any"),
+    (2277, "anyarray"),
+    (2283, "anyelement"),
+];
+
+/// What the rows of all types say.
+pub(super) struct Type {
+    pub oid: i64,
+    pub name: String,
+    namespace: i64,
+    length: i16,
+    pub category: &'static str,
+    stored_as: DataType,
+    collation: i64,
+    element: i64,
+    array: i64,
+    /// How the names of its input and output functions begin.
+    pub functions: String,
+}
+
+impl Type {
+    fn row(&self) -> Row {
+        let function = |ending: &str| format!("{}{ending}", self.functions);
+        let kind = match self.category {
+            "R" if self.name.contains("multirange") => "m",
+            "R" => "r",
+            "P" | "X" => "p",
+            _ if self.name == "_record" => "p",
+            _ => "b",
+        };
+        row! {
+            oid: self.oid, typname: &*self.name, typnamespace: self.namespace, typowner: OWNER_OID, typlen: self.length,
+            typbyval: (1..=8).contains(&self.length), typtype: kind, typcategory: self.category, typisdefined: true, typdelim: ",",
+            typelem: self.element, typarray: self.array,
+            typinput: function("in"), typoutput: function("out"), typreceive: function("recv"), typsend: function("send"),
+            typalign: alignment(self.length), typstorage: storage(self.stored_as, self.length), typtypmod: -1, typcollation: self.collation,
+        }
+    }
+
+    /// The type of its arrays.
+    fn arrays(&self) -> Option<Type> {
+        (self.array != 0).then(|| Type {
+            oid: self.array,
+            name: format!("_{}", self.name),
+            length: -1,
+            category: "A",
+            stored_as: DataType::Bytea,
+            element: self.oid,
+            array: 0,
+            functions: "array_".to_owned(),
+            ..*self
+        })
+    }
+}
+
+/// `typalign`.
+pub(super) fn alignment(length: i16) -> &'static str {
+    match length {
+        1 | 64 => "c",
+        2 | 6 => "s",
+        8.. => "d",
+        _ => "i",
+    }
+}
+
+/// PostgreSQL's storage class of a type: plain where its values have one length.
+pub(super) fn storage(of: DataType, length: i16) -> &'static str {
+    match of {
+        _ if length > 0 => "p",
+        _ if of.oid() == DataType::Numeric(None).oid() => "m",
+        _ => "x",
+    }
+}
+
+/// The OID of a type's default collation; 0 if it has none.
+pub(super) fn collation(shown_as: Option<CatalogType>, of: DataType) -> i64 {
+    match (shown_as, of.element_or_self()) {
+        (Some(CatalogType::Name | CatalogType::Names), _) => 950,
+        (
+            None | Some(CatalogType::Varchar | CatalogType::Varchars),
+            DataType::Text(_) | DataType::Char(_),
+        ) => 100,
+        _ => 0,
+    }
+}
+
+/// The OID of a declared type and its modifier.
+fn identify(of: Declared) -> (i64, i32) {
+    match of.domain {
+        Some(domain) => (of_type(domain).into(), -1),
+        None => (of.data_type.oid().into(), of.data_type.type_modifier()),
+    }
+}
+
+/// `atttypid` and `atttypmod`.
+pub(super) fn type_of_column(column: &Column) -> (i64, i32) {
+    match column.shown_as {
+        Some(own) => (own.oid().into(), -1),
+        None => identify(Declared {
+            data_type: column.data_type,
+            domain: column.domain,
+        }),
+    }
+}
+
+/// PostgreSQL names the functions of its oldest types without an underscore. Drivers know types by these names.
+fn function_prefix(name: &str, category: &str) -> String {
+    let old = [
+        "bool", "bytea", "char", "name", "int2", "int4", "int8", "float", "text", "oid", "tid",
+        "bpchar", "varchar", "reg", "ts", "citext",
+    ];
+    match category {
+        "R" if name.contains("multirange") => "multirange_".to_owned(),
+        "R" => "range_".to_owned(),
+        _ if old.iter().any(|old| name.starts_with(old)) => name.to_owned(),
+        _ => format!("{name}_"),
+    }
+}
+
+/// The built-in types, each followed by that of its arrays.
+pub(super) fn built_in_types() -> Vec<Type> {
+    let new = |oid: i64, name: &str, length, category, stored_as, array: Option<u32>| Type {
+        oid,
+        name: name.to_owned(),
+        namespace: if oid < EXTENSION_TYPES {
+            PG_CATALOG_OID
+        } else {
+            PUBLIC_OID
+        },
+        length,
+        category,
+        stored_as,
+        collation: collation(None, stored_as),
+        element: 0,
+        array: array.map_or(0, i64::from),
+        functions: function_prefix(name, category),
+    };
+    let known = TYPES.iter().map(|own| {
+        new(
+            own.oid.into(),
+            own.catalog_name,
+            own.length,
+            own.category,
+            own.data_type,
+            own.array.map(|array| array.oid),
+        )
+    });
+    let of_catalog = CatalogType::all()
+        .filter(|own| own.element().is_none() && *own != CatalogType::Varchar)
+        .map(|own| {
+            let (category, element) = match own {
+                CatalogType::Numbers(DataType::Int2) => ("A", DataType::Int2.oid()),
+                CatalogType::Numbers(_) => ("A", CatalogType::Oid.oid()),
+                CatalogType::Name => ("S", CatalogType::Char.oid()),
+                CatalogType::Char => ("Z", 0),
+                _ => ("N", 0),
+            };
+            let plain = new(
+                own.oid().into(),
+                own.catalog_name(),
+                own.typlen(),
+                category,
+                own.computed_as(),
+                own.array().map(CatalogType::oid),
+            );
+            Type {
+                collation: collation(Some(own), own.computed_as()),
+                element: element.into(),
+                ..plain
+            }
+        });
+    let pseudo = POLYMORPHIC.map(|(oid, name)| {
+        new(
+            oid,
+            name,
+            -1,
+            if name == "unknown" { "X" } else { "P" },
+            DataType::Bytea,
+            None,
+        )
+    });
+    known
+        .chain(of_catalog)
+        .chain(pseudo)
+        .flat_map(|own| {
+            let arrays = own.arrays();
+            std::iter::once(own).chain(arrays)
+        })
+        .collect()
+}
+
+fn types(snapshot: &Snapshot) -> Vec<Row> {
+    let is_preferred = |own: &Type| {
+        TYPES.iter().any(|known| {
+            i64::from(known.oid) == own.oid && known.is_preferred && own.name != "varchar"
+        })
+    };
+    let row = |own: &Type| [own.row(), row! { typispreferred: is_preferred(own) }].concat();
+    let mut rows: Vec<Row> = built_in_types().iter().map(row).collect();
+    let catalog = &snapshot.catalog;
+    let mut add = |id: CollectionId,
+                   name: &RelationName,
+                   access: &Access,
+                   relation: i64,
+                   body: Option<&Body>| {
+        let (oid, stored_as) = (i64::from(of_type(id)), DataType::Bytea);
+        let composite = Type {
+            oid,
+            name: name.to_string(),
+            namespace: namespace_of(catalog, name),
+            length: -1,
+            category: "C",
+            stored_as,
+            collation: 0,
+            element: 0,
+            array: oid + 1,
+            functions: "record_".to_owned(),
+        };
+        let (own, more) = match body {
+            Some(Body::Enum(_)) => (
+                Type {
+                    length: 4,
+                    category: "E",
+                    functions: "enum_".to_owned(),
+                    ..composite
+                },
+                row! { typtype: "e" },
+            ),
+            Some(Body::Domain(domain)) => {
+                let (stored_as, (base, modifier)) = (domain.base.data_type, identify(domain.base));
+                let default = domain
+                    .default
+                    .as_ref()
+                    .map(|text| snapshot.expression(text));
+                let own = Type {
+                    length: stored_as.typlen(),
+                    category: crate::expr::types::category(stored_as),
+                    stored_as,
+                    collation: collation(None, stored_as),
+                    functions: "domain_".to_owned(),
+                    ..composite
+                };
+                (
+                    own,
+                    row! { typtype: "d", typnotnull: domain.not_null, typbasetype: base, typtypmod: modifier, typdefaultbin: default.clone(), typdefault: default },
+                )
+            }
+            _ => (composite, row! { typtype: "c", typrelid: relation }),
+        };
+        let owner = row! { typowner: owner_oid(access) };
+        rows.push([own.row(), owner.clone(), more].concat());
+        rows.extend(own.arrays().map(|arrays| [arrays.row(), owner].concat()));
+    };
+    catalog.user_types().iter().for_each(|own| {
+        add(
+            own.id,
+            &own.name,
+            &own.access,
+            collection_oid(own.id),
+            Some(&own.body),
+        )
+    });
+    catalog
+        .collections()
+        .iter()
+        .for_each(|own| add(own.id, &own.name, &own.access, table_oid(own), None));
+    catalog
+        .views()
+        .iter()
+        .for_each(|own| add(own.id, &own.name, &own.access, collection_oid(own.id), None));
+    rows
+}
+
+fn ranges(_: &Snapshot) -> Vec<Row> {
+    let subtypes = [
+        ("int4", DataType::Int4),
+        ("int8", DataType::Int8),
+        ("num", DataType::Numeric(None)),
+        ("ts", DataType::Timestamp),
+        ("tstz", DataType::TimestampTz),
+        ("date", DataType::Date),
+    ];
+    let oid = |name: String| {
+        TYPES
+            .iter()
+            .find(|known| known.catalog_name == name)
+            .map(|known| i64::from(known.oid))
+    };
+    let row = |(prefix, of): (&str, DataType)| {
+        Some(row! {
+            rngtypid: oid(format!("{prefix}range"))?,
+            rngsubtype: i64::from(of.oid()),
+            rngmultitypid: oid(format!("{prefix}multirange"))?,
+            rngsubopc: built_in::class_oid("btree", None, of),
+        })
+    };
+    subtypes.into_iter().filter_map(row).collect()
+}

@@ -1,0 +1,244 @@
+//! Stored definitions as a session is shown them, and the objects that they name.
+//!
+//! A stored text leaves out the schema `public`. A session that would not find an object there, such as that of
+//! `pg_dump`, gets the text with every schema.
+
+use nodedb_sql::name::{ident, lowered};
+use nodedb_sql::parse;
+use nodedb_sql::print::{Edits, Print};
+use nodedb_types::name::PUBLIC;
+use nodedb_types::schema::View;
+use nodedb_types::{Collection, RelationName};
+use sqlparser::ast::{self, Expr};
+use sqlparser::tokenizer::Location;
+
+use super::{Snapshot, qualified, relation_name};
+use crate::bind::{BindContext, CallSite};
+use crate::extension::Package;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Routine,
+    Type,
+    Relation,
+}
+
+/// An object of the user's that a definition names.
+pub(super) struct Mention {
+    pub kind: Kind,
+    pub name: RelationName,
+    /// Where it stands, if it is written without its schema.
+    unqualified_at: Option<Location>,
+}
+
+/// An expression without the parentheses around all of it.
+pub(super) fn bare(text: &str) -> String {
+    let Some(Ok(mut tree)) = text.starts_with('(').then(|| parse::expression(text)) else {
+        return text.to_owned();
+    };
+    while let Expr::Nested(inner) = tree {
+        tree = *inner;
+    }
+    Edits::default().text(&tree)
+}
+
+/// An expression with the parentheses that PostgreSQL puts around an operator.
+pub(super) fn parenthesized(text: &str) -> String {
+    let text = bare(text);
+    match parse::expression(&text) {
+        Ok(
+            Expr::Identifier(_)
+            | Expr::CompoundIdentifier(_)
+            | Expr::Value(_)
+            | Expr::Function(_)
+            | Expr::Case { .. }
+            | Expr::Cast { .. },
+        )
+        | Err(_) => text,
+        Ok(_) => format!("({text})"),
+    }
+}
+
+/// The positions of the columns that an expression over one row names, in the order of the text.
+pub(super) fn columns_in(table: &Collection, text: &str) -> Vec<usize> {
+    let mut found = Vec::new();
+    let Ok(tree) = parse::expression(text) else {
+        return found;
+    };
+    Edits::default().text_with(&tree, &mut |part| {
+        let names = match part {
+            Expr::Identifier(name) => std::slice::from_ref(name),
+            Expr::CompoundIdentifier(parts) => parts,
+            _ => &[],
+        };
+        let column = names.iter().find_map(|name| table.column(&lowered(name)));
+        found.extend(column.filter(|at| !found.contains(at)));
+        None
+    });
+    found
+}
+
+fn type_name(of: &ast::DataType) -> Option<&ast::ObjectName> {
+    match of {
+        ast::DataType::Custom(name, _) => Some(name),
+        ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
+            type_name(element)
+        }
+        _ => None,
+    }
+}
+
+impl Snapshot {
+    pub(super) fn context(&self) -> BindContext<'_> {
+        BindContext {
+            catalog: self.catalog.clone(),
+            session: &self.session,
+            text: "",
+        }
+    }
+
+    pub(super) fn sees_public(&self) -> bool {
+        self.session
+            .path
+            .schemas
+            .iter()
+            .any(|schema| &**schema == PUBLIC)
+    }
+
+    /// The routines and types that a definition names, and the relations in its `regclass` literals.
+    pub(super) fn mentions(&self, tree: &impl Print) -> Vec<Mention> {
+        let mut all = Vec::new();
+        Edits::default().text_with(tree, &mut |part| {
+            all.extend(match part {
+                Expr::Function(call) => self.mention(Kind::Routine, &call.name),
+                Expr::Cast {
+                    expr,
+                    data_type: ast::DataType::Regclass,
+                    ..
+                } => literal_mention(expr),
+                Expr::Cast { data_type, .. } => {
+                    type_name(data_type).and_then(|name| self.mention(Kind::Type, name))
+                }
+                _ => None,
+            });
+            None
+        });
+        all
+    }
+
+    fn mention(&self, kind: Kind, written: &ast::ObjectName) -> Option<Mention> {
+        let parts: Vec<&ast::Ident> = written
+            .0
+            .iter()
+            .filter_map(|part| part.as_ident())
+            .collect();
+        let (own, before) = parts.split_last()?;
+        let schema = before.last().map(|schema| lowered(schema));
+        let mut name = RelationName::new(schema.as_deref().unwrap_or(PUBLIC), lowered(own));
+        let exists = match kind {
+            Kind::Routine
+                if let Some(package) = Package::of_function(&name)
+                    && self.catalog.routines_named(&name).is_empty() =>
+            {
+                name = self
+                    .catalog
+                    .extensions()
+                    .iter()
+                    .find(|known| known.package == package)?
+                    .name
+                    .beside(&*name);
+                true
+            }
+            Kind::Routine => {
+                !self.catalog.routines_named(&name).is_empty()
+                    && (schema.is_some() || !crate::is_built_in(&name))
+            }
+            _ => self.catalog.user_type(&name).is_some(),
+        };
+        exists.then(|| Mention {
+            kind,
+            name,
+            unqualified_at: schema.is_none().then_some(own.span.start),
+        })
+    }
+
+    /// A stored expression as this session would write it.
+    pub(super) fn expression(&self, text: &str) -> String {
+        let Some(Ok(tree)) = (!self.sees_public()).then(|| parse::expression(text)) else {
+            return text.to_owned();
+        };
+        let mut edits = Edits::default();
+        for Mention {
+            kind,
+            name,
+            unqualified_at,
+        } in self.mentions(&tree)
+        {
+            match (kind, unqualified_at) {
+                (_, None) => {}
+                (Kind::Relation, Some(at)) => drop(edits.operands.insert(
+                    at,
+                    Expr::value(ast::Value::SingleQuotedString(qualified(&name))),
+                )),
+                (_, Some(at)) => drop(
+                    edits
+                        .names
+                        .insert(at, vec![ident(name.schema()), ident(&name)]),
+                ),
+            }
+        }
+        edits.text(&tree)
+    }
+
+    /// The same for a definition that can read tables.
+    pub(super) fn definition(&self, site: CallSite<'_>) -> String {
+        let with_schemas = (!self.sees_public()).then(|| site.with_every_schema(&self.context()));
+        with_schemas
+            .and_then(Result::ok)
+            .unwrap_or_else(|| site.text().to_owned())
+    }
+
+    /// The query of a view, as `pg_get_viewdef` gives it.
+    pub(super) fn query_of(&self, view: &View) -> String {
+        format!("{};", self.definition(CallSite::View(view)))
+    }
+
+    /// A relation's name, with its schema unless the name alone means it.
+    pub(super) fn shown_name(&self, name: &RelationName) -> String {
+        match self
+            .session
+            .path
+            .find(None, name, |other| self.catalog.has_relation(other))
+            == *name
+            && self.is_in_path(name)
+        {
+            true => super::quoted(name),
+            false => qualified(name),
+        }
+    }
+
+    pub(super) fn is_in_path(&self, name: &RelationName) -> bool {
+        let path = &self.session.path;
+        path.schemas
+            .iter()
+            .chain(&path.temporary)
+            .any(|schema| **schema == *name.schema())
+    }
+}
+
+fn literal_mention(literal: &Expr) -> Option<Mention> {
+    let Expr::Value(ast::ValueWithSpan {
+        value: ast::Value::SingleQuotedString(text),
+        span,
+    }) = literal
+    else {
+        return None;
+    };
+    let (schema, name) = relation_name(text).ok()?;
+    let is_of_user = schema.is_some() || !name.starts_with("pg_") && name.parse::<u32>().is_err();
+    is_of_user.then(|| Mention {
+        kind: Kind::Relation,
+        unqualified_at: schema.is_none().then_some(span.start),
+        name: RelationName::new(schema.as_deref().unwrap_or(PUBLIC), name),
+    })
+}
