@@ -5,11 +5,13 @@ use std::sync::Arc;
 use nodedb_types::DatabaseId;
 use nodedb_types::Value;
 use nodedb_types::access::Part;
+use nodedb_types::access::{Access, ObjectKind, Privilege};
 use nodedb_types::database::StoredSettings;
 use nodedb_types::role::{Right, Role};
 use nodedb_types::schema::Stream;
 
 use super::access::{Roles, owner_oid};
+use super::layout::{LAYOUTS, Layout};
 use super::lookup::{OWNER_OID, PG_CATALOG_OID, namespace_names};
 use super::table_oid;
 use super::{NO, NULL, Snapshot, Table, Values, YES, int, oid, table_of, text};
@@ -21,7 +23,7 @@ pub(super) static TABLES: &[Table] = &[
     ),
 
 
-    named("pg_database", databases), named("pg_db_role_setting", stored_settings), named("pg_group", groups),
+    named("pg_database", databases), named("pg_db_role_setting", stored_settings), named("pg_group", groups), named("pg_init_privs", initial_privileges),
 named("collations", |snapshot| standard_collations(snapshot, &row! { pad_attribute: "NO PAD" })),
 named("collation_character_set_applicability", |snapshot| standard_collations(snapshot, &row! { character_set_name: "UTF8" })),
     table_of("pg_roles", "rolname, rolsuper, rolinherit, rolcreaterole, rolcreatedb, rolcanlogin, rolreplication,
@@ -99,6 +101,22 @@ fn stored_settings(snapshot: &Snapshot) -> Vec<Row> {
             .for_each(|(database, settings)| add(*database, role.id.0, settings));
     }
     rows
+}
+
+/// The privileges on the system's own objects, which `pg_dump` therefore leaves out.
+fn initial_privileges(snapshot: &Snapshot) -> Vec<Row> {
+    let roles = Roles::of(snapshot);
+    let row = |oid: i64, class: &str, acl: Value| row! { objoid: oid, classoid: Layout::class(class), privtype: "i", initprivs: acl };
+    let readable = roles.acl(&Access::open(ObjectKind::Table, Privilege::Select));
+    let tables = LAYOUTS
+        .iter()
+        .map(|layout| row(layout.oid, "pg_class", readable.clone()));
+    let schema = row(
+        PG_CATALOG_OID,
+        "pg_namespace",
+        roles.acl(&snapshot.schema_access(super::PG_CATALOG)),
+    );
+    tables.chain([schema]).collect()
 }
 
 fn groups(snapshot: &Snapshot) -> Vec<Row> {

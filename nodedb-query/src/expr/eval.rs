@@ -183,7 +183,13 @@ pub(crate) fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
             let Kernel::Access(kernel) = function.kernel else {
                 return Err(Failure::internal("not a function of privileges"));
             };
-            let values = per_row(arguments, batch, |row| kernel(row, lookup))?;
+            let values = match function.strict {
+                true => per_row(arguments, batch, |row| kernel(row, lookup))?,
+                false => values_of(arguments, batch)?
+                    .iter()
+                    .map(|row| kernel(row, lookup))
+                    .collect::<Result<_>>()?,
+            };
             Evaluated::per_row(array_of(returns, &values)?)
         }
         Expr::Routine { callee, .. } => return Err(not_callable(callee, "here")),
