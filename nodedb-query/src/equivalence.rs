@@ -43,7 +43,7 @@ fn is_same_value(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Float4(a), Value::Float4(b)) => a.to_bits() == b.to_bits(),
         (Value::Float8(a), Value::Float8(b)) => a.to_bits() == b.to_bits(),
-        (Value::Numeric(a), Value::Numeric(b)) => (a.unscaled, a.scale) == (b.unscaled, b.scale),
+        (Value::Numeric(a), Value::Numeric(b)) => a.borrowed() == b.borrowed(),
         (Value::Vector(a), Value::Vector(b)) => all(a, b, |a, b| a.to_bits() == b.to_bits()),
         (a, b) => a == b,
     }

@@ -39,7 +39,12 @@ pub static PLPGSQL: Package = Package {
 };
 
 /// By name.
-pub static PACKAGES: [&Package; 5] = [
+pub static PACKAGES: [&Package; 6] = [
+    &Package {
+        summary: "data type for case-insensitive character strings",
+        types: &[oid::CITEXT],
+        ..package(12, "citext", "1.6")
+    },
     &Package {
         summary: "cryptographic functions",
         functions: &["digest", "gen_random_bytes", "hmac"],

@@ -39,8 +39,8 @@ mod tests;
 
 pub use bind::{
     BindContext, Bound, NewRow, Reads, RowMaker, Trial, bind, check_definitions, check_policy,
-    check_transform, data_type, denied, is_default_volatile, literal_types, numeric_digits,
-    policy_condition, reads_of, rows_seen, stream_filter, type_over, view_of, view_types,
+    check_transform, data_type, denied, is_default_volatile, literal_types, policy_condition,
+    reads_of, rows_seen, stream_filter, type_over, view_of, view_types,
 };
 pub use bind::{Bucket, Incremental};
 pub use bind::{CallSite, check_body, declared_type, is_built_in, result_of, routine_of};
@@ -61,6 +61,7 @@ pub use executor::{
 pub use explain::{Analyzed, explain};
 pub use expr::simple::{Inputs, SimpleExpression, assigned, is_same_type, value_bytes};
 pub use expr::types::casts_on_assignment;
+pub use function::subscript::{with_element, with_slice};
 pub use function::{Argument, Function, Returns, Volatility, add_in, reference};
 
 /// What can be called, for the reference documentation and for tests.

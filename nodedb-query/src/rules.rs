@@ -600,8 +600,7 @@ fn within(value: &Value, data_type: &DataType) -> Option<Option<Value>> {
     if let Value::Numeric(n) = value
         && crate::expr::types::is_integer(*data_type)
     {
-        let whole = n.rescale(38, 0).ok()?;
-        if whole != *n {
+        if n.round(0).ok()? != *n {
             return Some(None);
         }
         return Some(value.clone().coerce(data_type).ok());

@@ -13,7 +13,7 @@
 //! | `EXCLUDE` in a window frame | the window's base name | [`window_base`] |
 //! | `OVERRIDING … VALUE` | the list of columns | [`insert_columns`] |
 //! | `ON CONFLICT (expression) WHERE …` | the conflict target | [`arbiter`] |
-//! | `SET a[expression] = …` | a part of the target's name | [`subscript_of`] |
+//! | `SET a[expression] = …` | a part of the target's name | [`subscript_of`], [`slice_of`] |
 //! | `UNSET field` | the assigned value | [`is_unset`] |
 //! | `VARIADIC` before an argument | the argument | [`variadic`] |
 //! | `EXPLAIN WHY key` | an option of sqlparser's `EXPLAIN` | [`explained_row`] |
@@ -343,6 +343,30 @@ pub fn subscript_of(part: &ObjectNamePart) -> Option<&Expr> {
         },
         _ => None,
     }
+}
+
+pub(crate) fn slice(bounds: [Option<Expr>; 2]) -> ObjectNamePart {
+    let argument = |bound: Option<Expr>| {
+        FunctionArg::Unnamed(bound.map_or(FunctionArgExpr::Wildcard, FunctionArgExpr::Expr))
+    };
+    ObjectNamePart::Function(ObjectNamePartFunction {
+        name: Tag::Subscript.ident(),
+        args: bounds.map(argument).into(),
+    })
+}
+
+/// The bounds of the slice that a part of an assignment's target is. Either may be left out.
+pub fn slice_of(part: &ObjectNamePart) -> Option<[Option<&Expr>; 2]> {
+    let bounds: &[FunctionArg; 2] = match part {
+        ObjectNamePart::Function(node) if Tag::Subscript.is(&node.name) => {
+            node.args[..].try_into().ok()?
+        }
+        _ => return None,
+    };
+    Some(bounds.each_ref().map(|bound| match bound {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(bound)) => Some(bound),
+        _ => None,
+    }))
 }
 
 /// Whether an assignment removes a field of a document.

@@ -5,8 +5,8 @@
 //! | bool | Boolean | |
 //! | int2, int4, int8 | Int16, Int32, Int64 | |
 //! | float4, float8 | Float32, Float64 | |
-//! | numeric(p, s) | Decimal128(p, s) | |
-//! | numeric | FixedSizeBinary(17): digits, scale | |
+//! | numeric(p, s) | Decimal128(p, s); NaN is [`DECIMAL_NAN`](crate::numeric::DECIMAL_NAN) | |
+//! | numeric, also of more than 38 declared digits | LargeBinary, the bytes of [`crate::numeric`] | yes |
 //! | text, varchar(n) | Utf8 | varchar only |
 //! | bytea | Binary | |
 //! | uuid | FixedSizeBinary(16) | yes |
@@ -24,7 +24,7 @@
 //! [`TYPE_KEY`]. The microseconds of an interval beyond 292 years cannot be represented (22008).
 //!
 //! Arrow's decimals have one scale per column, while the scale of an open `numeric` is part of each
-//! value (`1.50` is not shown as `1.5`); [`comparable`] gives them as Arrow compares them.
+//! value (`1.50` is not shown as `1.5`). No other type travels as LargeBinary.
 //!
 //! [`BatchBuilder`] writes batches row by row, [`value_at`] reads cells, from what other engines
 //! make of the arrays too (views, dictionaries, other units).
@@ -35,12 +35,13 @@ mod read;
 
 use std::sync::Arc;
 
-use arrow::array::{Array, Decimal256Array, FixedSizeBinaryArray};
-use arrow::datatypes::{DataType as Arrow, Field, IntervalUnit, TimeUnit, i256};
+use arrow::array::{Array, ArrayRef, AsArray, LargeBinaryArray};
+use arrow::buffer::{NullBuffer, OffsetBuffer};
+use arrow::datatypes::{DataType as Arrow, Field, IntervalUnit, TimeUnit};
 
 use crate::datatype::Physical;
 use crate::failure::{Failure, Result};
-use crate::numeric::{DIGITS_MAX, NUMERIC_BYTES, Numeric, OPEN_SCALE};
+use crate::numeric::{DIGITS_MAX, Numeric};
 use crate::value::DataType;
 
 pub use builder::BatchBuilder;
@@ -50,12 +51,8 @@ pub use read::{bytes, text, value_at};
 /// Key of the field metadata that carries a type's spelling.
 pub const TYPE_KEY: &str = "nodedb.type";
 
-/// Digits of the decimals by which open numerics are compared: 38 on either side of the point.
-const OPEN_PRECISION: u8 = 76;
-/// The Arrow type of [`comparable`] numerics.
-pub const COMPARABLE_NUMERIC: Arrow = Arrow::Decimal256(OPEN_PRECISION, OPEN_SCALE);
 /// The Arrow type of an open numeric.
-pub const OPEN_NUMERIC: Arrow = Arrow::FixedSizeBinary(NUMERIC_BYTES as i32);
+pub const OPEN_NUMERIC: Arrow = Arrow::LargeBinary;
 const NANOS_PER_MICRO: i64 = 1000;
 
 /// The Arrow type of a value of `data_type`.
@@ -85,18 +82,28 @@ pub fn arrow_type(data_type: &DataType) -> Arrow {
     }
 }
 
-/// Open numerics as decimals of one scale, whose order and equality are those of the values. Fails with
-/// XX001 for bytes that are no numeric.
-pub fn comparable(array: &FixedSizeBinaryArray) -> Result<Decimal256Array> {
-    let mut values = Vec::with_capacity(array.len());
-    for row in 0..array.len() {
-        values.push(match array.is_null(row) {
-            true => i256::ZERO,
-            false => Numeric::from_bytes(array.value(row))?.to_decimal256(),
-        });
+/// An element of an array of open numerics that is not NULL. XX001 for bytes that are no numeric.
+#[inline]
+pub fn open_numeric_at(array: &dyn Array, row: usize) -> Result<Numeric> {
+    Numeric::from_bytes(array.as_binary::<i64>().value(row))
+}
+
+/// An array of open numerics. `value` is called for each row that is not NULL.
+pub fn open_numerics(
+    rows: usize,
+    nulls: Option<NullBuffer>,
+    mut value: impl FnMut(usize) -> Result<Numeric>,
+) -> Result<ArrayRef> {
+    let (mut ends, mut bytes) = (Vec::with_capacity(rows + 1), Vec::with_capacity(8 * rows));
+    ends.push(0);
+    for row in 0..rows {
+        if nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)) {
+            value(row)?.borrowed().write(&mut bytes);
+        }
+        ends.push(bytes.len() as i64);
     }
-    let decimals = Decimal256Array::new(values.into(), array.nulls().cloned());
-    Ok(decimals.with_data_type(COMPARABLE_NUMERIC))
+    let ends = OffsetBuffer::new(ends.into());
+    Ok(Arc::new(LargeBinaryArray::new(ends, bytes.into(), nulls)))
 }
 
 /// Elements of a vector are never NULL.
@@ -112,6 +119,8 @@ pub fn field(name: &str, data_type: &DataType, nullable: bool) -> Field {
         DataType::Text(Some(_))
             | DataType::Char(_)
             | DataType::Rounded(..)
+            | DataType::Numeric(None)
+            | DataType::WideNumeric(..)
             | DataType::Uuid
             | DataType::Jsonb
             | DataType::Vector(_)
@@ -154,7 +163,7 @@ fn natural(arrow: &Arrow) -> Result<DataType> {
         Arrow::Utf8 | Arrow::LargeUtf8 | Arrow::Utf8View | Arrow::Null => DataType::Text(None),
         Arrow::Binary | Arrow::LargeBinary | Arrow::BinaryView => DataType::Bytea,
         Arrow::FixedSizeBinary(16) => DataType::Uuid,
-        Arrow::FixedSizeBinary(17) => DataType::Numeric(None),
+
         Arrow::Date32 => DataType::Date,
         Arrow::Timestamp(_, None) => DataType::Timestamp,
         Arrow::Timestamp(_, Some(_)) => DataType::TimestampTz,

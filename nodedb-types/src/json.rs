@@ -129,6 +129,7 @@ pub fn write_value(value: &Value, out: &mut String) {
     match value {
         Value::Null => out.push_str("null"),
         Value::Bool(v) => write!(out, "{v}").expect("a string takes all"),
+        Value::Numeric(v) if !v.is_finite() => quote(&v.to_string(), out),
         Value::Int2(_) | Value::Int4(_) | Value::Int8(_) | Value::Numeric(_) => {
             text::format(value, out);
         }
@@ -148,16 +149,7 @@ pub fn write_value(value: &Value, out: &mut String) {
         Value::Logical(_) if let Some(elements) = crate::vector::as_elements(value) => {
             write_value(&Value::Vector(elements.into_owned()), out);
         }
-        Value::Array(array) => {
-            out.push('[');
-            for at in 0..array.len() {
-                if at > 0 {
-                    out.push_str(", ");
-                }
-                write_value(&array.shown(at), out);
-            }
-            out.push(']');
-        }
+        Value::Array(array) => array.write_nested(["[", ", ", "]"], out, write_value),
         Value::Record(record) => {
             let mut members = Vec::new();
             record.shown(|_, field, value| members.push((field.name.clone(), value)));
@@ -198,16 +190,7 @@ pub fn write_text(value: &Value, out: &mut String) {
         Value::Float4(v) if v.is_finite() => text::format(value, out),
         Value::Float8(v) if v.is_finite() => text::format(value, out),
         Value::Logical(v) if v.data_type().is_json() => v.output(out),
-        Value::Array(array) => {
-            out.push('[');
-            for at in 0..array.len() {
-                if at > 0 {
-                    out.push(',');
-                }
-                write_text(&array.shown(at), out);
-            }
-            out.push(']');
-        }
+        Value::Array(array) => array.write_nested(["[", ",", "]"], out, write_text),
         Value::Record(record) => write_fields(record, ",", out),
         other => write_value(other, out),
     }

@@ -16,11 +16,14 @@
 //! | int2, int4, int8, date, timestamp(tz) | big-endian with the sign bit flipped |
 //! | interval | its span in microseconds (30-day months) as 16 bytes like an integer |
 //! | float4, float8 | big-endian bits; the sign bit flipped for positive, all bits for negative; -0 as 0, one NaN, above infinity |
-//! | numeric | `40` negative, `80` zero, `C0` positive; then exponent + 64 and pairs of digits + 1, ended by `00`; complemented for negative |
+//! | numeric | `40` negative, `80` zero, `C0` positive; then exponent + 64 and pairs of digits + 1, ended by `00`; complemented for negative. `20` -Infinity, `E0` Infinity, `F0` NaN |
 //! | text, bytea | the bytes, `00` as `00 FF`, ended by `00 01`; text thus sorts by code point |
 //! | uuid | its 16 bytes |
-//! | array, row | the keys of its elements or fields, ended by `00` |
+//! | array, row | the keys of its elements or fields, ended by `00`; an array with other bounds than `[1:n]` ends with `03` and its shape instead |
 //! | jsonb | see [`crate::json::order`] |
+//!
+//! One exception from the order: an array that ends with `03` sorts behind the longer arrays that it begins. [`sortable`]
+//! has no exception.
 //!
 //! Vectors and spatial types have a key form only inside of arrays and rows. Such keys are not stored or decoded.
 
@@ -29,18 +32,20 @@ mod decimal;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::datatype::{Comparison, Datum, Physical};
-use crate::datetime::{Interval, check_timestamp};
+use crate::datetime::{Interval, check_timestamp, is_finite};
 use crate::failure::{Failure, Result};
 use crate::id::ShardId;
 use crate::json::order;
 use crate::limits::KEY_BYTES_MAX;
 use crate::sqlstate::SqlState;
-use crate::value::{Array, DataType, Value, one_nan_f32, one_nan_f64};
+use crate::value::{Array, DataType, Dimension, Value, one_nan_f32, one_nan_f64};
 
 const TAG_VALUE: u8 = 0x01;
 const TAG_NULL: u8 = 0x02;
 /// Ends an array. Below the tags, so that a shorter one comes before those that it begins.
 const END: u8 = 0x00;
+/// Ends an array whose shape follows.
+const END_BEFORE_SHAPE: u8 = 0x03;
 
 /// True for types that a primary key or a B-tree index can have.
 pub fn is_key_type(data_type: &DataType) -> bool {
@@ -58,11 +63,23 @@ pub fn encode(value: &Value, out: &mut Vec<u8>) -> Result<()> {
         let name = value.type_name();
         return Err(Failure::unsupported(format_args!("a key of type {name}")));
     }
-    encode_any(value, out)
+    encode_any(value, false, out)
+}
+
+/// Bytes that compare exactly as the values do, for a value of any type. They are not stored or decoded.
+pub fn sortable(value: &Value) -> Result<Vec<u8>> {
+    let mut out = Vec::new();
+    encode_any(value, true, &mut out)?;
+    Ok(out)
+}
+
+/// Whether the stored keys of a type sort exactly as its values do.
+pub fn is_in_order(data_type: &DataType) -> bool {
+    !matches!(data_type, DataType::Array(_))
 }
 
 /// The same for any type. Arrays and rows are grouped and sorted by these bytes, whatever they hold.
-fn encode_any(value: &Value, out: &mut Vec<u8>) -> Result<()> {
+fn encode_any(value: &Value, is_sortable: bool, out: &mut Vec<u8>) -> Result<()> {
     out.push(if value.is_null() { TAG_NULL } else { TAG_VALUE });
     match value {
         Value::Null => {}
@@ -84,27 +101,55 @@ fn encode_any(value: &Value, out: &mut Vec<u8>) -> Result<()> {
             let flip = if bits >> 63 == 1 { u64::MAX } else { 1 << 63 };
             out.extend((bits ^ flip).to_be_bytes());
         }
-        Value::Numeric(v) => decimal::encode(*v, out),
+        Value::Numeric(v) => decimal::encode(v, out),
         Value::Text(v) => escape(v.as_bytes(), out),
         Value::Bytea(v) => escape(v, out),
         Value::Uuid(v) => out.extend(v),
         Value::Interval(v) => out.extend((v.span() ^ i128::MIN).to_be_bytes()),
-        Value::Array(v) => encode_list(v.items()?, out)?,
-        Value::Record(v) => encode_list(v.values()?, out)?,
+        Value::Array(v) => {
+            encode_list(v.items()?, is_sortable, out)?;
+            if !is_sortable && !v.is_list() {
+                out.pop();
+                out.push(END_BEFORE_SHAPE);
+            }
+            if is_sortable || !v.is_list() {
+                encode_shape(&v.dimensions(), out);
+            }
+        }
+        Value::Record(v) => encode_list(v.values()?, is_sortable, out)?,
         Value::Jsonb(v) => order::encode(v, out)?,
+        Value::Logical(v) if let Some(normal) = v.normal_form() => match normal {
+            Datum::Int8(number) => out.extend((number ^ i64::MIN).to_be_bytes()),
+            Datum::Text(text) => escape(text.as_bytes(), out),
+            Datum::Bytes(bytes) => escape(&bytes, out),
+        },
         Value::Logical(v) => match v.datum() {
             Datum::Int8(number) => out.extend((number ^ i64::MIN).to_be_bytes()),
             Datum::Text(text) => escape(text.as_bytes(), out),
             Datum::Bytes(bytes) => escape(bytes, out),
         },
-        Value::Vector(v) => encode_list(v.iter().copied().map(Value::Float4).collect(), out)?,
+        Value::Vector(v) => encode_list(
+            v.iter().copied().map(Value::Float4).collect(),
+            is_sortable,
+            out,
+        )?,
         Value::Geometry(v) | Value::Geography(v) => escape(v, out),
     }
     Ok(())
 }
 
-fn encode_list(items: Vec<Value>, out: &mut Vec<u8>) -> Result<()> {
-    items.iter().try_for_each(|item| encode_any(item, out))?;
+/// The number of dimensions, their lengths, and their lower bounds.
+fn encode_shape(dimensions: &[Dimension], out: &mut Vec<u8>) {
+    out.push(dimensions.len() as u8);
+    let lengths = dimensions.iter().map(|d| d.length);
+    let numbers = lengths.chain(dimensions.iter().map(|d| d.lower));
+    out.extend(numbers.flat_map(|number| (number ^ i32::MIN).to_be_bytes()));
+}
+
+fn encode_list(items: Vec<Value>, is_sortable: bool, out: &mut Vec<u8>) -> Result<()> {
+    items
+        .iter()
+        .try_for_each(|item| encode_any(item, is_sortable, out))?;
     out.push(END);
     Ok(())
 }
@@ -223,13 +268,15 @@ impl Rest<'_> {
             }
             Physical::Array(element) => {
                 let (item_type, mut items) = (DataType::from(element), Vec::new());
-                while self.bytes.first() != Some(&END) {
+                while !matches!(self.bytes.first(), Some(&(END | END_BEFORE_SHAPE))) {
                     let (item, used) = decode(self.bytes, &item_type)?;
                     self.bytes = &self.bytes[used..];
                     items.push(item);
                 }
-                self.bytes = &self.bytes[1..];
-                Value::Array(Array::new(element, &items)?)
+                Value::Array(match self.array()? {
+                    [END] => Array::new(element, &items)?,
+                    _ => Array::shaped(element, &self.shape()?, &items).map_err(|_| malformed())?,
+                })
             }
             Physical::Jsonb => {
                 let (document, used) = order::decode(self.bytes).ok_or_else(malformed)?;
@@ -248,12 +295,26 @@ impl Rest<'_> {
         })
     }
 
+    fn shape(&mut self) -> Result<Vec<Dimension>> {
+        let count = usize::from(self.array::<1>()?[0]);
+        let numbers = (0..2 * count).map(|_| Ok(i32::from_be_bytes(self.array()?) ^ i32::MIN));
+        let numbers = numbers.collect::<Result<Vec<i32>>>()?;
+        let dimension = |at| Dimension {
+            length: numbers[at],
+            lower: numbers[count + at],
+        };
+        Ok((0..count).map(dimension).collect())
+    }
+
     fn int8(&mut self) -> Result<i64> {
         Ok(i64::from_be_bytes(self.array()?) ^ i64::MIN)
     }
 
     fn timestamp(&mut self) -> Result<i64> {
-        check_timestamp(self.int8()?).map_err(|_| malformed())
+        match self.int8()? {
+            micros if !is_finite(micros) => Ok(micros),
+            micros => check_timestamp(micros).map_err(|_| malformed()),
+        }
     }
 
     fn unescape(&mut self) -> Result<Vec<u8>> {

@@ -353,3 +353,18 @@ const _: () = assert!(ROW_BYTES_MAX * 16 <= BUFFER_POOL_BYTES_MIN);
 const _: () = assert!(VECTOR_DIMENSIONS_MAX * 4 < ROW_BYTES_MAX);
 const _: () = assert!(IDS_PER_RANGE.is_power_of_two() && IDS_PER_RANGE.is_multiple_of(CHUNK_IDS));
 const _: () = assert!(SHARDS_MIN.is_power_of_two() && SHARDS_MAX.is_power_of_two());
+
+/// Digits of a `numeric` before the point, as in PostgreSQL.
+pub const NUMERIC_WHOLE_DIGITS_MAX: i32 = 131_072;
+
+/// Digits of a `numeric` after the point, as in PostgreSQL.
+pub const NUMERIC_SCALE_MAX: i32 = 16_383;
+
+/// The largest precision and scale that a `numeric` can declare, and the largest scale of an inexact result.
+pub const NUMERIC_PRECISION_MAX: u16 = 1000;
+
+/// Dimensions of an array value, as in PostgreSQL.
+pub const ARRAY_DIMENSIONS_MAX: usize = 6;
+
+/// Elements of an array value, as in PostgreSQL. The memory limit usually applies first.
+pub const ARRAY_ELEMENTS_MAX: usize = (1 << 27) - 1;

@@ -1,12 +1,23 @@
-//! Exact decimals of at most 38 digits: the values of `NUMERIC`.
+//! Exact decimals of any precision, NaN and the infinities: the values of `NUMERIC`.
 //!
-//! A [`Numeric`] is `unscaled / 10^scale`. The scale is what PostgreSQL calls the display scale:
-//! `1.0` and `1.00` print differently, yet they are one value, so equality, order and hash go by
-//! value (keys, joins and groups depend on it). Where PostgreSQL would grow beyond 38 digits we
-//! answer 22003; NaN and infinities, which its `numeric` also has, are refused with 0A000.
+//! The scale is what PostgreSQL calls the display scale: `1.0` and `1.00` print differently, yet they are one value, so
+//! equality, order and hash go by value. NaN equals itself and is greater than all other values.
 //!
-//! Invariants: `|unscaled| < 10^38` and `scale <= 38`. Codecs check what
-//! they read with [`Numeric::new`].
+//! A value of at most 38 digits is a *narrow* one: an `i128` and a scale. Any other finite value is *wide* and is kept as
+//! its text. So everything that a core does with a value (compare, add, round, print, encode) takes linear time. Only
+//! products and quotients of wide values convert to binary integers.
+//!
+//! Stored bytes:
+//!
+//! | first byte | value | rest |
+//! |---|---|---|
+//! | 0 to 38 | narrow, with this scale | the digits as a little-endian integer, in as few bytes of two's complement as hold it |
+//! | `FC`, `FD`, `FE` | -Infinity, Infinity, NaN | nothing |
+//! | `FF` | wide | its text |
+
+mod arithmetic;
+mod binary;
+mod digits;
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -17,12 +28,13 @@ use arrow::datatypes::i256;
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 
-/// Most digits, before and after the point together.
+pub(crate) use digits::Digits;
+
+/// Most digits of a narrow value, before and after the point together.
 pub const DIGITS_MAX: u8 = 38;
-/// Bytes of [`Numeric::to_bytes`].
-pub const NUMERIC_BYTES: usize = 17;
-/// Scale at which every numeric is an integer of 256 bits, by which open ones are compared.
-pub const OPEN_SCALE: i8 = 38;
+
+/// NaN in a `Decimal128` array. It is greater than all values of 38 digits, so Arrow compares it as SQL does.
+pub const DECIMAL_NAN: i128 = i128::MAX;
 
 const POW10: [i128; 39] = {
     let mut table = [1i128; 39];
@@ -33,64 +45,138 @@ const POW10: [i128; 39] = {
     }
     table
 };
+
 /// First magnitude that needs 39 digits.
 const BOUND: i128 = POW10[DIGITS_MAX as usize];
 
-/// `unscaled / 10^scale`, compared by value.
-#[derive(Clone, Copy, Debug)]
-pub struct Numeric {
-    pub unscaled: i128,
-    pub scale: u8,
+const TAG_NEGATIVE_INFINITY: u8 = 0xfc;
+const TAG_INFINITY: u8 = 0xfd;
+const TAG_NAN: u8 = 0xfe;
+const TAG_WIDE: u8 = 0xff;
+
+/// A value that fits the narrow form always has it.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Form<T> {
+    Narrow(i128, u8),
+    Wide(T),
+    NegativeInfinity,
+    Infinity,
+    NaN,
 }
 
-fn out_of_range() -> Failure {
+/// A `numeric`, compared by value.
+#[derive(Clone, Debug)]
+pub struct Numeric(Form<Box<str>>);
+
+/// A [`Numeric`] that borrows its digits. Compared by its form: `1.0` is not `1.00`.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct NumericRef<'a>(Form<&'a str>);
+
+/// The 22003 for a value beyond the limits of the type.
+pub fn overflow() -> Failure {
     Failure::new(
         SqlState::NumericOutOfRange,
         "value overflows numeric format",
     )
-    .with_detail("A numeric holds at most 38 digits.")
 }
 
-fn invalid(text: &str) -> Failure {
-    Failure::new(
-        SqlState::InvalidTextRepresentation,
-        format!("invalid input syntax for type numeric: \"{text}\""),
-    )
+impl<'a> NumericRef<'a> {
+    /// Reads the stored bytes; XX001 for other bytes.
+    #[inline]
+    pub fn from_bytes(bytes: &'a [u8]) -> Result<NumericRef<'a>> {
+        let malformed = || Failure::new(SqlState::DataCorrupted, "bytes that are no numeric");
+        Ok(NumericRef(match bytes {
+            [scale @ ..=DIGITS_MAX, digits @ ..] if digits.len() <= size_of::<i128>() => {
+                let sign = digits.last().map_or(0, |high| i128::from(*high as i8 >> 7));
+                let digits = digits.iter().rev();
+                let unscaled = digits.fold(sign, |n, byte| n << 8 | i128::from(*byte));
+                if !is_narrow(unscaled) {
+                    return Err(malformed());
+                }
+                Form::Narrow(unscaled, *scale)
+            }
+            [TAG_NEGATIVE_INFINITY] => Form::NegativeInfinity,
+            [TAG_INFINITY] => Form::Infinity,
+            [TAG_NAN] => Form::NaN,
+            [TAG_WIDE, text @ ..] => Form::Wide(digits::wide_text(text).ok_or_else(malformed)?),
+            _ => return Err(malformed()),
+        }))
+    }
+
+    /// Appends the stored bytes.
+    #[inline]
+    pub fn write(self, out: &mut Vec<u8>) {
+        match self.0 {
+            Form::Narrow(unscaled, scale) => {
+                let bits = 128 - (unscaled ^ (unscaled >> 127)).leading_zeros() as usize;
+                let length = if unscaled == 0 { 0 } else { bits / 8 + 1 };
+                out.push(scale);
+                out.extend_from_slice(&unscaled.to_le_bytes()[..length]);
+            }
+            Form::Wide(text) => {
+                out.push(TAG_WIDE);
+                out.extend_from_slice(text.as_bytes());
+            }
+            Form::NegativeInfinity => out.push(TAG_NEGATIVE_INFINITY),
+            Form::Infinity => out.push(TAG_INFINITY),
+            Form::NaN => out.push(TAG_NAN),
+        }
+    }
+
+    #[inline]
+    pub fn to_owned(self) -> Numeric {
+        Numeric(match self.0 {
+            Form::Narrow(unscaled, scale) => Form::Narrow(unscaled, scale),
+            Form::Wide(text) => Form::Wide(text.into()),
+            Form::NegativeInfinity => Form::NegativeInfinity,
+            Form::Infinity => Form::Infinity,
+            Form::NaN => Form::NaN,
+        })
+    }
+}
+
+#[inline]
+fn is_narrow(unscaled: i128) -> bool {
+    -BOUND < unscaled && unscaled < BOUND
 }
 
 impl Numeric {
-    pub const ZERO: Numeric = Numeric {
-        unscaled: 0,
-        scale: 0,
-    };
+    pub const ZERO: Numeric = Numeric(Form::Narrow(0, 0));
+    pub const NAN: Numeric = Numeric(Form::NaN);
+    pub const INFINITY: Numeric = Numeric(Form::Infinity);
+    pub const NEGATIVE_INFINITY: Numeric = Numeric(Form::NegativeInfinity);
 
-    /// 22003 outside 38 digits or with a scale above 38.
+    /// `unscaled / 10^scale`.
+    #[inline]
     pub fn new(unscaled: i128, scale: u8) -> Result<Numeric> {
-        if scale > DIGITS_MAX || unscaled <= -BOUND || unscaled >= BOUND {
-            return Err(out_of_range());
-        }
-        Ok(Numeric { unscaled, scale })
-    }
-
-    /// The digits as one integer.
-    pub fn unscaled(self) -> i128 {
-        self.unscaled
-    }
-
-    /// Digits after the point, as shown.
-    pub fn scale(self) -> u8 {
-        self.scale
-    }
-
-    pub fn from_i64(value: i64) -> Numeric {
-        Numeric {
-            unscaled: i128::from(value),
-            scale: 0,
+        match scale <= DIGITS_MAX && is_narrow(unscaled) {
+            true => Ok(Numeric(Form::Narrow(unscaled, scale))),
+            false => Digits::of_integer(&unscaled.to_string(), scale.into()).finish(),
         }
     }
 
-    /// As PostgreSQL's cast: 15 significant digits, trailing zeros dropped. Digits beyond 38
-    /// after the point are rounded away.
+    pub const fn from_i64(value: i64) -> Numeric {
+        Numeric(Form::Narrow(value as i128, 0))
+    }
+
+    /// From an element of a `Decimal128` array, which may be [`DECIMAL_NAN`].
+    #[inline]
+    pub fn from_decimal128(unscaled: i128, scale: u8) -> Result<Numeric> {
+        match unscaled {
+            DECIMAL_NAN => Ok(Numeric::NAN),
+            _ => Numeric::new(unscaled, scale),
+        }
+    }
+
+    /// `unscaled / 10^scale`.
+    pub fn from_decimal256(unscaled: i256, scale: i8) -> Result<Numeric> {
+        match (unscaled.to_i128(), u8::try_from(scale)) {
+            (Some(unscaled), Ok(scale)) => Numeric::new(unscaled, scale),
+            _ => Digits::of_integer(&unscaled.to_string(), scale.into()).finish(),
+        }
+    }
+
+    /// As PostgreSQL's cast: 15 significant digits, trailing zeros dropped.
     pub fn from_f64(value: f64) -> Result<Numeric> {
         Numeric::from_float(value, 15)
     }
@@ -101,309 +187,282 @@ impl Numeric {
     }
 
     fn from_float(value: f64, digits: usize) -> Result<Numeric> {
-        if !value.is_finite() {
-            let what = if value.is_nan() { "NaN" } else { "infinity" };
-            return Err(Failure::unsupported(format_args!("numeric {what}")));
-        }
-        let text = format!("{value:.*e}", digits - 1);
-        let (mantissa, exponent) = text.split_once('e').expect("the e format has an exponent");
-        let exponent: i32 = exponent
-            .parse()
-            .expect("the e format has an integer exponent");
-        let negative = mantissa.starts_with('-');
-        let figures: String = mantissa.chars().filter(char::is_ascii_digit).collect();
-        let figures = figures.trim_end_matches('0');
-        if figures.is_empty() {
-            return Ok(Numeric::ZERO);
-        }
-        let mut unscaled: i128 = figures.parse().expect("at most 15 digits");
-        // value = unscaled * 10^-places
-        let mut places = figures.len() as i32 - 1 - exponent;
-        if places > i32::from(DIGITS_MAX) {
-            unscaled = divide_rounding(unscaled, (places - i32::from(DIGITS_MAX)) as u32);
-            places = i32::from(DIGITS_MAX);
-        }
-        if negative {
-            unscaled = -unscaled;
-        }
-        if places >= 0 {
-            return Numeric::new(unscaled, places as u8);
-        }
-        let shift = usize::try_from(-places).expect("positive");
-        let factor = POW10.get(shift).ok_or_else(out_of_range)?;
-        Numeric::new(unscaled.checked_mul(*factor).ok_or_else(out_of_range)?, 0)
+        Ok(Numeric::parse(&format!("{value:.*e}", digits - 1))?.normalized())
     }
 
-    /// PostgreSQL's input syntax: blanks around, sign, digits with a point, exponent.
-    /// 22P02 for other text, 22003 for more than 38 digits.
+    /// PostgreSQL's input syntax: blanks around, sign, digits with a point, exponent; or NaN or an infinity.
+    /// 22P02 for other text, 22003 for too many digits.
     pub fn parse(text: &str) -> Result<Numeric> {
-        let trimmed = text.trim_matches(|c: char| c.is_ascii_whitespace());
-        let (negative, body) = match trimmed.as_bytes().first() {
-            Some(b'-') => (true, &trimmed[1..]),
-            Some(b'+') => (false, &trimmed[1..]),
-            _ => (false, trimmed),
+        let invalid = || {
+            let message = format!("invalid input syntax for type numeric: \"{text}\"");
+            Failure::new(SqlState::InvalidTextRepresentation, message)
         };
-        if ["nan", "inf", "infinity"]
-            .iter()
-            .any(|w| body.eq_ignore_ascii_case(w))
-        {
-            return Err(Failure::unsupported(format_args!("numeric {body}")));
+        let trimmed = text.trim_matches(|c: char| c.is_ascii_whitespace());
+        let is_negative = trimmed.starts_with('-');
+        let body = trimmed.strip_prefix(['+', '-']).unwrap_or(trimmed);
+        if trimmed.eq_ignore_ascii_case("nan") {
+            return Ok(Numeric::NAN);
         }
-        let (mantissa, exponent) = match body.find(['e', 'E']) {
-            Some(at) => (
-                &body[..at],
-                parse_exponent(&body[at + 1..]).ok_or_else(|| invalid(text))?,
-            ),
+        if body.eq_ignore_ascii_case("inf") || body.eq_ignore_ascii_case("infinity") {
+            return Ok(Numeric::infinity(is_negative));
+        }
+        let (mantissa, exponent) = match body.split_once(['e', 'E']) {
+            Some((mantissa, exponent)) => (mantissa, parse_exponent(exponent).ok_or_else(invalid)?),
             None => (body, 0),
         };
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         let digits = || whole.bytes().chain(fraction.bytes());
         if digits().next().is_none() || !digits().all(|b| b.is_ascii_digit()) {
-            return Err(invalid(text));
+            return Err(invalid());
         }
-        let mut unscaled: i128 = 0;
-        for digit in digits() {
-            if unscaled >= BOUND / 10 {
-                return Err(out_of_range());
+        if exponent == 0 && whole.len() + fraction.len() <= usize::from(DIGITS_MAX) {
+            let size = digits().fold(0, |n, digit| n * 10 + i128::from(digit - b'0'));
+            return Numeric::new(if is_negative { -size } else { size }, fraction.len() as u8);
+        }
+        Digits::new(is_negative, digits(), fraction.len() as i64 - exponent).finish()
+    }
+
+    /// Reads the stored bytes; XX001 for other bytes.
+    #[inline]
+    pub fn from_bytes(bytes: &[u8]) -> Result<Numeric> {
+        NumericRef::from_bytes(bytes).map(NumericRef::to_owned)
+    }
+
+    /// The stored bytes, which are also those in an Arrow array of open numerics.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.bytes_max());
+        self.borrowed().write(&mut bytes);
+        bytes
+    }
+
+    /// At least the length of the stored bytes.
+    pub fn bytes_max(&self) -> usize {
+        1 + self.heap_bytes().max(size_of::<i128>())
+    }
+
+    /// The memory that it holds besides itself.
+    #[inline]
+    pub fn heap_bytes(&self) -> usize {
+        match &self.0 {
+            Form::Wide(text) => text.len(),
+            _ => 0,
+        }
+    }
+
+    #[inline]
+    pub fn borrowed(&self) -> NumericRef<'_> {
+        NumericRef(match &self.0 {
+            Form::Narrow(unscaled, scale) => Form::Narrow(*unscaled, *scale),
+            Form::Wide(text) => Form::Wide(text),
+            Form::NegativeInfinity => Form::NegativeInfinity,
+            Form::Infinity => Form::Infinity,
+            Form::NaN => Form::NaN,
+        })
+    }
+
+    pub fn infinity(is_negative: bool) -> Numeric {
+        match is_negative {
+            true => Numeric::NEGATIVE_INFINITY,
+            false => Numeric::INFINITY,
+        }
+    }
+
+    /// The digits as one integer, and the scale, if it is finite and has at most 38 digits.
+    #[inline]
+    pub fn narrow(&self) -> Option<(i128, u8)> {
+        match self.0 {
+            Form::Narrow(unscaled, scale) => Some((unscaled, scale)),
+            _ => None,
+        }
+    }
+
+    /// Digits after the point, as shown. Zero if it is not finite.
+    pub fn scale(&self) -> i32 {
+        match &self.0 {
+            Form::Narrow(_, scale) => i32::from(*scale),
+            Form::Wide(text) => text.split_once('.').map_or(0, |(_, f)| f.len() as i32),
+            _ => 0,
+        }
+    }
+
+    pub fn is_finite(&self) -> bool {
+        matches!(self.0, Form::Narrow(..) | Form::Wide(_))
+    }
+
+    pub fn is_nan(&self) -> bool {
+        matches!(self.0, Form::NaN)
+    }
+
+    pub fn is_infinite(&self) -> bool {
+        matches!(self.0, Form::Infinity | Form::NegativeInfinity)
+    }
+
+    pub fn is_negative(&self) -> bool {
+        match &self.0 {
+            Form::Narrow(unscaled, _) => *unscaled < 0,
+            Form::Wide(text) => text.starts_with('-'),
+            other => matches!(other, Form::NegativeInfinity),
+        }
+    }
+
+    pub fn is_zero(&self) -> bool {
+        match &self.0 {
+            Form::Narrow(unscaled, _) => *unscaled == 0,
+            Form::Wide(text) => text.bytes().all(|b| matches!(b, b'0' | b'.')),
+            _ => false,
+        }
+    }
+
+    /// The digits of a finite value; zero for the others.
+    pub(crate) fn digits(&self) -> Digits {
+        match &self.0 {
+            Form::Narrow(unscaled, scale) => {
+                Digits::of_integer(&unscaled.to_string(), (*scale).into())
             }
-            unscaled = unscaled * 10 + i128::from(digit - b'0');
-        }
-        let scale = fraction.len() as i64 - i64::from(exponent);
-        if scale < 0 && unscaled != 0 {
-            let factor = usize::try_from(-scale).ok().and_then(|s| POW10.get(s));
-            let factor = factor.ok_or_else(out_of_range)?;
-            unscaled = unscaled.checked_mul(*factor).ok_or_else(out_of_range)?;
-        }
-        let scale = scale.max(0);
-        let scale = u8::try_from(scale).map_err(|_| out_of_range())?;
-        Numeric::new(if negative { -unscaled } else { unscaled }, scale)
-    }
-
-    /// Rounds half away from zero to `scale` and checks that the result has at most `precision`
-    /// digits; 22003 otherwise.
-    pub fn rescale(self, precision: u8, scale: u8) -> Result<Numeric> {
-        let overflow = || {
-            let whole = i32::from(precision) - i32::from(scale);
-            Failure::new(SqlState::NumericOutOfRange, "numeric field overflow").with_detail(format!(
-                "A field with precision {precision}, scale {scale} must round to an absolute value less than {}.",
-                if whole == 0 { "1".to_string() } else { format!("10^{whole}") }
-            ))
-        };
-        let unscaled = match self.scale.cmp(&scale) {
-            Ordering::Equal => self.unscaled,
-            Ordering::Greater => divide_rounding(self.unscaled, u32::from(self.scale - scale)),
-            Ordering::Less => {
-                let factor = POW10[usize::from((scale - self.scale).min(DIGITS_MAX))];
-                self.unscaled.checked_mul(factor).ok_or_else(overflow)?
+            Form::Wide(text) => {
+                let digits = text.bytes().filter(u8::is_ascii_digit);
+                Digits::new(self.is_negative(), digits, self.scale().into())
             }
+            _ => Digits::of_integer("0", 0),
+        }
+    }
+
+    /// The value as a `numeric(precision, scale)` holds it: rounded half away from zero. 22003 if it is too large.
+    #[inline]
+    pub fn rescale(&self, precision: u16, scale: i16) -> Result<Numeric> {
+        let rounded = self.round(scale.into())?;
+        let whole = i32::from(precision) - i32::from(scale);
+        let fits = match rounded.0 {
+            Form::Narrow(unscaled, own) if i16::from(own) == scale => {
+                let bound = POW10.get(usize::from(precision));
+                bound.is_none_or(|bound| unscaled.abs() < *bound)
+            }
+            Form::NaN => true,
+            Form::Infinity | Form::NegativeInfinity => false,
+            _ => rounded.is_zero() || rounded.weight() < whole,
         };
-        let bound = POW10[usize::from(precision.min(DIGITS_MAX))];
-        if unscaled <= -bound || unscaled >= bound {
-            return Err(overflow());
+        match fits {
+            true => Ok(rounded),
+            false => Err(field_overflow(precision, scale, self.is_infinite())),
         }
-        Numeric::new(unscaled, scale)
     }
 
-    /// The nearest integer, half away from zero.
-    pub fn round_to_integer(self) -> i128 {
-        divide_rounding(self.unscaled, u32::from(self.scale))
+    /// The element of a `Decimal128(precision, scale)` array. 22003 if it is too large.
+    #[inline]
+    pub fn to_decimal128(&self, precision: u8, scale: u8) -> Result<i128> {
+        let sized = self.rescale(precision.into(), scale.into())?;
+        Ok(sized.narrow().map_or(DECIMAL_NAN, |(unscaled, _)| unscaled))
     }
 
-    /// The nearest double.
-    pub fn to_f64(self) -> f64 {
-        // Both operands are exact doubles, so one division rounds once.
-        if self.unscaled.unsigned_abs() < 1 << 53 && self.scale <= 22 {
-            return self.unscaled as f64 / POW10[usize::from(self.scale)] as f64;
+    /// The power of ten of the first digit that is not zero. Zero for zero, and if it is not finite.
+    pub fn weight(&self) -> i32 {
+        match self.0 {
+            Form::Narrow(0, _) => 0,
+            Form::Narrow(unscaled, scale) => {
+                unscaled.unsigned_abs().ilog10() as i32 - i32::from(scale)
+            }
+            _ => self.digits().weight() as i32,
         }
-        self.to_string()
-            .parse()
-            .expect("our own spelling is a number")
+    }
+
+    /// About the decimal logarithm of the absolute value, which is finite and not zero.
+    pub fn approximate_log10(&self) -> f64 {
+        let all = self.digits();
+        let leading = all.digits.iter().take(17).rev();
+        let mantissa = leading.fold(0.0, |n, digit| n / 10.0 + f64::from(digit - b'0'));
+        mantissa.log10() + all.weight() as f64
+    }
+
+    /// The nearest integer, half away from zero. The least or the greatest `i128` if it does not fit.
+    pub fn round_to_integer(&self) -> i128 {
+        match self.round(0).ok().and_then(|whole| whole.narrow()) {
+            Some((whole, _)) => whole,
+            None if self.is_negative() => i128::MIN,
+            None => i128::MAX,
+        }
+    }
+
+    /// The nearest double; an infinity or zero if there is none.
+    pub fn to_f64(&self) -> f64 {
+        match self.0 {
+            // Both operands are exact doubles, so one division rounds once.
+            Form::Narrow(unscaled, scale @ ..=22) if unscaled.unsigned_abs() < 1 << 53 => {
+                unscaled as f64 / POW10[usize::from(scale)] as f64
+            }
+            _ => (self.to_string().parse()).expect("our own spelling is a number"),
+        }
     }
 
     /// The same value with the smallest scale: no trailing zeros after the point.
     #[must_use]
-    pub fn normalized(self) -> Numeric {
-        let Numeric {
-            mut unscaled,
-            mut scale,
-        } = self;
-        while scale > 0 && unscaled % 10 == 0 {
-            unscaled /= 10;
-            scale -= 1;
-        }
-        Numeric { unscaled, scale }
-    }
-
-    /// How an open `NUMERIC` travels: the digits as a little-endian integer, then the scale.
-    pub fn to_bytes(self) -> [u8; NUMERIC_BYTES] {
-        let mut bytes = [0; NUMERIC_BYTES];
-        bytes[..16].copy_from_slice(&self.unscaled.to_le_bytes());
-        bytes[16] = self.scale;
-        bytes
-    }
-
-    /// Reads [`Numeric::to_bytes`]; XX001 for other bytes.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Numeric> {
-        let parts = bytes.split_last_chunk::<1>();
-        let digits = parts.and_then(|(digits, [scale])| Some((digits.try_into().ok()?, *scale)));
-        digits
-            .and_then(|(digits, scale)| Numeric::new(i128::from_le_bytes(digits), scale).ok())
-            .ok_or_else(|| Failure::new(SqlState::DataCorrupted, "bytes that are no numeric"))
-    }
-
-    /// The same value shown with at least so many digits after the point, where 38 digits hold them.
-    #[must_use]
-    pub fn shown_with(self, scale: u8) -> Numeric {
-        let more = scale.min(DIGITS_MAX).saturating_sub(self.scale);
-        let unscaled = self.unscaled.checked_mul(POW10[usize::from(more)]);
-        let longer = unscaled.and_then(|unscaled| Numeric::new(unscaled, self.scale + more).ok());
-        longer.unwrap_or(self)
-    }
-
-    /// 22003 when the exact sum needs more than 38 digits.
-    pub fn checked_add(self, other: Numeric) -> Result<Numeric> {
-        let scale = self.scale.max(other.scale);
-        let sum = i256::from_i128(self.unscaled)
-            .wrapping_mul(pow10_wide(scale - self.scale))
-            .wrapping_add(
-                i256::from_i128(other.unscaled).wrapping_mul(pow10_wide(scale - other.scale)),
-            );
-        exact(sum, u16::from(scale))
-    }
-
-    /// 22003 when the exact difference needs more than 38 digits.
-    pub fn checked_sub(self, other: Numeric) -> Result<Numeric> {
-        self.checked_add(Numeric {
-            unscaled: -other.unscaled,
-            scale: other.scale,
-        })
-    }
-
-    /// 22003 when the exact product needs more than 38 digits.
-    pub fn checked_mul(self, other: Numeric) -> Result<Numeric> {
-        let product = i256::from_i128(self.unscaled).wrapping_mul(i256::from_i128(other.unscaled));
-        exact(product, u16::from(self.scale) + u16::from(other.scale))
-    }
-
-    /// The unscaled value at [`OPEN_SCALE`]; every numeric has one.
-    pub fn to_decimal256(self) -> i256 {
-        // Below 10^38 * 10^38 = 10^76 < 2^255.
-        i256::from_i128(self.unscaled).wrapping_mul(pow10_wide(OPEN_SCALE as u8 - self.scale))
-    }
-
-    /// From an Arrow decimal, trailing zeros after the point dropped. A value with more than 38
-    /// digits (a quotient) is rounded after the point to 38; 22003 if it does not fit even then.
-    pub fn from_decimal256(unscaled: i256, scale: i8) -> Result<Numeric> {
-        let (mut value, mut scale) = (unscaled, i16::from(scale));
-        let ten = i256::from_i128(10);
-        while scale < 0 {
-            value = value.checked_mul(ten).ok_or_else(out_of_range)?;
-            scale += 1;
-        }
-        // Exact zeros go in big steps, so that an ordinary value costs few wide divisions.
-        for step in [16u8, 8, 4, 2, 1] {
-            let divisor = pow10_wide(step);
-            while scale >= i16::from(step) && value.wrapping_rem(divisor) == i256::ZERO {
-                value = value.wrapping_div(divisor);
-                scale -= i16::from(step);
+    pub fn normalized(&self) -> Numeric {
+        match self.0 {
+            Form::Narrow(mut unscaled, mut scale) => {
+                while scale > 0 && unscaled % 10 == 0 {
+                    unscaled /= 10;
+                    scale -= 1;
+                }
+                Numeric(Form::Narrow(unscaled, scale))
             }
+            Form::Wide(_) => (self.digits().trimmed().finish()).expect("it has no more digits"),
+            _ => self.clone(),
         }
-        let fits = |v: i256| v.to_i128().filter(|v| v.unsigned_abs() < BOUND as u128);
-        // Rounding happens once, from the exact value: digits dropped twice could round twice.
-        let mut drop = 0u8;
-        while scale > i16::from(drop) {
-            if scale - i16::from(drop) <= i16::from(DIGITS_MAX)
-                && fits(divide_rounding_wide(value, drop)).is_some()
-            {
-                break;
-            }
-            drop += 1;
+    }
+
+    /// The order of the kinds of values.
+    fn rank(&self) -> u8 {
+        match self.0 {
+            Form::NegativeInfinity => 0,
+            Form::Narrow(..) | Form::Wide(_) => 1,
+            Form::Infinity => 2,
+            Form::NaN => 3,
         }
-        let rounded = fits(divide_rounding_wide(value, drop)).ok_or_else(out_of_range)?;
-        let scale = u8::try_from(scale - i16::from(drop)).map_err(|_| out_of_range())?;
-        Ok(Numeric::new(rounded, scale)?.normalized())
     }
 }
 
-/// `10^n` for n to 76.
-fn pow10_wide(n: u8) -> i256 {
-    let low = n.min(DIGITS_MAX);
-    i256::from_i128(POW10[usize::from(low)])
-        .wrapping_mul(i256::from_i128(POW10[usize::from(n - low)]))
-}
-
-/// Drops zeros at the end until the scale is allowed; 22003 when more than zeros would go.
-fn exact(mut value: i256, mut scale: u16) -> Result<Numeric> {
-    let ten = i256::from_i128(10);
-    loop {
-        let narrow = value.to_i128().filter(|v| v.unsigned_abs() < BOUND as u128);
-        if let (Some(unscaled), true) = (narrow, scale <= u16::from(DIGITS_MAX)) {
-            return Numeric::new(unscaled, scale as u8);
-        }
-        if scale == 0 || value.wrapping_rem(ten) != i256::ZERO {
-            return Err(out_of_range());
-        }
-        value = value.wrapping_div(ten);
-        scale -= 1;
-    }
-}
-
-/// `value / 10^n`, half away from zero.
-fn divide_rounding(value: i128, n: u32) -> i128 {
-    let Some(&divisor) = POW10.get(n as usize) else {
-        return 0;
+#[cold]
+fn field_overflow(precision: u16, scale: i16, is_infinite: bool) -> Failure {
+    let rule = match i32::from(precision) - i32::from(scale) {
+        _ if is_infinite => "cannot hold an infinite value".to_owned(),
+        0 => "must round to an absolute value less than 1".to_owned(),
+        whole => format!("must round to an absolute value less than 10^{whole}"),
     };
-    let (quotient, rest) = (value / divisor, value % divisor);
-    // Written without doubling, which could overflow.
-    let up = rest.unsigned_abs() >= divisor.unsigned_abs().div_ceil(2) && rest != 0;
-    quotient + if up { rest.signum() } else { 0 }
+    Failure::new(SqlState::NumericOutOfRange, "numeric field overflow").with_detail(format!(
+        "A field with precision {precision}, scale {scale} {rule}."
+    ))
 }
 
-fn divide_rounding_wide(value: i256, n: u8) -> i256 {
-    if n == 0 {
-        return value;
-    }
-    if n > 2 * DIGITS_MAX {
-        return i256::ZERO;
-    }
-    let divisor = pow10_wide(n);
-    let (quotient, rest) = (value.wrapping_div(divisor), value.wrapping_rem(divisor));
-    let half = divisor.wrapping_div(i256::from_i128(2));
-    let step = i256::from_i128(1);
-    if rest >= half {
-        quotient.wrapping_add(step)
-    } else if rest <= half.wrapping_neg() {
-        quotient.wrapping_sub(step)
-    } else {
-        quotient
-    }
-}
-
-fn parse_exponent(text: &str) -> Option<i32> {
+fn parse_exponent(text: &str) -> Option<i64> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
     // Beyond what an i32 holds, only the sign matters.
-    let size = digits
-        .parse::<i32>()
-        .unwrap_or(i32::MAX / 2)
-        .min(i32::MAX / 2);
+    let size = i64::from(digits.parse().unwrap_or(i32::MAX));
     Some(if text.starts_with('-') { -size } else { size })
+}
+
+impl Default for Numeric {
+    fn default() -> Numeric {
+        Numeric::ZERO
+    }
 }
 
 impl fmt::Display for Numeric {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.unscaled < 0 {
-            f.write_str("-")?;
+        match &self.0 {
+            Form::Narrow(unscaled, 0) => write!(f, "{unscaled}"),
+            Form::Narrow(unscaled, scale) => {
+                let sign = if *unscaled < 0 { "-" } else { "" };
+                let (size, width) = (unscaled.unsigned_abs(), usize::from(*scale));
+                let unit = POW10[width] as u128;
+                write!(f, "{sign}{}.{:0width$}", size / unit, size % unit)
+            }
+            Form::Wide(text) => f.write_str(text),
+            Form::NegativeInfinity => f.write_str("-Infinity"),
+            Form::Infinity => f.write_str("Infinity"),
+            Form::NaN => f.write_str("NaN"),
         }
-        let magnitude = self.unscaled.unsigned_abs();
-        if self.scale == 0 {
-            return write!(f, "{magnitude}");
-        }
-        let divisor = POW10[usize::from(self.scale)] as u128;
-        let width = usize::from(self.scale);
-        write!(f, "{}.{:0width$}", magnitude / divisor, magnitude % divisor)
     }
 }
 
@@ -422,29 +481,27 @@ impl PartialOrd for Numeric {
 }
 
 impl Ord for Numeric {
+    #[inline]
     fn cmp(&self, other: &Numeric) -> Ordering {
-        if self.scale == other.scale {
-            return self.unscaled.cmp(&other.unscaled);
+        match self.aligned(other) {
+            Some((a, b, _)) => a.cmp(&b),
+            None if self.is_finite() && other.is_finite() => self.digits().order(&other.digits()),
+            None => self.rank().cmp(&other.rank()),
         }
-        let parts = |n: &Numeric| {
-            let divisor = POW10[usize::from(n.scale)];
-            // The fraction at scale 38: below 10^38 in magnitude.
-            let fraction = n.unscaled % divisor * POW10[usize::from(DIGITS_MAX - n.scale)];
-            (n.unscaled / divisor, fraction)
-        };
-        parts(self).cmp(&parts(other))
     }
 }
 
 impl Hash for Numeric {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Numeric { unscaled, scale } = self.normalized();
-        (unscaled, scale).hash(state);
+        self.normalized().to_bytes().hash(state);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use num_bigint::BigInt;
+    use proptest::prelude::*;
+
     use super::*;
 
     fn n(text: &str) -> Numeric {
@@ -460,53 +517,26 @@ mod tests {
             ("5.", "5"),
             ("1e3", "1000"),
             ("1.5e-3", "0.0015"),
-            ("123.456e1", "1234.56"),
             ("0e99", "0"),
             ("-0.00", "0.00"),
             ("00012", "12"),
-            (
-                "99999999999999999999999999999999999999",
-                "99999999999999999999999999999999999999",
-            ),
+            ("nan", "NaN"),
+            ("-inf", "-Infinity"),
         ] {
             assert_eq!(n(input).to_string(), output, "{input}");
         }
-        assert_eq!(n("1e-38").to_string(), format!("0.{}1", "0".repeat(37)));
+        assert_eq!(n("1e-39").to_string(), format!("0.{}1", "0".repeat(38)));
     }
 
     #[test]
     fn bad_text_is_told_from_big_numbers() {
-        for bad in [
-            "", " ", "x", "1x", "--1", "1e", "1e+", ".", "1.2.3", "1 2", "0x10",
-        ] {
-            assert_eq!(
-                Numeric::parse(bad).unwrap_err().code().code(),
-                "22P02",
-                "{bad}"
-            );
+        let code = |text| Numeric::parse(text).unwrap_err().code().code();
+        for bad in ["", "x", "1x", "--1", "1e", ".", "1.2.3", "1 2", "-nan"] {
+            assert_eq!(code(bad), "22P02", "{bad}");
         }
-        for big in [
-            "1e38",
-            "1e-39",
-            "100000000000000000000000000000000000000",
-            "1e999999999999",
-        ] {
-            assert_eq!(
-                Numeric::parse(big).unwrap_err().code().code(),
-                "22003",
-                "{big}"
-            );
+        for big in ["1e131072", "1e-16384", "1e999999999999"] {
+            assert_eq!(code(big), "22003", "{big}");
         }
-        assert_eq!(Numeric::parse("NaN").unwrap_err().code().code(), "0A000");
-    }
-
-    #[test]
-    fn order_goes_by_value() {
-        assert_eq!(n("1.0"), n("1.00"));
-        assert!(n("-1.5") < n("-1.49"));
-        assert!(n("0.1") > n("0.09999"));
-        assert!(n("-0.1") < n("0.00"));
-        assert!(n("99999999999999999999999999999999999999") > n("1e-38"));
     }
 
     #[test]
@@ -514,77 +544,47 @@ mod tests {
         for (input, scale, output) in [
             ("0.125", 2, "0.13"),
             ("-0.125", 2, "-0.13"),
-            ("0.124", 2, "0.12"),
-            ("2.5", 0, "3"),
             ("7", 3, "7.000"),
+            ("1500", -3, "2000"),
+            ("NaN", 2, "NaN"),
         ] {
             assert_eq!(n(input).rescale(10, scale).unwrap().to_string(), output);
         }
-        assert_eq!(
-            n("99.995").rescale(4, 2).unwrap_err().code().code(),
-            "22003"
-        );
-        assert_eq!(n("99.994").rescale(4, 2).unwrap().to_string(), "99.99");
-    }
-
-    #[test]
-    fn arithmetic_is_exact_or_refused() {
-        assert_eq!(n("0.10").checked_add(n("0.2")).unwrap().to_string(), "0.30");
-        assert_eq!(n("1").checked_sub(n("0.01")).unwrap().to_string(), "0.99");
-        assert_eq!(
-            n("1.5").checked_mul(n("-2.0")).unwrap().to_string(),
-            "-3.00"
-        );
-        let big = n("99999999999999999999999999999999999999");
-        assert_eq!(big.checked_add(n("1")).unwrap_err().code().code(), "22003");
-        assert_eq!(
-            big.checked_add(n("0.1")).unwrap_err().code().code(),
-            "22003"
-        );
-        assert_eq!(big.checked_mul(n("1.0")).unwrap(), big);
-        assert_eq!(big.checked_mul(big).unwrap_err().code().code(), "22003");
+        assert!(n("99.995").rescale(4, 2).is_err());
+        assert!(n("inf").rescale(4, 2).is_err());
     }
 
     #[test]
     fn floats_go_both_ways() {
-        assert_eq!(Numeric::from_f64(0.1).unwrap().to_string(), "0.1");
-        assert_eq!(
-            Numeric::from_f64(-1.5e20).unwrap().to_string(),
-            "-150000000000000000000"
-        );
+        for value in [0.1, -1.5e20, 1e-300, 1e300, f64::INFINITY] {
+            assert_eq!(Numeric::from_f64(value).unwrap().to_f64(), value);
+        }
         assert_eq!(Numeric::from_f32(0.1).unwrap().to_string(), "0.1");
-        assert_eq!(Numeric::from_f64(1e-300).unwrap(), Numeric::ZERO);
-        assert_eq!(Numeric::from_f64(1e300).unwrap_err().code().code(), "22003");
-        assert_eq!(n("0.1").to_f64(), 0.1);
-        assert_eq!(
-            n("123456789012345678901234567890.5").to_f64(),
-            123456789012345678901234567890.5
-        );
     }
 
-    #[test]
-    fn arrow_decimals_round_trip_without_trailing_zeros() {
-        for text in [
-            "0",
-            "1.50",
-            "-99999999999999999999999999999999999999",
-            "0.00000000000000000000000000000000000001",
-        ] {
-            let back = Numeric::from_decimal256(n(text).to_decimal256(), OPEN_SCALE).unwrap();
-            assert_eq!(back, n(text));
-            assert_eq!(back.to_string(), n(text).normalized().to_string());
+    fn any_finite() -> impl Strategy<Value = Numeric> {
+        "-?[019]{1,45}e-?[0-9]{1,2}".prop_map(|text| n(&text))
+    }
+
+    fn at_scale(value: &Numeric, scale: i32) -> BigInt {
+        value.round(scale).unwrap().to_big()
+    }
+
+    proptest! {
+        #[test]
+        fn sums_and_order_are_those_of_integers(a in any_finite(), b in any_finite()) {
+            let scale = a.scale().max(b.scale());
+            let (x, y) = (at_scale(&a, scale), at_scale(&b, scale));
+            prop_assert_eq!(a.cmp(&b), x.cmp(&y));
+            let key = |value: &Numeric| crate::key::of(&value.clone().into()).unwrap();
+            prop_assert_eq!(key(&a).cmp(&key(&b)), x.cmp(&y));
+            prop_assert_eq!(a.checked_add(&b).unwrap().to_big(), x + y);
         }
-        let third = i256::from_string("3333333333333333333333333333333333333333").unwrap();
-        assert_eq!(
-            Numeric::from_decimal256(third, 38).unwrap().to_string(),
-            "33.333333333333333333333333333333333333"
-        );
-        assert_eq!(
-            Numeric::from_decimal256(i256::MAX, 0)
-                .unwrap_err()
-                .code()
-                .code(),
-            "22003"
-        );
+
+        #[test]
+        fn encodings_give_the_value_back(a in any_finite()) {
+            prop_assert_eq!(Numeric::from_bytes(&a.to_bytes()).unwrap().to_string(), a.to_string());
+            prop_assert_eq!(Numeric::receive(&a.send()).unwrap().to_string(), a.to_string());
+        }
     }
 }

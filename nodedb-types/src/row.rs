@@ -19,7 +19,7 @@
 //! |---|---|
 //! | bool | 1: 0 or 1 |
 //! | int2, int4, int8, float4, float8 | 2, 4 or 8; a NaN is the positive quiet one, rows written before that was so may hold others |
-//! | numeric | scale (1), then the unscaled value in as few bytes of two's complement as hold it |
+//! | numeric | see [`crate::numeric`] |
 //! | text, jsonb | UTF-8 |
 //! | bytea, geometry, geography | as they are (EWKB) |
 //! | uuid | 16 |
@@ -223,7 +223,7 @@ fn length_bound(value: &Value) -> usize {
         Value::Int4(_) | Value::Float4(_) | Value::Date(_) => 4,
         Value::Int8(_) | Value::Float8(_) | Value::Timestamp(_) | Value::TimestampTz(_) => 8,
         Value::Uuid(_) | Value::Interval(_) => 16,
-        Value::Numeric(_) => 17,
+        Value::Numeric(number) => number.bytes_max(),
         Value::Text(text) | Value::Jsonb(text) => text.len(),
         Value::Bytea(bytes) | Value::Geometry(bytes) | Value::Geography(bytes) => bytes.len(),
         Value::Vector(elements) => elements.len() * 4,
@@ -246,10 +246,8 @@ pub(crate) fn append(value: &Value, data_type: &DataType, row: &mut Vec<u8>) -> 
         | (Value::TimestampTz(v), DataType::TimestampTz) => row.extend(v.to_le_bytes()),
         (Value::Float4(v), DataType::Float4) => row.extend(one_nan_f32(*v).to_le_bytes()),
         (Value::Float8(v), DataType::Float8) => row.extend(one_nan_f64(*v).to_le_bytes()),
-        (Value::Numeric(v), DataType::Numeric(_)) => {
-            row.push(v.scale);
-            let bytes = v.unscaled.to_le_bytes();
-            row.extend(&bytes[..significant(v.unscaled)]);
+        (Value::Numeric(v), DataType::Numeric(_) | DataType::WideNumeric(..)) => {
+            v.borrowed().write(row)
         }
         (Value::Text(v), DataType::Text(_) | DataType::Char(_))
         | (Value::Jsonb(v), DataType::Jsonb) => {
@@ -285,16 +283,6 @@ pub(crate) fn append(value: &Value, data_type: &DataType, row: &mut Vec<u8>) -> 
         }
     }
     Ok(())
-}
-
-/// Bytes of two's complement that hold a value: none for 0.
-fn significant(value: i128) -> usize {
-    let magnitude_bits = 128 - (value ^ (value >> 127)).leading_zeros() as usize;
-    if value == 0 {
-        0
-    } else {
-        magnitude_bits / 8 + 1
-    }
 }
 
 /// An encoded row, read in place.
@@ -423,7 +411,7 @@ pub(crate) mod tests {
                 .boxed(),
             DataType::Text(_) | DataType::Char(_) => ".{0,9}".prop_map(Value::Text).boxed(),
             DataType::Record(_) => Just(Value::Null).boxed(),
-            DataType::Rounded(of, _) => any_value(of.data_type()),
+            DataType::Rounded(..) | DataType::WideNumeric(..) => any_value(data_type.unrounded()),
             DataType::Jsonb => "[0-9]{1,9}".prop_map(Value::Jsonb).boxed(),
             DataType::Bytea => any::<Vec<u8>>().prop_map(Value::Bytea).boxed(),
             DataType::Uuid => any::<[u8; 16]>().prop_map(Value::Uuid).boxed(),

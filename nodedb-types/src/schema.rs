@@ -96,6 +96,8 @@ pub struct Column {
     /// Rows keep its position, but SQL cannot name it: it was dropped, or it is generated for an index over an
     /// expression, which is its name then.
     pub is_hidden: bool,
+    /// The collation that it was declared with, by its name in `pg_collation`. Cores do not know it.
+    pub collation: Option<String>,
 }
 
 impl Column {
@@ -110,6 +112,7 @@ impl Column {
             identity: None,
             is_generated: false,
             is_hidden: false,
+            collation: None,
         }
     }
 }

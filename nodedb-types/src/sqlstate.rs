@@ -68,7 +68,7 @@ states! {
     InvalidTextRepresentation = "22P02", "text that is not a value of the type";
     InvalidBinaryRepresentation = "22P03", "bytes that are not a value of the type";
     BadCopyFormat = "22P04", "COPY data that does not follow the format";
-    ArraySubscriptError = "2202E", "a byte or bit position is out of range";
+    ArraySubscriptError = "2202E", "a subscript, or a byte or bit position, is out of range";
     UntranslatableCharacter = "22P05", "a character that text cannot hold";
     NotNullViolation = "23502", "a NULL in a NOT NULL column";
     ForeignKeyViolation = "23503", "a foreign key refers to no row, or rows refer to the key that goes";
@@ -99,6 +99,8 @@ states! {
     WindowingError = "42P20", "a window function is misplaced";
     DatatypeMismatch = "42804", "an expression has the wrong type";
     IndeterminateDatatype = "42P18", "the type of a parameter cannot be told";
+    CollationMismatch = "42P21", "two explicit collations conflict";
+    IndeterminateCollation = "42P22", "two columns with different collations are compared";
     AmbiguousParameter = "42P08", "a parameter's type is told only after its first use";
     UndefinedObject = "42704", "no such type, index or stream";
     UndefinedColumn = "42703", "no such column";

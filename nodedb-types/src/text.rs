@@ -13,7 +13,7 @@ mod record;
 use std::fmt::Write;
 
 use crate::budget;
-use crate::datatype::table::timetz;
+use crate::datatype::table::{range, timetz};
 use crate::datetime::{self, TimeZone};
 use crate::failure::{Failure, Result};
 use crate::geo;
@@ -23,7 +23,7 @@ use crate::sqlstate::SqlState;
 use crate::value::{DataType, Value};
 use crate::vector;
 
-pub use array::{elements, push_element};
+pub use array::push_element;
 pub use bytes::{parse_escaped, parse_hex};
 pub use float::{format_float4, format_float8};
 
@@ -40,7 +40,9 @@ pub fn parse(text: &str, data_type: &DataType) -> Result<Value> {
         DataType::Int8 => parse_integer(text, data_type).map(Value::Int8),
         DataType::Float4 => float::parse_float4(text).map(Value::Float4),
         DataType::Float8 => float::parse_float8(text).map(Value::Float8),
-        DataType::Numeric(_) => Value::Numeric(Numeric::parse(text)?).coerce(data_type),
+        DataType::Numeric(_) | DataType::WideNumeric(..) => {
+            Value::Numeric(Numeric::parse(text)?).coerce(data_type)
+        }
         DataType::Text(_) | DataType::Char(_) => {
             check_text(text)?;
             Value::Text(text.to_string()).coerce(data_type)
@@ -70,6 +72,9 @@ pub fn parse_in(text: &str, data_type: &DataType, zone: &TimeZone) -> Result<Val
     match data_type {
         DataType::TimestampTz => datetime::parse_timestamptz_in(text, zone).map(Value::TimestampTz),
         &timetz::TIMETZ => timetz::parse_in(text, zone, None),
+        DataType::Logical(_) if data_type.has_time_zone() => {
+            range::parse_in(text, *data_type, zone)
+        }
         DataType::Rounded(of, _) => parse_in(text, &of.data_type(), zone)?.coerce(data_type),
         DataType::Array(element) => array::parse(text, *element, |text, data_type| {
             parse_in(text, data_type, zone)
@@ -85,6 +90,7 @@ pub fn format_in(value: &Value, zone: &TimeZone, out: &mut String) {
         Value::TimestampTz(v) if !zone.is_utc() => datetime::format_timestamptz_in(*v, zone, out),
         Value::Array(v) => array::format(v, out, |item, out| format_in(item, zone, out)),
         Value::Record(v) => record::format(v, out, |field, out| format_in(field, zone, out)),
+        Value::Logical(v) if v.data_type().has_time_zone() => range::format_in(value, zone, out),
         other => format(other, out),
     }
 }

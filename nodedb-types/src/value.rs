@@ -11,7 +11,7 @@ mod record;
 #[cfg(test)]
 pub(crate) use crate::datatype::ALL_TYPES;
 pub use crate::datatype::{DataType, oid};
-pub use array::{Array, ArrayView, Element};
+pub use array::{Array, ArrayView, Dimension, Element};
 pub use record::{Record, RecordView};
 
 use crate::datatype::LogicalValue;

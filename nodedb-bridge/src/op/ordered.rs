@@ -3,6 +3,7 @@
 use std::ops::Bound;
 
 use nodedb_types::datatype::Physical;
+use nodedb_types::datatype::table::{citext, network, range};
 use nodedb_types::numeric::Numeric;
 use nodedb_types::schema::{Collection, Index};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, key};
@@ -75,19 +76,21 @@ impl List {
 /// an interval does not tell equal values apart.
 pub fn readable_columns(collection: &Collection, index: &Index) -> usize {
     let is_readable = |(at, column): &(usize, &usize)| {
-        let is_exact = matches!(
-            collection.columns[**column].data_type.physical(),
-            Physical::Bool
-                | Physical::Int2
-                | Physical::Int4
-                | Physical::Int8
-                | Physical::Text
-                | Physical::Bytea
-                | Physical::Uuid
-                | Physical::Date
-                | Physical::Timestamp
-                | Physical::TimestampTz
-        );
+        let data_type = collection.columns[**column].data_type;
+        let is_exact = !data_type.has_normal_form()
+            && matches!(
+                data_type.physical(),
+                Physical::Bool
+                    | Physical::Int2
+                    | Physical::Int4
+                    | Physical::Int8
+                    | Physical::Text
+                    | Physical::Bytea
+                    | Physical::Uuid
+                    | Physical::Date
+                    | Physical::Timestamp
+                    | Physical::TimestampTz
+            );
         is_exact && !index.walk_order(*at).descending
     };
     let columns = index.columns.iter().enumerate();
@@ -188,6 +191,15 @@ fn is_own_class(class: &str, data_type: DataType) -> bool {
             let name = name.map(|name| name.strip_suffix("_pattern").unwrap_or(name));
             matches!(name, Some("text" | "varchar" | "bpchar"))
         }
+        network::INET | network::CIDR => matches!(name, Some("inet" | "cidr")),
+        citext::CITEXT => matches!(name, Some("citext" | "citext_pattern")),
+        other if let Some(kind) = range::Kind::of_either(other) => {
+            name == Some(if other == kind.range {
+                "range"
+            } else {
+                "multirange"
+            })
+        }
         other => name == Some(&*other.catalog_name()),
     }
 }
@@ -245,11 +257,13 @@ pub fn exact(value: &Value, data_type: &DataType) -> Option<Value> {
         _ => None,
     };
     match (value, data_type) {
-        (_, DataType::Rounded(of, _)) => exact(value, &of.data_type()),
+        (_, DataType::Rounded(..) | DataType::WideNumeric(..)) => {
+            exact(value, &data_type.unrounded())
+        }
         (_, DataType::Int2) => integer?.try_into().ok().map(Value::Int2),
         (_, DataType::Int4) => integer?.try_into().ok().map(Value::Int4),
         (_, DataType::Int8) => integer.map(Value::Int8),
-        (Value::Numeric(n), DataType::Numeric(_)) => Some(Value::Numeric(*n)),
+        (Value::Numeric(n), DataType::Numeric(_)) => Some(Value::Numeric(n.clone())),
         (_, DataType::Numeric(_)) => integer.map(|n| Value::Numeric(Numeric::from_i64(n))),
         (Value::Float4(x), DataType::Float4) => Some(Value::Float4(*x)),
         (Value::Float4(x), DataType::Float8) => Some(Value::Float8(f64::from(*x))),

@@ -293,11 +293,9 @@ pub struct PartialAggregate {
 pub enum Measure {
     /// `Int64`.
     Count,
-    /// Of integers and numerics `Decimal256(76, 0)`: exact, in units of the type's scale, which is
-    /// [`OPEN_SCALE`](nodedb_types::numeric::OPEN_SCALE) for open numerics. Of floats `Float64`.
+    /// Of integers and `numeric(p, s)`, `Decimal256(76, 0)`: exact, in units of the type's scale, or the greatest `i256`
+    /// for NaN. Of open numerics an open numeric. Of floats `Float64`.
     Sum,
-    /// `Int64`: the most digits behind the point that an open numeric had.
-    Scale,
     /// Of the values' own type, by SQL's order: of booleans, numbers, dates, timestamps and text.
     Least,
     Greatest,

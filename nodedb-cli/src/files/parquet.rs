@@ -9,9 +9,11 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, StringBuilder};
 use arrow::compute::cast;
+use arrow::datatypes::Decimal128Type;
 use arrow::datatypes::{DataType as Arrow, Field, Schema};
 use nodedb_server::{FileWriter, Pieces, ResultColumn};
 use nodedb_types::arrow_map::{self, BatchBuilder, arrow_type, value_at};
+use nodedb_types::numeric::DECIMAL_NAN;
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder as Builder;
@@ -200,8 +202,8 @@ pub(super) struct Writer {
 fn is_native(data_type: &DataType) -> bool {
     use DataType::*;
     match data_type {
-        Numeric(None) | Interval | Uuid | Array(_) | Geometry(_) | Geography(_) | Vector(None)
-        | Logical(_) | Record(_) => false,
+        Numeric(None) | WideNumeric(..) | Interval | Uuid | Array(_) | Geometry(_)
+        | Geography(_) | Vector(None) | Logical(_) | Record(_) => false,
         Rounded(of, _) => is_native(&of.data_type()),
         Bool | Int2 | Int4 | Int8 | Float4 | Float8 | Numeric(Some(_)) | Text(_) | Char(_)
         | Jsonb | Bytea | Date | Timestamp | TimestampTz | Vector(Some(_)) => true,
@@ -247,6 +249,16 @@ impl FileWriter for Writer {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         let arrays = batch.columns().iter().zip(&self.types);
         let arrays = arrays.map(|(array, data_type)| match is_native(data_type) {
+            true if array
+                .as_primitive_opt::<Decimal128Type>()
+                .is_some_and(|all| all.iter().any(|n| n == Some(DECIMAL_NAN))) =>
+            {
+                Err(
+                    Failure::unsupported("NaN in a decimal column of a Parquet file").with_hint(
+                        "Cast the column to numeric without a precision, which is written as text.",
+                    ),
+                )
+            }
             true => Ok(array.clone()),
             false => texts(array, data_type),
         });

@@ -434,6 +434,7 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
                 },
                 is_generated: column.get("generated") == Some(&Json::Bool(true)),
                 is_hidden: column.get("hidden") == Some(&Json::Bool(true)),
+                collation: None,
             })
         })
         .collect::<Result<Vec<_>>>()?;

@@ -332,6 +332,9 @@ fn tag_and_modifier(data_type: DataType) -> (u8, u32) {
         DataType::TimestampTz => (13, 0),
         DataType::Interval => (14, 0),
         DataType::Rounded(_, digits) => (21, data_type.oid() << 8 | u32::from(digits)),
+        DataType::WideNumeric(precision, scale) => {
+            (22, u32::from(precision) << 16 | u32::from(scale as u16))
+        }
         DataType::Jsonb => (15, 0),
         DataType::Vector(n) => (16, n.map_or(0, |n| u32::from(n) + 1)),
         DataType::Geometry(of) => (
@@ -406,6 +409,8 @@ fn plain_type(tag: u8, modifier: u32) -> Result<DataType> {
         17 => DataType::Geometry(Subtype::new(shape()?, (modifier >> 8) as i32)),
         18 => DataType::Geography(shape()?),
         19 => DataType::Char(modifier),
+        22 => DataType::numeric((modifier >> 16).into(), (modifier as i16).into())
+            .ok_or_else(|| malformed("a type's modifier"))?,
         21 => DataType::from_oid(modifier >> 8)
             .and_then(|of| of.with_precision(modifier as u8))
             .ok_or_else(|| malformed("a type's modifier"))?,

@@ -319,16 +319,7 @@ fn value_json(value: &Value, out: &mut String) {
         // Elements are finite, and their text form is that of a JSON array.
         Value::Vector(_) => text::format(value, out),
         Value::Logical(v) if v.data_type().is_dense_vector() => v.output(out),
-        Value::Array(array) => {
-            out.push('[');
-            for at in 0..array.len() {
-                if at > 0 {
-                    out.push(',');
-                }
-                value_json(&array.shown(at), out);
-            }
-            out.push(']');
-        }
+        Value::Array(array) => array.write_nested(["[", ",", "]"], out, value_json),
         Value::Record(row) => {
             out.push('{');
             row.shown(|at, field, value| {

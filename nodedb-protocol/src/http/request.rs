@@ -9,6 +9,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use nodedb_query::catalog::similar;
 use nodedb_sql::statement::setting::SettingStatement;
 use nodedb_types::value::Array;
+use nodedb_types::value::{Dimension, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value as Json;
@@ -327,9 +328,7 @@ fn parameter(json: &Json, data_type: &DataType) -> Result<Value> {
         Json::Bool(_) | Json::Number(_) => json.to_string(),
         Json::Array(_) if data_type.is_dense_vector() => json.to_string(),
         Json::Array(items) if let DataType::Array(element) = data_type => {
-            let items = items.iter().map(|item| parameter(item, &(*element).into()));
-            let items = items.collect::<Result<Vec<Value>>>()?;
-            return Array::new(*element, &items).map(Value::Array);
+            return array(items, *element).map(Value::Array);
         }
         Json::Object(members)
             if let DataType::Record(of) = data_type
@@ -354,6 +353,32 @@ fn parameter(json: &Json, data_type: &DataType) -> Result<Value> {
         }
     };
     text::parse(&written, data_type)
+}
+
+/// An array parameter. Nested JSON arrays are further dimensions, unless the elements are written as arrays themselves.
+fn array(items: &[Json], element: Element) -> Result<Array> {
+    let of = DataType::from(element);
+    let mut shape = vec![Dimension::of_length(items.len())];
+    let mut items: Vec<&Json> = items.iter().collect();
+    while let Some(Json::Array(first)) = items
+        .first()
+        .filter(|_| !of.is_json() && !of.is_dense_vector())
+    {
+        let length = first.len();
+        shape.push(Dimension::of_length(length));
+        let parts = items
+            .iter()
+            .map(|part| part.as_array().filter(|part| part.len() == length));
+        let parts = parts.collect::<Option<Vec<_>>>().ok_or_else(|| {
+            Failure::new(
+                SqlState::InvalidTextRepresentation,
+                "nested arrays must have matching dimensions",
+            )
+        })?;
+        items = parts.into_iter().flatten().collect();
+    }
+    let items = items.into_iter().map(|item| parameter(item, &of));
+    Array::shaped(element, &shape, &items.collect::<Result<Vec<_>>>()?)
 }
 
 #[cfg(test)]

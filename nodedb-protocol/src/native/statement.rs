@@ -78,10 +78,9 @@ fn fit_one(value: Value, data_type: &DataType) -> Result<Value> {
             if let DataType::Array(element) = data_type
                 && data_type.needs_definition() =>
         {
-            let items = texts.items()?.into_iter();
-            let items = items.map(|item| fit_one(item, &(*element).into()));
-            let items = items.collect::<Result<Vec<_>>>()?;
-            nodedb_types::value::Array::new(*element, &items).map(Value::Array)
+            texts
+                .map(*element, |item| fit_one(item, &(*element).into()))
+                .map(Value::Array)
         }
         value => value.coerce(data_type),
     }

@@ -27,6 +27,7 @@ use nodedb_types::datetime::{
 };
 use nodedb_types::numeric::Numeric;
 use nodedb_types::row::{RowView, ValueRef};
+use nodedb_types::value::Dimension;
 use nodedb_types::value::{self, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map, text, vector};
 
@@ -128,7 +129,9 @@ pub fn decode_binary(bytes: &[u8], data_type: &DataType) -> Result<Value> {
         DataType::Int8 => Value::Int8(i64::from_be_bytes(fixed(bytes, data_type)?)),
         DataType::Float4 => Value::Float4(f32::from_be_bytes(fixed(bytes, data_type)?)),
         DataType::Float8 => Value::Float8(f64::from_be_bytes(fixed(bytes, data_type)?)),
-        DataType::Numeric(_) => Value::Numeric(decode_numeric(bytes, data_type)?),
+        DataType::Numeric(_) | DataType::WideNumeric(..) => {
+            Value::Numeric(Numeric::receive(bytes)?)
+        }
         DataType::Text(_) | DataType::Char(_) | DataType::Uuid | DataType::Bytea => {
             decode_bytes(bytes, data_type)?
         }
@@ -184,19 +187,22 @@ fn decode_array(
     let word = |bytes: &[u8]| bytes.try_into().map(i32::from_be_bytes).map_err(|_| bad());
     let dimensions = word(take(4)?)?;
     take(8)?;
-    let count = match dimensions {
-        0 => 0,
-        1 => word(take(8)?.get(..4).unwrap_or_default())?,
-        _ => return Err(Failure::unsupported("an array of several dimensions")),
-    };
+    Dimension::check_count(usize::try_from(dimensions).map_err(|_| bad())?)?;
+    let mut shape = Vec::new();
+    for _ in 0..dimensions {
+        shape.push(Dimension {
+            length: word(take(4)?)?,
+            lower: word(take(4)?)?,
+        });
+    }
     let mut items = Vec::new();
-    for _ in 0..count {
+    for _ in 0..Dimension::elements(&shape)? {
         items.push(match usize::try_from(word(take(4)?)?) {
             Err(_) => Value::Null,
             Ok(length) => item(take(length)?)?,
         });
     }
-    value::Array::new(element, &items)
+    value::Array::shaped(element, &shape, &items)
 }
 
 fn decode_bytes(bytes: &[u8], data_type: &DataType) -> Result<Value> {
@@ -248,50 +254,6 @@ fn decode_vector(bytes: &[u8], data_type: &DataType) -> Result<Vec<f32>> {
         .collect();
     vector::check_elements(&elements)?;
     Ok(elements)
-}
-
-const NUMERIC_NEGATIVE: u16 = 0x4000;
-
-fn decode_numeric(bytes: &[u8], data_type: &DataType) -> Result<Numeric> {
-    let (words, []) = bytes.as_chunks::<2>() else {
-        return Err(bad_binary(data_type));
-    };
-    let words: Vec<u16> = words.iter().map(|w| u16::from_be_bytes(*w)).collect();
-    let [digits, weight, sign, scale, groups @ ..] = &words[..] else {
-        return Err(bad_binary(data_type));
-    };
-    if groups.len() != *digits as usize || groups.iter().any(|g| *g > 9999) {
-        return Err(bad_binary(data_type));
-    }
-    if !matches!(*sign, 0 | NUMERIC_NEGATIVE) {
-        return Err(Failure::unsupported("NaN or infinity of type numeric"));
-    }
-    let overflow = || {
-        Failure::new(
-            SqlState::NumericOutOfRange,
-            "value overflows numeric format",
-        )
-    };
-    // The value is digits × 10000^(weight - digits + 1); it is brought to the display scale.
-    let mut value: i128 = 0;
-    for group in groups {
-        value = value
-            .checked_mul(10_000)
-            .and_then(|v| v.checked_add(i128::from(*group)))
-            .ok_or_else(overflow)?;
-    }
-    let shift = 4 * (i32::from(*weight as i16) - groups.len() as i32 + 1) + i32::from(*scale);
-    let power = |n: i32| 10i128.checked_pow(n.unsigned_abs());
-    let value = match shift {
-        _ if value == 0 => 0,
-        0.. => power(shift)
-            .and_then(|p| value.checked_mul(p))
-            .ok_or_else(overflow)?,
-        // Digits beyond the display scale are dropped, as PostgreSQL truncates them.
-        _ => power(shift).map_or(0, |p| value / p),
-    };
-    let scale = u8::try_from(*scale).map_err(|_| overflow())?;
-    Numeric::new(if *sign == 0 { value } else { -value }, scale)
 }
 
 /// Writes rows `from..` of a batch as DataRow messages until `out` holds `bytes_max` or `rows_max`
@@ -406,7 +368,11 @@ fn integers(out: &mut BytesMut, items: &[Value], element: DataType, first: i32) 
     let of = if is_oid { OID_OF_OIDS } else { element.oid() };
     let at = out.len();
     out.put_u32(0);
-    encode_items(out, items, of, first, |out, item| match item {
+    let shape = (!items.is_empty()).then(|| Dimension {
+        lower: first,
+        ..Dimension::of_length(items.len())
+    });
+    encode_items(out, items, of, shape.as_slice(), |out, item| match item {
         Value::Int8(n) if is_oid => out.put_u32(*n as u32),
         item => encode_value(out, item),
     });
@@ -414,20 +380,20 @@ fn integers(out: &mut BytesMut, items: &[Value], element: DataType, first: i32) 
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
 }
 
-/// `of`: the OID of the elements' type; `first`: the place of the first one.
+/// `of`: the OID of the elements' type.
 fn encode_items(
     out: &mut BytesMut,
     items: &[Value],
     of: u32,
-    first: i32,
+    shape: &[Dimension],
     encode: impl Fn(&mut BytesMut, &Value),
 ) {
-    out.put_i32(i32::from(!items.is_empty()));
+    out.put_i32(shape.len() as i32);
     out.put_i32(i32::from(items.iter().any(Value::is_null)));
     out.put_u32(of);
-    if !items.is_empty() {
-        out.put_i32(items.len() as i32);
-        out.put_i32(first);
+    for dimension in shape {
+        out.put_i32(dimension.length);
+        out.put_i32(dimension.lower);
     }
     for item in items {
         if item.is_null() {
@@ -609,7 +575,7 @@ fn encode_value(out: &mut BytesMut, value: &Value) {
         Value::Int8(v) => out.put_i64(*v),
         Value::Float4(v) => out.put_f32(*v),
         Value::Float8(v) => out.put_f64(*v),
-        Value::Numeric(v) => encode_numeric(out, *v),
+        Value::Numeric(v) => out.put_slice(&v.send()),
         Value::Text(v) => out.put_slice(v.as_bytes()),
         Value::Bytea(v) | Value::Geometry(v) | Value::Geography(v) => out.put_slice(v),
         Value::Uuid(v) => out.put_slice(v),
@@ -637,47 +603,9 @@ fn encode_value(out: &mut BytesMut, value: &Value) {
         Value::Array(v) => {
             let of = DataType::from(v.element()).oid();
             let items: Vec<Value> = (0..v.len()).map(|at| v.shown(at)).collect();
-            encode_items(out, &items, of, 1, encode_value);
+            encode_items(out, &items, of, &v.dimensions(), encode_value);
         }
         Value::Record(v) => record::encode(out, v),
-    }
-}
-
-fn encode_numeric(out: &mut BytesMut, value: Numeric) {
-    let scale = u32::from(value.scale);
-    // Digits are grouped by four from the decimal point, so the last group is filled up.
-    let pad = (4 - scale % 4) % 4;
-    let fraction_groups = (scale + pad) / 4;
-    let mut rest = value.unscaled.unsigned_abs();
-    let mut groups = Vec::new();
-    if pad > 0 {
-        // The first group taken holds 4 - pad digits of the number.
-        let part = 10u128.pow(4 - pad);
-        groups.push((rest % part) as u16 * 10u16.pow(pad));
-        rest /= part;
-    }
-    while rest > 0 {
-        groups.push((rest % 10_000) as u16);
-        rest /= 10_000;
-    }
-    let mut weight = groups.len() as i32 - 1 - fraction_groups as i32;
-    groups.reverse();
-    let leading = groups.iter().take_while(|g| **g == 0).count();
-    weight -= leading as i32;
-    let mut groups = &groups[leading..];
-    while let [head @ .., 0] = groups {
-        groups = head;
-    }
-    out.put_u16(groups.len() as u16);
-    out.put_i16(if groups.is_empty() { 0 } else { weight as i16 });
-    out.put_u16(if value.unscaled < 0 {
-        NUMERIC_NEGATIVE
-    } else {
-        0
-    });
-    out.put_u16(scale as u16);
-    for group in groups {
-        out.put_u16(*group);
     }
 }
 

@@ -19,6 +19,9 @@ pub(crate) use fold::Fold;
 pub(crate) use signature::{Given, Signature};
 pub(crate) use spatial::GEOMETRIES;
 
+/// The sum of numerics of at most this precision is computed in 38 digits. That is enough for ten billion of them.
+pub(crate) const SUMMED_DIGITS_MAX: u8 = 28;
+
 const NUMBERS: Fields = Fields::As(DataType::Numeric(None));
 const INTEGERS: Fields = Fields::As(DataType::Int8);
 const TEXTS: Fields = Fields::As(DataType::Text(None));
@@ -139,6 +142,16 @@ pub static AGGREGATES: &[Aggregate] = &[
     Aggregate::new("bit_xor", AggregateKind::BitXor, signature::bitwise)
         .fields(INTEGERS)
         .summary("the bitwise XOR of integers"),
+    Aggregate::new("range_agg", AggregateKind::RangeUnion, |given| {
+        signature::ranges(given, true)
+    })
+    .summary("the union of ranges or multiranges"),
+    Aggregate::new(
+        "range_intersect_agg",
+        AggregateKind::RangeIntersection,
+        |given| signature::ranges(given, false),
+    )
+    .summary("the intersection of ranges or multiranges"),
     Aggregate::new("first", AggregateKind::First, signature::first_last)
         .distinct(Distinct::Refused)
         .without_window()
@@ -253,6 +266,8 @@ pub(crate) enum AggregateKind {
     ApproxCountDistinct,
     Rollup,
     Shapes(Combination),
+    RangeUnion,
+    RangeIntersection,
     Fold(&'static Fold),
 }
 

@@ -2,6 +2,8 @@
 
 use nodedb_types::datatype::table::bit::is_bit_string;
 use nodedb_types::datatype::table::json::JSON;
+use nodedb_types::datatype::table::network::{CIDR, INET};
+use nodedb_types::datatype::table::range::Kind;
 use nodedb_types::{DataType, Failure, Result};
 
 use crate::expr::types::{casts_implicitly, is_integer, is_number, plain};
@@ -64,10 +66,10 @@ pub(super) fn sum(given: &Given) -> Result<Signature> {
     match given.single()? {
         DataType::Int2 | DataType::Int4 => unary(DataType::Int8, DataType::Int8),
         DataType::Int8 => unary(DataType::Int8, DataType::Numeric(Some((38, 0)))),
-        DataType::Numeric(size) => {
-            let widest = DataType::Numeric(size.map(|(_, scale)| (38, scale)));
-            unary(widest, widest)
+        of @ DataType::Numeric(Some((..=super::SUMMED_DIGITS_MAX, scale))) => {
+            unary(of, DataType::Numeric(Some((38, scale))))
         }
+        of @ DataType::Numeric(_) => unary(of, DataType::Numeric(None)),
         float @ (DataType::Float4 | DataType::Float8) => unary(DataType::Float8, float),
         vector if vector.is_dense_vector() => unary(vector, vector),
         t if casts_implicitly(t, DataType::Interval) => {
@@ -113,10 +115,11 @@ pub(super) fn boolean(given: &Given) -> Result<Signature> {
 }
 
 pub(super) fn min_max(given: &Given) -> Result<Signature> {
-    use DataType::{Array, Bool, Bytea, Jsonb, Record, Uuid, Vector};
+    use DataType::{Bool, Bytea, Jsonb, Record, Uuid, Vector};
     match given.single_or_text()? {
         Bool | Uuid | Bytea | Jsonb | Record(_) | Vector(_) => Err(given.undefined()),
-        Array(_) => Err(Failure::unsupported("min and max of arrays")),
+        t if Kind::of_either(t).is_some() => Err(given.undefined()),
+        CIDR => unary(INET, INET),
         t if is_ordered(t) => unary(t, t),
         _ => Err(given.undefined()),
     }
@@ -134,6 +137,13 @@ pub(super) fn string_agg(given: &Given) -> Result<Signature> {
 pub(super) fn array_agg(given: &Given) -> Result<Signature> {
     let element = plain(given.single_or_text()?);
     unary(element, crate::bind::array_type(element)?)
+}
+
+/// `is_union`: the result is a multirange, whatever the argument is.
+pub(super) fn ranges(given: &Given, is_union: bool) -> Result<Signature> {
+    let of = given.single()?;
+    let kind = Kind::of_either(of).ok_or_else(|| given.undefined())?;
+    unary(of, if is_union { kind.multirange } else { of })
 }
 
 pub(super) fn jsonb_agg(given: &Given) -> Result<Signature> {

@@ -2,22 +2,26 @@
 
 use std::borrow::Cow;
 
+use nodedb_types::value::Dimension;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 
 use super::name::fold_case;
+use super::record::call;
 use super::{Binder, type_of};
 use crate::catalog::CatalogType;
 use crate::expr::Expr;
+use crate::expr::types::casts_on_assignment;
 use crate::expr::types::{common_type, plain};
+use crate::function::array::STACKED;
 use crate::function::{array::MADE, overloads};
 
-/// The type of arrays of a type. 0A000 where there are none.
+/// The type of arrays of a type, which for an array is its own. 0A000 where there are none.
 pub(crate) fn of(element: DataType) -> Result<DataType> {
     match (Element::of(element), element) {
         (Some(element), _) => Ok(DataType::Array(element)),
-        (None, DataType::Array(_)) => Err(Failure::unsupported("an array of several dimensions")),
+        (None, DataType::Array(_)) => Ok(element),
         (None, _) => {
             let message = format!("an array of type {}", element.plain_name());
             Err(Failure::unsupported(message))
@@ -83,9 +87,12 @@ impl Binder<'_> {
         }
         let items = self.unified_fields(items)?;
         let common = common_type("ARRAY", items.iter().map(type_of));
-        common
-            .and_then(|common| of(plain(common)))
-            .map_err(|f| self.at(f, span))?;
+        let common = common.map(plain).map_err(|f| self.at(f, span))?;
+        let returns = of(common).map_err(|f| self.at(f, span))?;
+        if returns == common {
+            let parts = items.into_iter().map(|item| self.coerce(item, returns));
+            return Ok(call(&STACKED, parts.collect::<Result<_>>()?, returns));
+        }
         self.call(MADE, items, span)
     }
 
@@ -116,14 +123,22 @@ impl Binder<'_> {
                 returns,
             ));
         }
+        let bind = |item| match items_of(item) {
+            Some(inner) => self.nested(|binder| binder.array_of(inner, element)),
+            None => self.expr(item),
+        };
+        let items = items.iter().map(bind).collect::<Result<Vec<_>>>()?;
+        let is_nested = items
+            .iter()
+            .any(|item| matches!(type_of(item), Some(DataType::Array(_))));
+        let (function, to) = match is_nested {
+            true => (&STACKED, returns),
+            false => (*function, element.into()),
+        };
         let mut arguments = Vec::with_capacity(items.len());
         for item in items {
-            let item = self.expr(item)?;
-            if let Some(inner @ DataType::Array(_)) = type_of(&item) {
-                of(inner)?;
-            }
-            self.check_cast(&item, element.into(), sqlparser::tokenizer::Span::empty())?;
-            arguments.push(self.convert(item, element.into(), true)?);
+            self.check_cast(&item, to, sqlparser::tokenizer::Span::empty())?;
+            arguments.push(self.convert(item, to, true)?);
         }
         Ok(Expr::Call {
             function,
@@ -172,11 +187,23 @@ impl Binder<'_> {
             Some(parts) => self.array_operand(&ast::Expr::CompoundIdentifier(parts))?,
             None => self.array_operand(root)?,
         };
-        for (at, access) in chain.iter().enumerate() {
-            let is_array = matches!(type_of(&value), Some(DataType::Array(_)));
-            if is_array && matches!(chain.get(at + 1), Some(ast::AccessExpr::Subscript(_))) {
-                return Err(Failure::unsupported("a subscript of several dimensions"));
+        let mut rest = chain;
+        while let Some((access, behind)) = rest.split_first() {
+            if let (Some(DataType::Array(_)), ast::AccessExpr::Subscript(_)) =
+                (type_of(&value), access)
+            {
+                let subscripts: Vec<_> = rest
+                    .iter()
+                    .map_while(|access| match access {
+                        ast::AccessExpr::Subscript(subscript) => Some(subscript),
+                        ast::AccessExpr::Dot(_) => None,
+                    })
+                    .collect();
+                rest = &rest[subscripts.len()..];
+                value = self.part_of_array(value, &subscripts, std::mem::replace(&mut first, 1))?;
+                continue;
             }
+            rest = behind;
             let is_field = self.is_field(&value);
             let subscript = match access {
                 ast::AccessExpr::Subscript(ast::Subscript::Index { index }) if is_field => {
@@ -200,38 +227,87 @@ impl Binder<'_> {
                     return Err(Failure::unsupported("a field of a value"));
                 }
             };
-            let place = |binder: &mut Self, given: Option<&ast::Expr>, otherwise: i32| {
-                let place = given.map_or(Ok(int(otherwise)), |place| binder.expr(place))?;
-                match first {
-                    1 => Ok(place),
-                    _ => binder.call("+", vec![place, int(1 - first)], span),
-                }
-            };
             value = match subscript {
                 ast::Subscript::Index { index } if type_of(&value) == Some(DataType::Jsonb) => {
                     let step = self.expr(index)?;
                     let step = self.json_step(step).map_err(|f| self.at(f, span))?;
                     self.call("jsonb_extract_path", vec![value, step], span)?
                 }
-                ast::Subscript::Index { index } => {
-                    let place = place(self, Some(index), first)?;
-                    self.call("array_element", vec![value, place], span)?
+                _ => {
+                    let name = value.data_type().plain_name();
+                    let message = format!(
+                        "cannot subscript type {name} because it does not support subscripting"
+                    );
+                    return Err(self.at(Failure::new(SqlState::DatatypeMismatch, message), span));
                 }
+            };
+        }
+        Ok(value)
+    }
+
+    /// A subscript of an array as an integer.
+    pub(super) fn position_in_array(&mut self, at: Expr) -> Result<Expr> {
+        match type_of(&at) {
+            Some(from) if !casts_on_assignment(from, DataType::Int4) && !self.is_field(&at) => {
+                Err(Failure::new(
+                    SqlState::DatatypeMismatch,
+                    "array subscript must have type integer",
+                ))
+            }
+            _ => self.coerce(at, DataType::Int4),
+        }
+    }
+
+    /// An element, or a slice if any of the subscripts is one. `first`: the position of the first element.
+    fn part_of_array(
+        &mut self,
+        array: Expr,
+        subscripts: &[&ast::Subscript],
+        first: i32,
+    ) -> Result<Expr> {
+        Dimension::check_count(subscripts.len())?;
+        let span = sqlparser::tokenizer::Span::empty();
+        let is_slice = subscripts
+            .iter()
+            .any(|s| matches!(s, ast::Subscript::Slice { .. }));
+        let mut place = |given: Option<&ast::Expr>, otherwise: i32| {
+            let Some(given) = given else {
+                return Ok(int(otherwise));
+            };
+            let place = self.expr(given)?;
+            match (self.position_in_array(place)?, first) {
+                (place, 1) => Ok(place),
+                (place, _) => self.call("+", vec![place, int(1 - first)], span),
+            }
+        };
+        let mut arguments = vec![array];
+        for subscript in subscripts {
+            match subscript {
+                ast::Subscript::Index { index } => {
+                    arguments.extend(is_slice.then(|| int(1)));
+                    arguments.push(place(Some(index), 1)?);
+                }
+                ast::Subscript::Slice {
+                    stride: Some(_), ..
+                } => return Err(Failure::unsupported("a slice with a stride")),
                 ast::Subscript::Slice {
                     lower_bound,
                     upper_bound,
-                    stride: None,
+                    ..
                 } => {
-                    let from = place(self, lower_bound.as_ref(), first)?;
-                    let to = place(self, upper_bound.as_ref(), i32::MAX - 1)?;
-                    self.call("array_slice", vec![value, from, to], span)?
+                    arguments.push(place(lower_bound.as_ref(), i32::MIN)?);
+                    arguments.push(place(upper_bound.as_ref(), i32::MAX)?);
                 }
-                ast::Subscript::Slice { .. } => {
-                    return Err(Failure::unsupported("a slice with a stride"));
-                }
-            };
-            first = 1;
+            }
         }
-        Ok(value)
+        self.call(
+            if is_slice {
+                "array_slice"
+            } else {
+                "array_element"
+            },
+            arguments,
+            span,
+        )
     }
 }

@@ -15,6 +15,7 @@ mod at_time;
 mod bound;
 mod catalog;
 mod cells;
+mod citext;
 mod define;
 mod document;
 mod domain;
@@ -34,6 +35,7 @@ mod permit;
 mod policy;
 mod populate;
 mod property_graph;
+mod quantified;
 mod record;
 mod registry;
 mod relation;
@@ -108,7 +110,7 @@ pub use routine::body::{check_body, result_of};
 pub use routine::callers::CallSite;
 pub use routine::define::{declared_type, routine_of};
 pub use routine::is_built_in;
-pub use special::{data_type, digits as numeric_digits};
+pub use special::data_type;
 pub use stored::{Place, rebound};
 pub use trial::Trial;
 pub use type_name::{check_column_type, resolve_type};
@@ -597,7 +599,9 @@ impl<'a> Binder<'a> {
 
     fn convert(&mut self, e: Expr, to: DataType, explicit: bool) -> Result<Expr> {
         match e {
-            e if matches!(to, DataType::Rounded(..)) => self.round_seconds(e, to, explicit),
+            e if matches!(to, DataType::Rounded(..) | DataType::WideNumeric(..)) => {
+                self.round_seconds(e, to, explicit)
+            }
             // The cast keeps the blanks of a `char(n)`.
             e if explicit
                 && to == DataType::BPCHAR
@@ -714,8 +718,10 @@ fn sized_constant(value: Value, to: DataType) -> Expr {
 }
 
 pub(crate) fn numeric_type(n: &nodedb_types::numeric::Numeric) -> DataType {
-    let digits = n.unscaled().unsigned_abs().to_string().len() as u8;
-    DataType::Numeric(Some((digits.max(n.scale()).max(1), n.scale())))
+    DataType::Numeric(n.narrow().map(|(unscaled, scale)| {
+        let digits = unscaled.unsigned_abs().checked_ilog10().unwrap_or(0) as u8 + 1;
+        (digits.max(scale), scale)
+    }))
 }
 
 /// A type without its digits or length. A literal or parameter that takes its type from other values

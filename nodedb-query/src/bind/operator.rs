@@ -13,6 +13,7 @@ use crate::expr::types::{comparison_type, plain};
 use crate::expr::{CompareOp, Expr, Unknown};
 use crate::function::Volatility;
 use crate::function::compare::{has_equality, is_ordered};
+use crate::function::math::rounded_type;
 use crate::function::resolve::{resolve, undefined};
 use crate::rel::SubqueryKind;
 
@@ -40,7 +41,7 @@ pub(super) fn comparison(op: &BinaryOperator) -> Option<CompareOp> {
 }
 
 /// The symbol of an operator, by which its functions are named.
-fn symbol(op: &BinaryOperator) -> Result<String> {
+pub(super) fn symbol(op: &BinaryOperator) -> Result<String> {
     Ok(match op {
         BinaryOperator::PGCustomBinaryOperator(parts) => parts.last().cloned().unwrap_or_default(),
         BinaryOperator::Custom(symbol) => symbol.clone(),
@@ -61,6 +62,14 @@ fn symbol(op: &BinaryOperator) -> Result<String> {
         }
         other => other.to_string(),
     })
+}
+
+/// The operator that one such as `!~` negates, and whether it is one of those.
+pub(super) fn without_negation(symbol: &str) -> (&str, bool) {
+    match symbol {
+        "!~" | "!~*" | "!~~" | "!~~*" => (&symbol[1..], true),
+        other => (other, false),
+    }
 }
 
 impl Binder<'_> {
@@ -151,13 +160,7 @@ impl Binder<'_> {
         }
         let symbol = symbol(op)?;
         let (l, r) = (self.expr(left)?, self.expr(right)?);
-        let (symbol, negated) = match symbol.as_str() {
-            "!~" => ("~", true),
-            "!~*" => ("~*", true),
-            "!~~" => ("~~", true),
-            "!~~*" => ("~~*", true),
-            other => (other, false),
-        };
+        let (symbol, negated) = without_negation(&symbol);
         let call = self.call(symbol, vec![l, r], span)?;
         Ok(if negated { call.negate() } else { call })
     }
@@ -188,6 +191,7 @@ impl Binder<'_> {
         {
             return self.position_from_zero(name, arguments, span);
         }
+        let (name, arguments) = self.without_case(name, arguments)?;
         let arguments = self.named_arguments(name, arguments)?;
         let arguments = self.padded_arguments(name, arguments)?;
         let arguments = self.field_arguments(name, arguments)?;
@@ -224,8 +228,8 @@ impl Binder<'_> {
         }
         let returns = match (name, &arguments[..]) {
             // Rounded to a constant number of digits, it shows as many.
-            ("round" | "trunc", [_, Expr::Constant(Value::Int4(scale @ 0..=18), _)]) => {
-                DataType::Numeric(Some((38, *scale as u8)))
+            ("round" | "trunc", [number, Expr::Constant(Value::Int4(scale @ 0..=38), _)]) => {
+                rounded_type(number.data_type(), *scale as u8)
             }
             _ => resolved.returns,
         };
@@ -288,8 +292,18 @@ impl Binder<'_> {
         pattern: &ast::Expr,
         escape: Option<&ast::ValueWithSpan>,
     ) -> Result<Expr> {
+        if let Some((array, any)) = super::quantified::quantifier(pattern, any)
+            && escape.is_none()
+        {
+            let symbol = if negated {
+                format!("!{name}")
+            } else {
+                name.to_owned()
+            };
+            return self.quantified(e, &BinaryOperator::Custom(symbol), array, any);
+        }
         if any {
-            return Err(Failure::unsupported("LIKE ANY"));
+            return Err(Failure::unsupported("LIKE ANY with ESCAPE"));
         }
         let span = e.start();
         let mut arguments = vec![self.expr(e)?, self.expr(pattern)?];
@@ -350,7 +364,7 @@ impl Binder<'_> {
                 },
             );
         }
-        let Some(elements) = super::array::written_elements(right) else {
+        let Some(elements) = self.written_scalars(right) else {
             return self.over_array(left, op, right, any);
         };
         let elements: Vec<&ast::Expr> = elements.iter().collect();
@@ -366,7 +380,10 @@ impl Binder<'_> {
         for element in elements {
             terms.push(match compare {
                 Some(compare) => self.compare_ast(compare, left, element)?,
-                None => self.operator(left, op, element)?,
+                None => match self.operator(left, op, element)? {
+                    test if test.data_type() == DataType::Bool => test,
+                    _ => return Err(super::quantified::not_boolean()),
+                },
             });
         }
         Ok(match (terms.len(), any) {
@@ -391,7 +408,7 @@ impl Binder<'_> {
                 let equal = self.over_array(left, &BinaryOperator::Eq, right, true)?;
                 return Ok(equal.negate());
             }
-            _ => return Err(Failure::unsupported(format!("{op} over an array"))),
+            _ => return self.over_elements(left, op, right, any),
         }
         let left = self.expr(left)?;
         let (right, _) = self.array_operand(right)?;

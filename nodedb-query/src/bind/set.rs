@@ -1,6 +1,7 @@
 //! Set-returning functions in FROM and in a select list.
 
 use nodedb_types::datatype::RowType;
+use nodedb_types::datatype::table::range::Kind;
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
@@ -15,6 +16,7 @@ use crate::catalog::CatalogType;
 use crate::catalog_tables::PG_CATALOG;
 use crate::expr::{CompareOp, Expr};
 use crate::function::notification::CHANNELS;
+use crate::function::range;
 use crate::function::resolve::undefined;
 use crate::function::set::{LISTENING_CHANNELS, is_set_function, numbered, record, set_function};
 use crate::rel::{ColumnId, JoinKind, Rel, SetCall, SetCallKind};
@@ -128,6 +130,16 @@ impl Binder<'_> {
                 let call = self.set_parts("string_to_table", vec![array, space])?;
                 Ok((call, element))
             }
+            _ if let Some(kind) = type_of(&array)
+                .and_then(|of| Kind::of_either(of).filter(|kind| kind.multirange == of)) =>
+            {
+                let ranges = super::record::call(
+                    &range::AS_ARRAY,
+                    vec![array],
+                    super::array::of(kind.range)?,
+                );
+                self.unnested(ranges)
+            }
             _ => {
                 let element = match type_of(&array) {
                     Some(DataType::Array(element)) => element,
@@ -156,11 +168,31 @@ impl Binder<'_> {
                 returns: function.returns,
             });
         }
+        let (name, mut arguments) = self.without_case(name, arguments)?;
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
-        if let ("generate_subscripts", [Some(DataType::Array(_)), _]) = (name, &types[..]) {
-            let first = Value::Int4(i32::from(!self.starts_at_zero(&arguments[0])));
+        if let (
+            "generate_subscripts",
+            [Some(DataType::Array(_)), _] | [Some(DataType::Array(_)), _, _],
+        ) = (name, &types[..])
+        {
+            let is_reversed = arguments.split_off(2).pop();
+            let first = self.call("array_lower", arguments.clone(), Span::empty())?;
             let last = self.call("array_upper", arguments, Span::empty())?;
-            return self.series(vec![Expr::Constant(first, DataType::Int4), last]);
+            let Some(is_reversed) = is_reversed else {
+                return self.series(vec![first, last]);
+            };
+            let is_reversed = self.coerce(is_reversed, DataType::Bool)?;
+            let [down, up] = [-1, 1].map(|step| Expr::Constant(Value::Int4(step), DataType::Int4));
+            let either = |(reversed, forward)| Expr::Case {
+                branches: vec![(is_reversed.clone(), reversed)],
+                otherwise: Box::new(forward),
+                data_type: DataType::Int4,
+            };
+            return self.series(
+                [(last.clone(), first.clone()), (first, last), (down, up)]
+                    .map(either)
+                    .into(),
+            );
         }
         let function =
             set_function(name, arguments.len()).ok_or_else(|| undefined(name, &types))?;
@@ -432,9 +464,15 @@ impl Binder<'_> {
         let (data_type, step) = match bounds {
             DataType::Int2 | DataType::Int4 => match types.get(2).copied().flatten() {
                 Some(DataType::Int8) => (DataType::Int8, DataType::Int8),
+                Some(DataType::Numeric(_)) => (DataType::Numeric(None), DataType::Numeric(None)),
                 _ => (DataType::Int4, DataType::Int4),
             },
-            DataType::Int8 => (DataType::Int8, DataType::Int8),
+            DataType::Int8 if !matches!(types.get(2), Some(Some(DataType::Numeric(_)))) => {
+                (DataType::Int8, DataType::Int8)
+            }
+            DataType::Int8 | DataType::Numeric(_) => {
+                (DataType::Numeric(None), DataType::Numeric(None))
+            }
             // Dates are times of a time zone, as PostgreSQL prefers among what they cast to.
             DataType::Date if arguments.len() == 3 && is_date => {
                 (DataType::TimestampTz, DataType::Interval)

@@ -2,6 +2,7 @@
 //! table because they look at more than their arguments' values.
 
 use nodedb_bridge::op::text::{self, TextFunction};
+use nodedb_sql::name::ident;
 use nodedb_types::datatype::PRECISION_MAX;
 use nodedb_types::datatype::table::{bit, json, time, timetz};
 use nodedb_types::geo::{Kind, SRID_MAX, SRID_WGS84, Subtype};
@@ -43,7 +44,7 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
         }
         T::Float(ast::ExactNumberInfo::Precision(bits)) if *bits <= 24 => DataType::Float4,
         T::Float(_) => DataType::Float8,
-        T::Numeric(size) | T::Decimal(size) | T::Dec(size) => DataType::Numeric(digits(size)?),
+        T::Numeric(size) | T::Decimal(size) | T::Dec(size) => numeric(size)?,
         T::Text => DataType::Text(None),
         T::Varchar(length) | T::CharacterVarying(length) | T::CharVarying(length) => {
             DataType::Text(characters(length.as_ref())?)
@@ -75,7 +76,7 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
         T::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
             super::array::of(match data_type(element)? {
                 DataType::Rounded(of, PRECISION_MAX) => of.data_type(),
-                DataType::Rounded(..) => {
+                DataType::Rounded(..) | DataType::WideNumeric(..) => {
                     return Err(Failure::unsupported(format!("the type {declared}")));
                 }
                 element => element,
@@ -86,31 +87,21 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
     })
 }
 
-/// Precision and scale of `NUMERIC(p, s)`; `None` where it is unbounded. 22023 for what PostgreSQL
-/// refuses, 0A000 for more digits than there are here, and for scales that round left of the point or
-/// leave no digit before it.
-pub fn digits(size: &ast::ExactNumberInfo) -> Result<Option<(u8, u8)>> {
+/// `NUMERIC(p, s)`. 22023 if the precision or the scale is out of range.
+fn numeric(size: &ast::ExactNumberInfo) -> Result<DataType> {
     let (precision, scale) = match size {
-        ast::ExactNumberInfo::None => return Ok(None),
+        ast::ExactNumberInfo::None => return Ok(DataType::Numeric(None)),
         ast::ExactNumberInfo::Precision(precision) => (*precision, 0),
         ast::ExactNumberInfo::PrecisionAndScale(precision, scale) => (*precision, *scale),
     };
-    let invalid = |message| Err(Failure::new(SqlState::InvalidParameterValue, message));
-    match (u8::try_from(precision), u8::try_from(scale)) {
-        (Ok(precision @ 1..=38), Ok(scale)) if scale <= precision => Ok(Some((precision, scale))),
-        _ if !(1..=1000).contains(&precision) => invalid(format!(
-            "NUMERIC precision {precision} must be between 1 and 1000"
-        )),
-        _ if !(-1000..=1000).contains(&scale) => invalid(format!(
-            "NUMERIC scale {scale} must be between -1000 and 1000"
-        )),
-        _ => Err(
-            Failure::unsupported(format!("NUMERIC({precision}, {scale})")).with_hint(
-                "Use a precision from 1 to 38 and a scale from 0 to the precision. To round left of \
-                 the point, use round(x, -2).",
-            ),
-        ),
-    }
+    DataType::numeric(precision.try_into().unwrap_or(0), scale).ok_or_else(|| {
+        let max = limits::NUMERIC_PRECISION_MAX;
+        let message = match (1..=max.into()).contains(&precision) {
+            true => format!("NUMERIC scale {scale} must be between -{max} and {max}"),
+            false => format!("NUMERIC precision {precision} must be between 1 and {max}"),
+        };
+        Failure::new(SqlState::InvalidParameterValue, message)
+    })
 }
 
 fn characters(length: Option<&ast::CharacterLength>) -> Result<Option<u32>> {
@@ -152,11 +143,16 @@ fn custom(name: &ast::ObjectName, modifiers: &[String]) -> Result<DataType> {
             with_precision(of, Some(digits))
         }
         ("name" | "varchar" | "char", []) => DataType::Text(None),
-        (
-            "money" | "xml" | "inet" | "cidr" | "macaddr" | "point" | "tsvector" | "tsquery"
-            | "hstore" | "citext",
-            _,
-        ) => return Err(Failure::unsupported(format!("the type {name}"))),
+        ("money" | "xml" | "point" | "tsvector" | "tsquery" | "hstore", _) => {
+            return Err(Failure::unsupported(format!("the type {name}")));
+        }
+        (name, [])
+            if let Some(element) = name.strip_prefix('_')
+                && let Ok(element) = custom(&ident(element).into(), &[])
+                && !matches!(element, DataType::Array(_)) =>
+        {
+            super::array::of(element)?
+        }
         (name, modifiers) => match DataType::from_spelling(name) {
             Some(data_type) if modifiers.is_empty() => data_type,
             _ => {

@@ -128,12 +128,21 @@ impl Binder<'_> {
         let alias = insert.table_alias.as_ref().map(|a| fold_case(&a.alias));
         let target = self.target(name, alias, Command::Insert)?;
         let (scan, collection) = (&target.scan, target.scan.collection.clone());
+        self.scopes.push(Scope::default());
+        let parts = target
+            .leading_columns()
+            .is_none()
+            .then(|| self.inserted_parts(columns, insert.source.as_deref(), &collection));
+        self.scopes.pop();
+        let parts = parts.transpose()?.flatten();
         let (mut targets, fields) = match target.leading_columns() {
+            _ if let Some((targets, _)) = &parts => (targets.clone(), vec![None; targets.len()]),
             None => self.insert_columns(columns, &collection)?,
             Some(leading) if columns.is_empty() => (leading, Fields::new()),
             Some(_) => self.insert_columns(&target.inserted_names(columns)?, &collection)?,
         };
         let source = match &insert.source {
+            _ if let Some((_, rows)) = parts => Source::Rows(rows),
             // DEFAULT VALUES.
             None => {
                 targets.clear();

@@ -187,7 +187,7 @@ impl Binder<'_> {
             (DataType::TimestampTz, name) => name,
             (MOMENTS, "session_text") => "session_texts",
             (MOMENTS, name) => name,
-            (rows, name) if rows.needs_definition() && rows.has_time_zone() => {
+            (rows, name) if rows.has_time_zone() => {
                 let given = std::mem::replace(e, Expr::bool(true));
                 let arguments = vec![given, Expr::bool(name == "session_json")];
                 *e = self.call_on_rows(&SHOWN_IN_ZONE, arguments, type_in_zone(rows));

@@ -474,14 +474,9 @@ fn sized(data_type: DataType, modifier: i32) -> DataType {
     match data_type {
         DataType::Numeric(_) if modifier > 4 => {
             let packed = modifier - 4;
-            let size = (
-                u8::try_from(packed >> 16 & 0xFFFF),
-                u8::try_from(packed & 0x7FF),
-            );
-            match size {
-                (Ok(precision), Ok(scale)) => DataType::Numeric(Some((precision, scale))),
-                _ => data_type,
-            }
+            // The scale is a signed number of 11 bits.
+            let scale = ((packed & 0x7FF) ^ 0x400) - 0x400;
+            DataType::numeric((packed >> 16 & 0xFFFF).into(), scale.into()).unwrap_or(data_type)
         }
         DataType::Text(_) if modifier > 4 => DataType::Text(u32::try_from(modifier - 4).ok()),
         DataType::Char(_) if modifier > 4 => DataType::Char((modifier - 4) as u32),

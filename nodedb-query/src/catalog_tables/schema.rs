@@ -182,6 +182,7 @@ pub(super) fn sizes(data_type: DataType) -> [Value; 5] {
         DataType::Float4 => [NULL, int(24), int(2), NULL, NULL],
         DataType::Float8 => [NULL, int(53), int(2), NULL, NULL],
         DataType::Numeric(Some((p, s))) => number(i32::from(p), 10, i32::from(s)),
+        DataType::WideNumeric(p, s) => number(i32::from(p), 10, i32::from(s) & 0x7FF),
         DataType::Array(_) => [NULL; 5],
         DataType::Rounded(_, digits) => [NULL, NULL, NULL, NULL, int(digits.into())],
         other => {

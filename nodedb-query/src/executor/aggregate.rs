@@ -1,8 +1,9 @@
 //! Exact sums and averages, as PostgreSQL's numeric ones, and the first value of a group.
 //!
 //! The running sum is a 256-bit integer in units of the argument's scale, so the order of rows
-//! does not matter and nothing is rounded before the end.
+//! does not matter and nothing is rounded before the end. Open numerics are added as they are.
 
+use std::cmp::Ordering;
 use std::hash::Hash;
 use std::sync::{Arc, LazyLock};
 
@@ -17,13 +18,15 @@ use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature, Volatility,
 };
-use nodedb_types::arrow_map::OPEN_NUMERIC;
-use nodedb_types::numeric::{NUMERIC_BYTES, Numeric, OPEN_SCALE};
-use nodedb_types::{Failure, SqlState};
+use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numeric_at, open_numerics, value_at};
+use nodedb_types::numeric::{DECIMAL_NAN, Numeric};
+use nodedb_types::{DataType, Value};
 
 use super::distinct::Distinct;
 use super::error::wrap;
-use crate::function::arithmetic::divide_numeric;
+use crate::aggregate::SUMMED_DIGITS_MAX;
+use crate::expr::builder::array_of;
+use crate::function::compare::order;
 
 /// `sum(bigint | numeric)` and `avg(bigint | numeric)`.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -54,42 +57,37 @@ pub(super) fn average() -> Arc<AggregateUDF> {
 fn scale_of(arrow: &Arrow) -> u8 {
     match arrow {
         Arrow::Decimal128(_, scale) => (*scale).max(0) as u8,
-        open if *open == OPEN_NUMERIC => OPEN_SCALE as u8,
+
         _ => 0,
     }
 }
 
 /// An open numeric as the library carries it.
 pub(super) fn open_numeric(value: Option<Numeric>) -> ScalarValue {
-    let bytes = value.map(|value| value.to_bytes().to_vec());
-    ScalarValue::FixedSizeBinary(NUMERIC_BYTES as i32, bytes)
+    ScalarValue::LargeBinary(value.as_ref().map(Numeric::to_bytes))
 }
 
-/// The least or the greatest of open numerics.
+/// The least or the greatest of values whose order is not that of their bytes.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Extreme {
     greatest: bool,
+    of: DataType,
     signature: Signature,
 }
 
-static EXTREMES: LazyLock<[Arc<AggregateUDF>; 2]> = LazyLock::new(|| {
-    [false, true].map(|greatest| {
-        Arc::new(AggregateUDF::from(Extreme {
-            greatest,
-            signature: Signature::any(1, Volatility::Immutable),
-        }))
-    })
-});
-
-pub(super) fn extreme(greatest: bool) -> Arc<AggregateUDF> {
-    EXTREMES[usize::from(greatest)].clone()
+pub(super) fn extreme(greatest: bool, of: DataType) -> Arc<AggregateUDF> {
+    Arc::new(AggregateUDF::from(Extreme {
+        greatest,
+        of,
+        signature: Signature::any(1, Volatility::Immutable),
+    }))
 }
 
 impl AggregateUDFImpl for Extreme {
     fn name(&self) -> &str {
         match self.greatest {
-            true => "greatest_numeric",
-            false => "least_numeric",
+            true => "greatest_value",
+            false => "least_value",
         }
     }
 
@@ -104,7 +102,8 @@ impl AggregateUDFImpl for Extreme {
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         Ok(Box::new(Best {
             greatest: self.greatest,
-            value: None,
+            of: self.of,
+            value: Value::Null,
         }))
     }
 
@@ -119,31 +118,32 @@ impl AggregateUDFImpl for Extreme {
 #[derive(Debug)]
 struct Best {
     greatest: bool,
-    value: Option<Numeric>,
+    of: DataType,
+    value: Value,
 }
 
 impl Accumulator for Best {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        let values = values[0].as_fixed_size_binary();
-        for row in (0..values.len()).filter(|row| values.is_valid(*row)) {
-            let value = Numeric::from_bytes(values.value(row)).map_err(wrap)?;
-            let is_better = self.value.is_none_or(|best| match self.greatest {
-                true => value > best,
-                false => value < best,
-            });
+        for row in (0..values[0].len()).filter(|row| values[0].is_valid(*row)) {
+            let value = value_at(&values[0], row, &self.of).map_err(wrap)?;
+            let is_better = self.value.is_null()
+                || match order(&value, &self.value).map_err(wrap)? {
+                    Ordering::Equal => false,
+                    other => other.is_gt() == self.greatest,
+                };
             if is_better {
-                self.value = Some(value);
+                self.value = value;
             }
         }
         Ok(())
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        Ok(open_numeric(self.value))
+        ScalarValue::try_from_array(&array_of(&self.of, [&self.value]).map_err(wrap)?, 0)
     }
 
     fn size(&self) -> usize {
-        size_of::<Best>()
+        size_of::<Best>() + crate::expr::fold::bytes(&self.value)
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
@@ -262,7 +262,7 @@ impl AggregateUDFImpl for Exact {
         Ok(match arguments.first() {
             _ if self.average => OPEN_NUMERIC,
             Some(Arrow::Int64) => Arrow::Decimal128(38, 0),
-            Some(Arrow::Decimal128(_, scale)) => Arrow::Decimal128(38, *scale),
+            Some(Arrow::Decimal128(..=SUMMED_DIGITS_MAX, scale)) => Arrow::Decimal128(38, *scale),
             _ => OPEN_NUMERIC,
         })
     }
@@ -306,99 +306,96 @@ impl AggregateUDFImpl for Exact {
         Ok(vec![
             Arc::new(Field::new(
                 format!("{name}[sum]"),
-                Arrow::Decimal256(76, 0),
+                match arguments.input_fields[0].data_type() {
+                    open if *open == OPEN_NUMERIC => OPEN_NUMERIC,
+                    _ => Arrow::Decimal256(76, 0),
+                },
                 true,
             )),
             Arc::new(Field::new(format!("{name}[count]"), Arrow::Int64, true)),
-            Arc::new(Field::new(format!("{name}[shown]"), Arrow::Int64, true)),
         ])
     }
 }
 
 /// The sum of integers or numerics of one Arrow type, and how many they are.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ExactSum {
-    /// In units of the values' scale.
+    /// In units of the values' scale, or [`NAN`]. Fewer than 2^64 values cannot overflow it.
     sum: i256,
-    /// Digits after the point that the sum of open numerics shows: as many as any value had.
-    shown: u8,
+    /// The sum of open numerics.
+    open: Numeric,
     count: i64,
 }
 
-fn overflow() -> datafusion_common::DataFusionError {
-    wrap(Failure::new(
-        SqlState::NumericOutOfRange,
-        "value overflows numeric format",
-    ))
-}
+const NAN: i256 = i256::MAX;
 
 impl ExactSum {
     /// Adds the value of a row, unless it is NULL.
     pub(super) fn add(&mut self, values: &ArrayRef, row: usize) -> Result<()> {
-        if values.is_null(row) {
-            return Ok(());
+        if values.is_valid(row) {
+            self.count += 1;
+            self.add_value(values, row)?;
         }
-        let value = match values.data_type() {
-            Arrow::Int64 => i256::from(values.as_primitive::<Int64Type>().value(row)),
-            Arrow::Decimal128(..) => {
-                i256::from_i128(values.as_primitive::<Decimal128Type>().value(row))
-            }
-            Arrow::FixedSizeBinary(_) => {
-                let bytes = values.as_fixed_size_binary().value(row);
-                let value = Numeric::from_bytes(bytes).map_err(wrap)?;
-                self.shown = self.shown.max(value.scale());
-                value.to_decimal256()
-            }
-            other => {
-                return Err(wrap(Failure::internal(format!("an exact sum of {other}"))));
-            }
-        };
-        self.sum = self.sum.checked_add(value).ok_or_else(overflow)?;
-        self.count += 1;
         Ok(())
     }
 
+    /// Adds a value, or the sum of several, without counting it.
+    #[inline]
+    fn add_value(&mut self, values: &ArrayRef, row: usize) -> Result<()> {
+        let units = match values.data_type() {
+            Arrow::Int64 => i256::from(values.as_primitive::<Int64Type>().value(row)),
+            Arrow::Decimal128(..) => match values.as_primitive::<Decimal128Type>().value(row) {
+                DECIMAL_NAN => NAN,
+                units => i256::from_i128(units),
+            },
+            Arrow::Decimal256(..) => values.as_primitive::<Decimal256Type>().value(row),
+            _ => {
+                let sum =
+                    open_numeric_at(values, row).and_then(|value| self.open.checked_add(&value));
+                self.open = sum.map_err(wrap)?;
+                return Ok(());
+            }
+        };
+        self.add_units(units);
+        Ok(())
+    }
+
+    #[inline]
+    fn add_units(&mut self, units: i256) {
+        self.sum = match self.sum == NAN || units == NAN {
+            true => NAN,
+            false => self.sum.wrapping_add(units),
+        };
+    }
+
     pub(super) fn merge(&mut self, other: &ExactSum) -> Result<()> {
-        self.sum = self.sum.checked_add(other.sum).ok_or_else(overflow)?;
+        self.add_units(other.sum);
+        self.open = self.open.checked_add(&other.open).map_err(wrap)?;
         self.count += other.count;
-        self.shown = self.shown.max(other.shown);
+        Ok(())
+    }
+
+    /// Adds a row of [`Exact`]'s states.
+    fn merge_state(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
+        if states[0].is_valid(row) && states[1].is_valid(row) {
+            self.count += states[1].as_primitive::<Int64Type>().value(row);
+            self.add_value(&states[0], row)?;
+        }
         Ok(())
     }
 
     /// The sum or the average of values of a type; `None` when there are none.
     pub(super) fn value(&self, of: &Arrow, average: bool) -> nodedb_types::Result<Option<Numeric>> {
-        if self.count == 0 {
-            return Ok(None);
-        }
-        let total = Numeric::from_decimal256(self.sum, scale_of(of) as i8)?;
-        let total = total.shown_with(self.shown);
+        let total = match self.sum {
+            _ if self.count == 0 => return Ok(None),
+            _ if *of == OPEN_NUMERIC => self.open.clone(),
+            NAN => Numeric::NAN,
+            sum => Numeric::from_decimal256(sum, scale_of(of) as i8)?,
+        };
         Ok(Some(match average {
-            true => divide_numeric(total, Numeric::from_i64(self.count))?,
+            true => total.checked_div(&Numeric::from_i64(self.count))?,
             false => total,
         }))
-    }
-}
-
-impl ExactSum {
-    /// Shows the parts that [`Exact`]'s states are, with their rows.
-    fn each(
-        states: &[ArrayRef],
-        mut show: impl FnMut(usize, ExactSum) -> Result<()>,
-    ) -> Result<()> {
-        let sums = states[0].as_primitive::<Decimal256Type>();
-        let counts = states[1].as_primitive::<Int64Type>();
-        let shown = states[2].as_primitive::<Int64Type>();
-        for row in 0..sums.len() {
-            if sums.is_valid(row) && counts.is_valid(row) {
-                let part = ExactSum {
-                    sum: sums.value(row),
-                    count: counts.value(row),
-                    shown: shown.value(row).clamp(0, 38) as u8,
-                };
-                show(row, part)?;
-            }
-        }
-        Ok(())
     }
 
     /// [`ExactSum::value`] in the type that the aggregate returns.
@@ -409,8 +406,10 @@ impl ExactSum {
         };
         Ok(match returns {
             Arrow::Decimal128(precision, scale) => {
-                let sized = value.rescale(*precision, *scale as u8).map_err(wrap)?;
-                ScalarValue::Decimal128(Some(sized.unscaled()), *precision, *scale)
+                let units = value
+                    .to_decimal128(*precision, *scale as u8)
+                    .map_err(wrap)?;
+                ScalarValue::Decimal128(Some(units), *precision, *scale)
             }
             _ => open_numeric(Some(value)),
         })
@@ -442,15 +441,14 @@ impl Accumulator for Running {
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        Ok(vec![
-            ScalarValue::Decimal256(Some(self.sum.sum), 76, 0),
-            ScalarValue::Int64(Some(self.sum.count)),
-            ScalarValue::Int64(Some(i64::from(self.sum.shown))),
-        ])
+        let all = states(std::slice::from_ref(&self.sum), &self.of)?;
+        all.iter()
+            .map(|state| ScalarValue::try_from_array(state, 0))
+            .collect()
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        ExactSum::each(states, |_, part| self.sum.merge(&part))
+        (0..states[0].len()).try_for_each(|row| self.sum.merge_state(states, row))
     }
 }
 
@@ -469,9 +467,11 @@ impl RunningGroups {
         if self.average || self.returns != Arrow::Decimal128(38, scale_of(&self.of) as i8) {
             return None;
         }
-        let values = sums
-            .iter()
-            .map(|sum| Some(Numeric::new(sum.sum.to_i128()?, 0).ok()?.unscaled()));
+        let values = sums.iter().map(|sum| {
+            sum.sum
+                .to_i128()
+                .filter(|n| n.unsigned_abs() < 10u128.pow(38))
+        });
         let values: Vec<i128> = values.collect::<Option<_>>()?;
         let nulls = sums.iter().map(|sum| sum.count > 0).collect();
         Some(Decimal128Array::new(values.into(), Some(nulls)).with_data_type(self.returns.clone()))
@@ -479,15 +479,16 @@ impl RunningGroups {
 }
 
 /// What travels between stages.
-fn states(sums: &[ExactSum]) -> Vec<ArrayRef> {
-    let totals = Decimal256Array::from_iter_values(sums.iter().map(|sum| sum.sum));
-    let counts = sums.iter().map(|sum| sum.count);
-    let shown = sums.iter().map(|sum| i64::from(sum.shown));
-    vec![
-        Arc::new(totals.with_data_type(Arrow::Decimal256(76, 0))),
-        Arc::new(Int64Array::from_iter_values(counts)),
-        Arc::new(Int64Array::from_iter_values(shown)),
-    ]
+fn states(sums: &[ExactSum], of: &Arrow) -> Result<Vec<ArrayRef>> {
+    let totals = match *of == OPEN_NUMERIC {
+        true => open_numerics(sums.len(), None, |at| Ok(sums[at].open.clone())).map_err(wrap)?,
+        false => {
+            let totals = Decimal256Array::from_iter_values(sums.iter().map(|sum| sum.sum));
+            Arc::new(totals.with_data_type(Arrow::Decimal256(76, 0)))
+        }
+    };
+    let counts = Int64Array::from_iter_values(sums.iter().map(|sum| sum.count));
+    Ok(vec![totals, Arc::new(counts)])
 }
 
 fn counts(filter: Option<&BooleanArray>, row: usize) -> bool {
@@ -513,7 +514,7 @@ impl GroupsAccumulator for RunningGroups {
 
     fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], count: usize) -> Result<()> {
         self.sums.resize(count, ExactSum::default());
-        ExactSum::each(states, |row, part| self.sums[groups[row]].merge(&part))
+        (0..groups.len()).try_for_each(|row| self.sums[groups[row]].merge_state(states, row))
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
@@ -531,7 +532,7 @@ impl GroupsAccumulator for RunningGroups {
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
-        Ok(states(&emit_to.take_needed(&mut self.sums)))
+        states(&emit_to.take_needed(&mut self.sums), &self.of)
     }
 
     fn convert_to_state(
@@ -545,10 +546,15 @@ impl GroupsAccumulator for RunningGroups {
                 sum.add(&values[0], row)?;
             }
         }
-        Ok(states(&sums))
+        states(&sums, &self.of)
     }
 
     fn size(&self) -> usize {
-        size_of::<RunningGroups>() + self.sums.capacity() * size_of::<ExactSum>()
+        let open = self.sums.iter().take_while(|_| self.of == OPEN_NUMERIC);
+        // A sample is enough: this is called for each batch.
+        let sampled: usize = open.step_by(64).map(|sum| sum.open.heap_bytes()).sum();
+        size_of::<RunningGroups>()
+            + self.sums.capacity() * size_of::<ExactSum>()
+            + sampled * self.sums.len().min(64)
     }
 }

@@ -56,8 +56,11 @@ impl Hash for Collect {
 }
 
 pub(super) fn is_collecting(kind: AggregateKind) -> bool {
-    use AggregateKind::{ArrayAgg, Shapes, StringAgg};
-    matches!(kind, StringAgg | ArrayAgg | Shapes(_)) || kind.is_json()
+    use AggregateKind::{ArrayAgg, RangeIntersection, RangeUnion, Shapes, StringAgg};
+    matches!(
+        kind,
+        StringAgg | ArrayAgg | Shapes(_) | RangeUnion | RangeIntersection
+    ) || kind.is_json()
 }
 
 /// The function for a call; its arguments are those of the call and then the keys of its order.
@@ -259,7 +262,18 @@ impl Collected {
             (AggregateKind::StringAgg, _) => text(&rows),
             (AggregateKind::ArrayAgg, returns) => {
                 let items: Vec<Value> = rows.iter().map(|row| row[0].clone()).collect();
-                crate::function::array::made(&items, &returns)
+                match self.how.types[0] {
+                    DataType::Array(_) => crate::function::array::accumulated(&items, &returns),
+                    _ => crate::function::array::made(&items, &returns),
+                }
+            }
+            (kind @ (AggregateKind::RangeUnion | AggregateKind::RangeIntersection), returns) => {
+                let values = rows.iter().map(|row| &row[0]);
+                crate::function::range::aggregated(
+                    values,
+                    kind == AggregateKind::RangeUnion,
+                    &returns,
+                )
             }
             (AggregateKind::Shapes(how), _) => how.of(rows.iter().map(|row| &row[0])),
             (AggregateKind::JsonbAgg, _) => {

@@ -5,10 +5,10 @@
 //! | bool, integers, dates, timestamps | `i64` | the type's |
 //! | floats | `i64` that is greater for a greater float; one NaN, one zero | the type's |
 //! | numeric(p, s), interval as its length, uuid | `i128` | the type's |
-//! | numeric | `i256` | the type's |
+
 //! | text, bytea, geometry, geography | their bytes | the type's |
 //! | vector | four bytes for each element, ordered like floats; one zero | the type's |
-//! | array | its key, [`nodedb_types::key`] | the type's |
+//! | numeric, array, types with a normal form | its key, [`nodedb_types::key`] | the type's |
 //! | jsonb | its text without the zeros that end fractions | none |
 //!
 //! This is the equality of `Expr::Compare` (`function::compare`): 1.0 is 1.00 in jsonb, a month is
@@ -17,12 +17,11 @@
 use std::cmp::Ordering;
 
 use arrow::array::types::{
-    ArrowPrimitiveType, Date32Type, Decimal128Type, Decimal256Type, Float32Type, Float64Type,
-    Int16Type, Int32Type, Int64Type, TimestampMicrosecondType,
+    ArrowPrimitiveType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int16Type, Int32Type,
+    Int64Type, TimestampMicrosecondType,
 };
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::buffer::{Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
-use arrow::datatypes::i256;
 use nodedb_types::arrow_map::{arrow_type, value_at};
 use nodedb_types::datatype::Physical;
 use nodedb_types::value::one_nan_f64;
@@ -30,13 +29,13 @@ use nodedb_types::{DataType, Result, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::expr::builder::array_of;
-use crate::function::compare::{order, sortable};
+use crate::function::compare::{is_compared_by_key, order, sortable};
 
 #[derive(Clone)]
 pub(super) enum Column {
     Word(ScalarBuffer<i64>),
     Wide(ScalarBuffer<i128>),
-    Huge(ScalarBuffer<i256>),
+
     Bytes(OffsetBuffer<i32>, Buffer),
 }
 
@@ -44,6 +43,9 @@ impl Column {
     pub(super) fn new(array: &ArrayRef, data_type: DataType) -> Result<Column> {
         let array = &natural(array, data_type)?;
         Ok(match data_type.physical() {
+            _ if data_type.has_normal_form() => {
+                Column::new(&super::key::of(array, &data_type), DataType::Bytea)?
+            }
             Physical::Bool => Column::Word(
                 array
                     .as_boolean()
@@ -66,10 +68,7 @@ impl Column {
             Physical::Numeric(Some(_)) => {
                 Column::Wide(array.as_primitive::<Decimal128Type>().values().clone())
             }
-            Physical::Numeric(None) => {
-                let decimals = sortable(array);
-                Column::Huge(decimals.as_primitive::<Decimal256Type>().values().clone())
-            }
+
             Physical::Interval => {
                 let spans = sortable(array);
                 Column::Wide(spans.as_primitive::<Decimal128Type>().values().clone())
@@ -85,7 +84,7 @@ impl Column {
             }
             Physical::Vector(_) => vectors(array, data_type)?,
             Physical::Jsonb => documents(array),
-            Physical::Array(_) | Physical::Record(_) => {
+            Physical::Numeric(None) | Physical::Array(_) | Physical::Record(_) => {
                 Column::new(&super::key::of(array, &data_type), DataType::Bytea)?
             }
         })
@@ -94,15 +93,10 @@ impl Column {
     /// Of values in the form that [`super::key::of`] gives them.
     pub(super) fn of_keys(array: &ArrayRef, data_type: DataType) -> Result<Column> {
         match data_type {
-            DataType::Numeric(None) => Ok(Column::Huge(
-                array.as_primitive::<Decimal256Type>().values().clone(),
-            )),
             DataType::Interval => Ok(Column::Wide(
                 array.as_primitive::<Decimal128Type>().values().clone(),
             )),
-            DataType::Jsonb | DataType::Array(_) | DataType::Record(_) => {
-                Column::new(array, DataType::Bytea)
-            }
+            _ if is_compared_by_key(&data_type) => Column::new(array, DataType::Bytea),
             _ => Column::new(array, data_type),
         }
     }
@@ -123,7 +117,7 @@ impl Column {
         match self {
             Column::Word(values) => Column::Word(clear(&values, nulls).into()),
             Column::Wide(values) => Column::Wide(clear(&values, nulls).into()),
-            Column::Huge(values) => Column::Huge(clear(&values, nulls).into()),
+
             Column::Bytes(offsets, values) => {
                 let mut bytes = BytesBuilder::new(nulls.len(), values.len());
                 for (row, valid) in nulls.iter().enumerate() {
@@ -144,7 +138,7 @@ impl Column {
         match self {
             Column::Word(values) => values.len() * size_of::<i64>(),
             Column::Wide(values) => values.len() * size_of::<i128>(),
-            Column::Huge(values) => values.len() * size_of::<i256>(),
+
             Column::Bytes(offsets, _) => {
                 let last = offsets.len() - 1;
                 offsets.len() * size_of::<i32>() + (offsets[last] - offsets[0]) as usize
@@ -157,7 +151,7 @@ impl Column {
         let own = match self {
             Column::Word(values) => values.inner(),
             Column::Wide(values) => values.inner(),
-            Column::Huge(values) => values.inner(),
+
             Column::Bytes(_, values) => values,
         };
         let data = array.to_data();
@@ -179,12 +173,7 @@ impl Column {
                     *hash = mixed_wide(*hash, *value as u128);
                 }
             }
-            Column::Huge(values) => {
-                for (hash, value) in hashes.iter_mut().zip(values.iter()) {
-                    let (low, high) = value.to_parts();
-                    *hash = mixed_wide(mixed_wide(*hash, low), high as u128);
-                }
-            }
+
             Column::Bytes(offsets, values) => {
                 for (row, hash) in hashes.iter_mut().enumerate() {
                     *hash = mixed(*hash, xxh3_64(slice(offsets, values, row)));
@@ -198,7 +187,7 @@ impl Column {
         match (self, other) {
             (Column::Word(l), Column::Word(r)) => l[row] == r[other_row],
             (Column::Wide(l), Column::Wide(r)) => l[row] == r[other_row],
-            (Column::Huge(l), Column::Huge(r)) => l[row] == r[other_row],
+
             (Column::Bytes(lo, l), Column::Bytes(ro, r)) => {
                 slice(lo, l, row) == slice(ro, r, other_row)
             }
@@ -217,7 +206,7 @@ impl Column {
         Ok(match (self, other) {
             (Column::Word(l), Column::Word(r)) => l[row].cmp(&r[other_row]),
             (Column::Wide(l), Column::Wide(r)) => l[row].cmp(&r[other_row]),
-            (Column::Huge(l), Column::Huge(r)) => l[row].cmp(&r[other_row]),
+
             (Column::Bytes(lo, l), Column::Bytes(ro, r)) => {
                 let (l, r) = (slice(lo, l, row), slice(ro, r, other_row));
                 if data_type == DataType::Jsonb {
@@ -235,7 +224,7 @@ impl Column {
     }
 }
 
-fn slice<'a>(offsets: &OffsetBuffer<i32>, values: &'a Buffer, row: usize) -> &'a [u8] {
+pub(super) fn slice<'a>(offsets: &OffsetBuffer<i32>, values: &'a Buffer, row: usize) -> &'a [u8] {
     &values[offsets[row] as usize..offsets[row + 1] as usize]
 }
 

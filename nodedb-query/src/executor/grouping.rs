@@ -29,6 +29,7 @@ use super::operator::{Input, operator};
 use super::sketch;
 use super::variance::{self, Statistic};
 use crate::expr::{ColumnId, Expr};
+use crate::function::compare::is_compared_by_key;
 use crate::rel::{AggregateCall, AggregateKind};
 
 /// Columns that are computed for an aggregation, each once.
@@ -362,8 +363,8 @@ fn function(call: &AggregateCall) -> Arc<AggregateUDF> {
         AggregateKind::Sum => aggregates::sum::sum_udaf(),
         AggregateKind::Avg if exact || argument == Some(DataType::Int8) => aggregate::average(),
         AggregateKind::Avg => aggregates::average::avg_udaf(),
-        AggregateKind::Min | AggregateKind::Max if argument == Some(DataType::Numeric(None)) => {
-            aggregate::extreme(call.kind == AggregateKind::Max)
+        AggregateKind::Min | AggregateKind::Max if is_compared_by_key(&call.returns) => {
+            aggregate::extreme(call.kind == AggregateKind::Max, call.returns)
         }
         AggregateKind::Min => aggregates::min_max::min_udaf(),
         AggregateKind::Max => aggregates::min_max::max_udaf(),
@@ -372,6 +373,8 @@ fn function(call: &AggregateCall) -> Arc<AggregateUDF> {
         AggregateKind::StringAgg
         | AggregateKind::ArrayAgg
         | AggregateKind::Shapes(_)
+        | AggregateKind::RangeUnion
+        | AggregateKind::RangeIntersection
         | AggregateKind::JsonAgg
         | AggregateKind::JsonObjectAgg
         | AggregateKind::JsonbAgg

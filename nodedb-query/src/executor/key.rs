@@ -24,21 +24,14 @@ pub(super) use crate::function::compare::key_form as of;
 
 pub(super) fn type_of_key(data_type: &DataType) -> Arrow {
     match data_type {
-        DataType::Jsonb => Arrow::Binary,
+        _ if compare::is_compared_by_key(data_type) => Arrow::Binary,
         _ => compare::sortable_type(&arrow_type(data_type)),
     }
 }
 
 /// Whether [`of`] changes nothing.
 pub(crate) fn is_its_key(data_type: DataType) -> bool {
-    let has_form = matches!(
-        data_type,
-        DataType::Interval
-            | DataType::Jsonb
-            | DataType::Numeric(None)
-            | DataType::Array(_)
-            | DataType::Record(_)
-    );
+    let has_form = data_type == DataType::Interval || compare::is_compared_by_key(&data_type);
     !has_form && !has_canonical(data_type)
 }
 

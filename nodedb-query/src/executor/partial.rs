@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use arrow::array::types::{Decimal256Type, Int32Type, Int64Type};
 use arrow::array::{
-    Array, ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch, UInt64Array, new_null_array,
+    Array, ArrayRef, AsArray, BooleanArray, RecordBatch, UInt64Array, new_null_array,
 };
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion_common::Result;
@@ -130,7 +130,7 @@ fn merge_by(
 #[derive(Clone, Copy, Debug)]
 enum Merged {
     Count,
-    /// Sum, number of values, digits shown: of [`super::aggregate`].
+    /// Sum and number of values: of [`super::aggregate`].
     Exact,
     /// The sum of small integers.
     Integer,
@@ -255,10 +255,6 @@ impl Layout {
             Merged::Exact => {
                 arrays.push(column(states.value)?.clone());
                 arrays.push(column(states.count)?.clone());
-                arrays.push(match states.scale {
-                    Some(_) => column(states.scale)?.clone(),
-                    None => Arc::new(Int64Array::from(vec![0; batch.num_rows()])),
-                });
             }
         }
         Ok(())

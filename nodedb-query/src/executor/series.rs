@@ -46,6 +46,20 @@ impl Series {
             stop: stop.clone(),
             step,
         };
+        for (value, what) in arguments
+            .iter()
+            .zip(["start value", "stop value", "step size"])
+        {
+            if let (Value::Numeric(n), false) = (value, none)
+                && !n.is_finite()
+            {
+                let message = format!(
+                    "{what} cannot be {}",
+                    if n.is_nan() { "NaN" } else { "infinity" }
+                );
+                return Err(Failure::new(SqlState::InvalidParameterValue, message));
+            }
+        }
         if !none && series.direction() == 0 {
             return Err(Failure::new(
                 SqlState::InvalidParameterValue,
@@ -60,6 +74,7 @@ impl Series {
             Value::Int4(n) => i128::from(*n),
             Value::Int8(n) => i128::from(*n),
             Value::Interval(interval) => interval.span(),
+            Value::Numeric(n) => n.cmp(&Default::default()) as i128,
             _ => 0,
         }
     }
@@ -81,6 +96,7 @@ impl Series {
         let next = match (self.next.take(), &self.step) {
             (Some(Value::Int4(n)), Value::Int4(step)) => n.checked_add(*step).map(Value::Int4),
             (Some(Value::Int8(n)), Value::Int8(step)) => n.checked_add(*step).map(Value::Int8),
+            (Some(Value::Numeric(n)), Value::Numeric(step)) => Some(n.checked_add(step)?.into()),
             (Some(Value::Timestamp(t)), Value::Interval(step)) => {
                 Some(Value::Timestamp(add_in(&TimeZone::default(), t, *step, 1)?))
             }

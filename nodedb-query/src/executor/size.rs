@@ -39,6 +39,7 @@ pub(super) fn of_value(array: &dyn Array, row: usize) -> usize {
     match array.data_type() {
         Arrow::Utf8 => array.as_string::<i32>().value_length(row) as usize,
         Arrow::Binary => array.as_binary::<i32>().value_length(row) as usize,
+        Arrow::LargeBinary => array.as_binary::<i64>().value_length(row) as usize,
         _ => of_widest(array),
     }
 }
@@ -52,6 +53,10 @@ pub(super) fn of_widest(array: &dyn Array) -> usize {
     match array.data_type() {
         Arrow::Utf8 => longest(array.as_string::<i32>().value_offsets()),
         Arrow::Binary => longest(array.as_binary::<i32>().value_offsets()),
+        Arrow::LargeBinary => (0..array.len())
+            .map(|row| of_value(array, row))
+            .max()
+            .unwrap_or(0),
         Arrow::Boolean => 1,
         Arrow::FixedSizeBinary(bytes) => *bytes as usize,
         other => other

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use arrow::array::types::{
-    Date32Type, Decimal128Type, Decimal256Type, Float32Type, Float64Type, Int16Type, Int32Type,
-    Int64Type, TimestampMicrosecondType,
+    Date32Type, Decimal128Type, Float32Type, Float64Type, Int16Type, Int32Type, Int64Type,
+    TimestampMicrosecondType,
 };
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef, TimeUnit};
@@ -103,7 +103,7 @@ fn hashes(values: &ArrayRef, mut add: impl FnMut(u64)) -> Result<()> {
         Arrow::Float32 => bits!(Float32Type),
         Arrow::Float64 => bits!(Float64Type),
         Arrow::Decimal128(..) => bits!(Decimal128Type),
-        Arrow::Decimal256(..) => bits!(Decimal256Type),
+
         Arrow::Utf8 => values
             .as_string::<i32>()
             .iter()

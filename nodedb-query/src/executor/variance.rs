@@ -2,28 +2,27 @@
 //!
 //! Of floats by the method of Youngs and Cramer, which does not lose the digits that a sum of
 //! squares would (R. R. Schubert and M. Gertz, Numerically Stable Parallel Computation of
-//! (Co-)Variance, SSDBM 2018, section 3). Of integers and numerics exactly: the sums of the values
-//! and of their squares are 256-bit integers in units of the largest scale met, and one division
-//! ends it. A sum that needs more than 256 bits is out of range (22003), where PostgreSQL goes on.
+//! (Co-)Variance, SSDBM 2018, section 3). Of integers and numerics exactly, from the sums of the values
+//! and of their squares.
 
 use std::hash::Hash;
 use std::sync::{Arc, LazyLock};
 
-use arrow::array::types::{Decimal128Type, Decimal256Type, Float64Type, Int64Type};
+use arrow::array::types::{Decimal128Type, Float64Type, Int64Type};
 use arrow::array::{Array, ArrayRef, AsArray};
-use arrow::datatypes::{DataType as Arrow, Field, FieldRef, i256};
+use arrow::datatypes::{DataType as Arrow, Field, FieldRef};
 use datafusion_common::{DataFusionError, Result, ScalarValue};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
-use nodedb_types::arrow_map::OPEN_NUMERIC;
+use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numeric_at};
 use nodedb_types::numeric::Numeric;
 use nodedb_types::{Failure, SqlState};
 
 use super::aggregate::open_numeric;
 use super::distinct::Distinct;
 use super::error::wrap;
-use crate::function::arithmetic::divide_numeric;
-use crate::function::root::square_root;
+
+use crate::function::power::square_root;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Statistic {
@@ -121,14 +120,13 @@ impl AggregateUDFImpl for Spread {
         }
         let part = match argument {
             Arrow::Float64 => Arrow::Float64,
-            _ => Arrow::Decimal256(76, 0),
+            _ => OPEN_NUMERIC,
         };
         let field = |what: &str, t: Arrow| -> FieldRef {
             Arc::new(Field::new(format!("{name}[{what}]"), t, true))
         };
         Ok(vec![
             field("count", Arrow::Int64),
-            field("scale", Arrow::Int64),
             field("sum", part.clone()),
             field("squares", part),
         ])
@@ -231,7 +229,6 @@ impl Accumulator for Floats {
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
         Ok(vec![
             ScalarValue::Int64(Some(self.count)),
-            ScalarValue::Int64(Some(0)),
             ScalarValue::Float64(Some(self.sum)),
             ScalarValue::Float64(Some(self.squares)),
         ])
@@ -239,8 +236,8 @@ impl Accumulator for Floats {
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
         let counts = states[0].as_primitive::<Int64Type>();
-        let sums = states[2].as_primitive::<Float64Type>();
-        let squares = states[3].as_primitive::<Float64Type>();
+        let sums = states[1].as_primitive::<Float64Type>();
+        let squares = states[2].as_primitive::<Float64Type>();
         for row in 0..counts.len() {
             if counts.is_valid(row) {
                 self.merge(&Floats {
@@ -255,36 +252,13 @@ impl Accumulator for Floats {
     }
 }
 
-/// Count, and sums of the values (at `scale`) and of their squares (at twice that).
-#[derive(Clone, Copy, Debug, Default)]
+/// Count, and sums of the values and of their squares.
+#[derive(Clone, Debug, Default)]
 pub(super) struct Exact {
     statistic: Statistic,
     count: i64,
-    scale: u8,
-    sum: i256,
-    squares: i256,
-}
-
-fn too_wide() -> DataFusionError {
-    wrap(Failure::new(
-        SqlState::NumericOutOfRange,
-        "value overflows numeric format",
-    ))
-}
-
-fn times(a: i256, b: i256) -> Result<i256> {
-    a.checked_mul(b).ok_or_else(too_wide)
-}
-
-fn plus(a: i256, b: i256) -> Result<i256> {
-    a.checked_add(b).ok_or_else(too_wide)
-}
-
-fn shifted(mut value: i256, digits: u8) -> Result<i256> {
-    for _ in 0..digits {
-        value = times(value, i256::from_i128(10))?;
-    }
-    Ok(value)
+    sum: Numeric,
+    squares: Numeric,
 }
 
 impl Exact {
@@ -295,83 +269,62 @@ impl Exact {
         }
     }
 
-    /// Makes room for this many digits behind the point.
-    fn widen(&mut self, scale: u8) -> Result<()> {
-        if scale > self.scale {
-            let more = scale - self.scale;
-            self.sum = shifted(self.sum, more)?;
-            self.squares = shifted(self.squares, 2 * more)?;
-            self.scale = scale;
-        }
-        Ok(())
-    }
-
-    fn count_value(&mut self, unscaled: i128, scale: u8) -> Result<()> {
-        self.widen(scale)?;
-        let value = shifted(i256::from_i128(unscaled), self.scale - scale)?;
-        self.sum = plus(self.sum, value)?;
-        self.squares = plus(self.squares, times(value, value)?)?;
-        self.count += 1;
-        Ok(())
-    }
-
     /// Adds the value of a row, unless it is NULL.
     pub(super) fn add(&mut self, values: &ArrayRef, row: usize) -> Result<()> {
-        if values.is_null(row) {
-            return Ok(());
-        }
-        let (unscaled, scale) = match values.data_type() {
-            Arrow::Int64 => {
-                let value = values.as_primitive::<Int64Type>().value(row);
-                (i128::from(value), 0)
-            }
-            Arrow::Decimal128(_, scale) => {
-                let value = values.as_primitive::<Decimal128Type>().value(row);
-                (value, (*scale).max(0) as u8)
-            }
-            Arrow::FixedSizeBinary(_) => {
-                let bytes = values.as_fixed_size_binary().value(row);
-                let value = Numeric::from_bytes(bytes).map_err(wrap)?;
-                (value.unscaled(), value.scale())
-            }
-            other => {
-                return Err(wrap(Failure::internal(format!("the variance of {other}"))));
-            }
+        let value = match values.data_type() {
+            _ if values.is_null(row) => return Ok(()),
+            Arrow::Int64 => Ok(Numeric::from_i64(
+                values.as_primitive::<Int64Type>().value(row),
+            )),
+            Arrow::Decimal128(_, scale) => Numeric::from_decimal128(
+                values.as_primitive::<Decimal128Type>().value(row),
+                *scale as u8,
+            ),
+            _ => open_numeric_at(values, row),
         };
-        self.count_value(unscaled, scale)
+        let added = value.and_then(|value| self.add_sums(1, &value, &value.checked_mul(&value)?));
+        added.map_err(wrap)
+    }
+
+    fn add_sums(
+        &mut self,
+        count: i64,
+        sum: &Numeric,
+        squares: &Numeric,
+    ) -> nodedb_types::Result<()> {
+        self.count += count;
+        self.sum = self.sum.checked_add(sum)?;
+        self.squares = self.squares.checked_add(squares)?;
+        Ok(())
     }
 
     pub(super) fn merge(&mut self, other: &Exact) -> Result<()> {
-        let mut other = *other;
-        other.widen(self.scale)?;
-        self.widen(other.scale)?;
-        self.count += other.count;
-        self.sum = plus(self.sum, other.sum)?;
-        self.squares = plus(self.squares, other.squares)?;
-        Ok(())
+        self.add_sums(other.count, &other.sum, &other.squares)
+            .map_err(wrap)
     }
 
     /// `None` when there are too few values.
     pub(super) fn value(&self) -> Result<Option<Numeric>> {
         let divisor = self.statistic.divisor(self.count);
-        divisor.map(|divisor| self.result(divisor)).transpose()
+        divisor
+            .map(|divisor| self.result(divisor))
+            .transpose()
+            .map_err(wrap)
     }
 
     /// (n Σx² - (Σx)²) / (n · divisor), and its root.
-    fn result(&self, divisor: i64) -> Result<Numeric> {
-        let count = i256::from_i128(i128::from(self.count));
-        let squares = times(count, self.squares)?;
-        let of_sum = times(self.sum, self.sum)?;
-        let above = squares.checked_sub(of_sum).ok_or_else(too_wide)?;
-        if above <= i256::ZERO {
+    fn result(&self, divisor: i64) -> nodedb_types::Result<Numeric> {
+        let squares = Numeric::from_i64(self.count).checked_mul(&self.squares)?;
+        let above = squares.checked_sub(&self.sum.checked_mul(&self.sum)?)?;
+        if above <= Numeric::ZERO {
             return Ok(Numeric::ZERO);
         }
-        let above = Numeric::from_decimal256(above, (2 * self.scale) as i8).map_err(wrap)?;
-        let below = i128::from(self.count) * i128::from(divisor);
-        let below = Numeric::new(below, 0).map_err(wrap)?;
-        let variance = divide_numeric(above, below).map_err(wrap)?;
-        match self.statistic.is_root() {
-            true => square_root(variance, variance.scale()).map_err(wrap),
+        let variance = above.checked_div(&Numeric::new(
+            i128::from(self.count) * i128::from(divisor),
+            0,
+        )?)?;
+        match self.statistic.is_root() && variance.is_finite() {
+            true => square_root(&variance, variance.scale()),
             false => Ok(variance),
         }
     }
@@ -391,33 +344,23 @@ impl Accumulator for Exact {
     }
 
     fn size(&self) -> usize {
-        size_of::<Exact>()
+        size_of::<Exact>() + self.sum.heap_bytes() + self.squares.heap_bytes()
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
         Ok(vec![
             ScalarValue::Int64(Some(self.count)),
-            ScalarValue::Int64(Some(i64::from(self.scale))),
-            ScalarValue::Decimal256(Some(self.sum), 76, 0),
-            ScalarValue::Decimal256(Some(self.squares), 76, 0),
+            open_numeric(Some(self.sum.clone())),
+            open_numeric(Some(self.squares.clone())),
         ])
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
         let counts = states[0].as_primitive::<Int64Type>();
-        let scales = states[1].as_primitive::<Int64Type>();
-        let sums = states[2].as_primitive::<Decimal256Type>();
-        let squares = states[3].as_primitive::<Decimal256Type>();
-        for row in 0..counts.len() {
-            if counts.is_valid(row) {
-                self.merge(&Exact {
-                    statistic: self.statistic,
-                    count: counts.value(row),
-                    scale: scales.value(row) as u8,
-                    sum: sums.value(row),
-                    squares: squares.value(row),
-                })?;
-            }
+        for row in (0..counts.len()).filter(|row| counts.is_valid(*row)) {
+            let part = |at: usize| open_numeric_at(&states[at], row).map_err(wrap);
+            self.add_sums(counts.value(row), &part(1)?, &part(2)?)
+                .map_err(wrap)?;
         }
         Ok(())
     }

@@ -3,7 +3,6 @@
 use nodedb_types::datatype::table::bit::{BIT, Bits, VARBIT, is_bit_string};
 use nodedb_types::geo::Geometry;
 use nodedb_types::numeric::Numeric;
-use nodedb_types::value::Array;
 use nodedb_types::vector::elements;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
@@ -22,8 +21,8 @@ pub(crate) fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value>
         }
         return Ok(Value::Text(text));
     }
-    if let DataType::Rounded(of, _) = to {
-        return cast(value, &of.data_type(), explicit)?.coerce(to);
+    if let DataType::Rounded(..) | DataType::WideNumeric(..) = to {
+        return cast(value, &to.unrounded(), explicit)?.coerce(to);
     }
     if explicit && let DataType::Char(length @ 1..) = to {
         let cut = cast(value, &DataType::Text(Some(*length)), true)?;
@@ -42,9 +41,9 @@ pub(crate) fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value>
         }
         (Value::Array(array), DataType::Array(element)) if array.element() != *element => {
             let to = DataType::from(*element);
-            let items = array.items()?.into_iter();
-            let items = items.map(|item| cast(item, &to, explicit));
-            Array::new(*element, &items.collect::<Result<Vec<_>>>()?).map(Value::Array)
+            array
+                .map(*element, |item| cast(item, &to, explicit))
+                .map(Value::Array)
         }
         (Value::Record(row), DataType::Record(to)) => {
             let converted = row.converted(*to, |field, to| cast(field, to, explicit));

@@ -133,7 +133,7 @@ fn is_light(expr: &Expr) -> bool {
         Expr::InList(_, list) => list.len() > LIST_MAX,
         Expr::Call {
             function,
-            returns: DataType::Numeric(Some(_)),
+            returns: DataType::Numeric(_),
             ..
         } => function.fast_path.is_none(),
         Expr::Call { function, .. } => !matches!(function.kernel, Kernel::Array(_)),

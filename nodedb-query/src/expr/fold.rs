@@ -211,6 +211,7 @@ pub(super) fn may_be_long(data_type: &DataType) -> bool {
         data_type.physical(),
         Physical::Text
             | Physical::Jsonb
+            | Physical::Numeric(None)
             | Physical::Bytea
             | Physical::Array(_)
             | Physical::Record(_)
@@ -231,6 +232,7 @@ pub(crate) fn bytes(value: &Value) -> usize {
         Value::Vector(elements) => elements.len() * size_of::<f32>(),
         Value::Array(array) => array.bytes().len(),
         Value::Record(row) => row.bytes().len(),
+        Value::Numeric(number) => number.heap_bytes(),
         _ => 0,
     }
 }

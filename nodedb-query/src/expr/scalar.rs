@@ -15,7 +15,10 @@ use crate::function::{Kernel, check_length};
 pub(crate) fn is_same_in_arrow(data_type: &DataType) -> bool {
     match data_type {
         // What is shown has blanks that the row has not.
-        DataType::Numeric(_) | DataType::Interval | DataType::Char(_) => false,
+        DataType::Numeric(_)
+        | DataType::WideNumeric(..)
+        | DataType::Interval
+        | DataType::Char(_) => false,
         DataType::Rounded(of, _) => is_same_in_arrow(&of.data_type()),
         DataType::Bool
         | DataType::Int2

@@ -169,7 +169,7 @@ fn over_arrays(expr: &Expr, inputs: &impl Inputs) -> Result<Value> {
 }
 
 /// Evaluates a node whose operands are constants.
-fn of_constants(node: &Expr) -> Result<Value> {
+pub(crate) fn of_constants(node: &Expr) -> Result<Value> {
     single(&eval::evaluate(node, &rows_only(1)?)?, &node.data_type())
 }
 

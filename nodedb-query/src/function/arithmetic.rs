@@ -6,7 +6,7 @@ use arrow::array::types::{
     ArrowPrimitiveType, Float32Type, Float64Type, Int16Type, Int32Type, Int64Type,
 };
 use arrow::array::{Array, ArrayRef, AsArray, PrimitiveBuilder};
-use nodedb_types::numeric::Numeric;
+use nodedb_types::numeric::DIGITS_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::{
@@ -172,23 +172,19 @@ const ANY_F8: fn(f64, f64) -> bool = |_, _| true;
 const FACTOR_F4: fn(f32, f32) -> bool = |x, y| x == 0.0 || y == 0.0;
 const FACTOR_F8: fn(f64, f64) -> bool = |x, y| x == 0.0 || y == 0.0;
 
-/// Scale beyond which a result of known scale gives up on it, to keep room for whole digits.
-const KNOWN_SCALE_MAX: u8 = 18;
-
-fn sized(scale: u8) -> DataType {
-    if scale <= KNOWN_SCALE_MAX {
-        DataType::Numeric(Some((38, scale)))
-    } else {
-        NUMERIC_TYPE
+/// A numeric with so many digits before and behind the point; an open one if they are more than 38.
+pub(super) fn sized(whole: u8, scale: u8) -> DataType {
+    match whole + scale {
+        all @ ..=DIGITS_MAX => DataType::Numeric(Some((all, scale))),
+        _ => NUMERIC_TYPE,
     }
 }
 
 fn sum_type(types: &[DataType]) -> DataType {
     match types {
-        [l, r] => match (digits(*l), digits(*r)) {
-            (Some((_, a)), Some((_, b))) => sized(a.max(b)),
-            _ => NUMERIC_TYPE,
-        },
+        [l, r] if let (Some((p, a)), Some((q, b))) = (digits(*l), digits(*r)) => {
+            sized((p - a).max(q - b) + 1, a.max(b))
+        }
         [one] => *one,
         _ => NUMERIC_TYPE,
     }
@@ -196,10 +192,9 @@ fn sum_type(types: &[DataType]) -> DataType {
 
 fn product_type(types: &[DataType]) -> DataType {
     match types {
-        [l, r] => match (digits(*l), digits(*r)) {
-            (Some((_, a)), Some((_, b))) => sized(a + b),
-            _ => NUMERIC_TYPE,
-        },
+        [l, r] if let (Some((p, a)), Some((q, b))) = (digits(*l), digits(*r)) => {
+            sized(p - a + q - b, a + b)
+        }
         _ => NUMERIC_TYPE,
     }
 }
@@ -218,88 +213,6 @@ const fn numeric(
         Kernel::Row(kernel),
         summary,
     )
-}
-
-/// Digits after the point of a quotient: at least 16 significant ones, and no fewer than either
-/// operand shows (numeric.c, select_div_scale, which counts in groups of four digits).
-pub(crate) fn divide_numeric(a: Numeric, b: Numeric) -> Result<Numeric> {
-    if b.unscaled() == 0 {
-        return Err(division_by_zero());
-    }
-    let (weight_a, first_a) = leading_group(a);
-    let (weight_b, first_b) = leading_group(b);
-    let mut weight = weight_a - weight_b;
-    if first_a <= first_b {
-        weight -= 1;
-    }
-    let scale = (16 - weight * 4)
-        .max(i32::from(a.scale()))
-        .max(i32::from(b.scale()))
-        .clamp(0, 38) as u8;
-    // Long division: whole part first, then a digit at a time, then one for rounding.
-    let negative = (a.unscaled() < 0) != (b.unscaled() < 0);
-    let shift = i32::from(b.scale()) - i32::from(a.scale());
-    let (mut n, mut d) = (a.unscaled().unsigned_abs(), b.unscaled().unsigned_abs());
-    let mut digits_left = i32::from(scale) + shift;
-    let too_wide = || {
-        Failure::new(
-            SqlState::NumericOutOfRange,
-            "value overflows numeric format",
-        )
-    };
-    while digits_left < 0 {
-        d = d.checked_mul(10).ok_or_else(too_wide)?;
-        digits_left += 1;
-    }
-    let mut quotient = n / d;
-    n %= d;
-    for _ in 0..digits_left {
-        // d < 2^127, so ten times the remainder may need one more step than u128 has.
-        let mut digit = 0u128;
-        let mut rest = 0u128;
-        for _ in 0..10 {
-            rest = rest.checked_add(n).ok_or_else(too_wide)?;
-            if rest >= d {
-                rest -= d;
-                digit += 1;
-            }
-        }
-        n = rest;
-        quotient = quotient
-            .checked_mul(10)
-            .and_then(|q| q.checked_add(digit))
-            .ok_or_else(too_wide)?;
-    }
-    if n >= d - n {
-        quotient += 1;
-    }
-    let quotient = i128::try_from(quotient).map_err(|_| too_wide())?;
-    Numeric::new(if negative { -quotient } else { quotient }, scale)
-}
-
-/// Weight and value of the first group of four digits, as numeric.c stores a number.
-pub(super) fn leading_group(n: Numeric) -> (i32, i32) {
-    let text = n.unscaled().unsigned_abs().to_string();
-    if text == "0" {
-        return (0, 0);
-    }
-    let whole = text.len() as i32 - i32::from(n.scale());
-    let weight = (whole - 1).div_euclid(4);
-    let first = (whole - weight * 4) as usize;
-    let mut group = String::from(&text[..first.min(text.len())]);
-    while group.len() < first {
-        group.push('0');
-    }
-    (weight, group.parse().unwrap_or(0))
-}
-
-fn numeric_remainder(a: Numeric, b: Numeric) -> Result<Numeric> {
-    if b.unscaled() == 0 {
-        return Err(division_by_zero());
-    }
-    let scale = a.scale().max(b.scale());
-    let (a, b) = (a.rescale(38, scale)?, b.rescale(38, scale)?);
-    Numeric::new(a.unscaled() % b.unscaled(), scale)
 }
 
 const I2: DataType = DataType::Int2;
@@ -359,7 +272,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "+",
         &[NUMERIC, NUMERIC],
         sum_type,
-        |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_add(*b).map(Value::Numeric)),
+        |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_add(b).map(Value::Numeric)),
         "sum",
     )
     .with_fast_path(decimal::add),
@@ -402,7 +315,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "-",
         &[NUMERIC, NUMERIC],
         sum_type,
-        |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_sub(*b).map(Value::Numeric)),
+        |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_sub(b).map(Value::Numeric)),
         "difference",
     )
     .with_fast_path(decimal::subtract),
@@ -445,7 +358,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "*",
         &[NUMERIC, NUMERIC],
         product_type,
-        |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_mul(*b).map(Value::Numeric)),
+        |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_mul(b).map(Value::Numeric)),
         "product",
     )
     .with_fast_path(decimal::multiply),
@@ -488,7 +401,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "/",
         &[NUMERIC, NUMERIC],
         NUMERIC_TYPE,
-        |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => divide_numeric(*a, *b).map(Value::Numeric)),
+        |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_div(b).map(Value::Numeric)),
         "quotient",
     ),
     array("%", &[INT2, INT2], I2, remainder!(Int16Type), "remainder"),
@@ -498,7 +411,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "%",
         &[NUMERIC, NUMERIC],
         sum_type,
-        |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => numeric_remainder(*a, *b).map(Value::Numeric)),
+        |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_rem(b).map(Value::Numeric)),
         "remainder",
     ),
     array("mod", &[INT4, INT4], I4, remainder!(Int32Type), "remainder"),
@@ -507,7 +420,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "mod",
         &[NUMERIC, NUMERIC],
         sum_type,
-        |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => numeric_remainder(*a, *b).map(Value::Numeric)),
+        |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_rem(b).map(Value::Numeric)),
         "remainder",
     ),
     array("-", &[INT2], I2, negate!(Int16Type, "smallint"), "negation"),
@@ -531,7 +444,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "-",
         &[NUMERIC],
         sum_type,
-        |v| arguments!(v, Value::Numeric(a) => Numeric::new(-a.unscaled(), a.scale()).map(Value::Numeric)),
+        |v| arguments!(v, Value::Numeric(a) => Ok(a.negated().into())),
         "negation",
     ),
     array(
@@ -668,10 +581,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
 
 #[cfg(test)]
 mod tests {
+    use nodedb_types::numeric::Numeric;
+
     use super::*;
 
     fn quotient(a: &str, b: &str) -> String {
-        divide_numeric(Numeric::parse(a).unwrap(), Numeric::parse(b).unwrap())
+        Numeric::parse(a)
+            .unwrap()
+            .checked_div(&Numeric::parse(b).unwrap())
             .unwrap()
             .to_string()
     }

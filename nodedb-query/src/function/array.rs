@@ -6,10 +6,12 @@ use std::cmp::Ordering;
 
 use nodedb_types::budget;
 use nodedb_types::budget::ticking;
+use nodedb_types::value::Dimension;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
 
 use super::compare::order;
+use super::subscript::{self, subscript_error};
 use super::{
     Argument, Function, INT4, Kernel, Returns, TEXT, TEXT_TYPE, arguments, row, wrong_arguments,
 };
@@ -20,6 +22,7 @@ pub(crate) const MADE: &str = "ARRAY";
 
 const A: Argument = Argument::Array;
 const E: Argument = Argument::Element;
+const INTEGERS: Argument = Argument::Is(DataType::Array(Element::Int4));
 const I4: DataType = DataType::Int4;
 const B: DataType = DataType::Bool;
 pub(crate) const TEXTS: DataType = DataType::Array(Element::Text(None));
@@ -39,37 +42,152 @@ fn element_of(data_type: DataType) -> DataType {
     }
 }
 
-/// Elements of an array that `array_fill` makes.
-const FILLED_MAX: usize = 1 << 20;
-
 /// An array that has one value so many times.
 fn filled(values: &[Value], returns: &DataType) -> Result<Value> {
-    let [value, sizes, ..] = values else {
-        return Err(wrong_arguments(values));
-    };
-    let null = || {
-        let message = "dimension array or low bound array cannot be null";
-        Failure::new(SqlState::NullValueNotAllowed, message)
-    };
-    if sizes.is_null() {
-        return Err(null());
-    }
-    match items(sizes)?[..] {
-        [] => made(&[], returns),
-        [Value::Int4(size)] => {
-            let size = usize::try_from(size)
-                .ok()
-                .filter(|size| *size <= FILLED_MAX);
-            let size = size.ok_or_else(|| {
-                let message = format!("array size exceeds the maximum allowed ({FILLED_MAX})");
-                Failure::new(SqlState::ProgramLimitExceeded, message)
-            })?;
-            super::check_size(size.saturating_mul(size_of::<Value>() + 2 * bytes(value)))?;
-            made(&vec![value.clone(); size], returns)
+    let numbers = |list: &Value| {
+        let null = |message| Failure::new(SqlState::NullValueNotAllowed, message);
+        if list.is_null() {
+            return Err(null("dimension array or low bound array cannot be null"));
         }
-        [Value::Null] => Err(null()),
-        _ => Err(Failure::unsupported("an array of several dimensions")),
+        if shape(list).len() > 1 {
+            return Err(subscript_error("wrong number of array subscripts"));
+        }
+        integers(&items(list)?).map_err(|_| null("dimension values cannot be null"))
+    };
+    let lengths = numbers(&values[1])?;
+    let lowers = values.get(2).map_or(Ok(vec![1; lengths.len()]), numbers)?;
+    if lowers.len() != lengths.len() {
+        return Err(subscript_error("wrong number of array subscripts"));
     }
+    let all = lengths.into_iter().zip(lowers);
+    let all: Vec<_> = all
+        .map(|(length, lower)| Dimension { length, lower })
+        .collect();
+    let size = Dimension::elements(&all)?;
+    super::check_size(size.saturating_mul(size_of::<Value>() + 2 * bytes(&values[0])))?;
+    shaped(&all, &vec![values[0].clone(); size], returns)
+}
+
+pub(super) fn integers(values: &[Value]) -> Result<Vec<i32>> {
+    let each = values.iter().map(std::slice::from_ref);
+    each.map(|value| arguments!(value, Value::Int4(n) => Ok(*n)))
+        .collect()
+}
+
+/// NULL has no dimensions.
+fn shape(value: &Value) -> Vec<Dimension> {
+    match value {
+        Value::Array(array) => array.dimensions(),
+        _ => Vec::new(),
+    }
+}
+
+fn shaped(dimensions: &[Dimension], items: &[Value], returns: &DataType) -> Result<Value> {
+    match returns {
+        DataType::Array(element) => Array::shaped(*element, dimensions, items).map(Value::Array),
+        _ => Err(Failure::internal("an array of no array type")),
+    }
+}
+
+/// `ARRAY[…]` of arrays: they become the parts of one more dimension.
+pub(crate) static STACKED: Function = super::record::internal(MADE, &[A], |parts, returns| {
+    let message = "multidimensional arrays must have array expressions with matching dimensions";
+    stacked(parts, returns, subscript_error(message))
+})
+.variadic()
+.sees_null();
+
+/// Fails with `mismatch` for parts of different shapes.
+pub(super) fn stacked(parts: &[Value], returns: &DataType, mismatch: Failure) -> Result<Value> {
+    let inner = parts.first().map(shape).unwrap_or_default();
+    let mut all = Vec::new();
+    for part in parts {
+        if shape(part) != inner {
+            return Err(mismatch);
+        }
+        all.extend(items(part)?);
+    }
+    match inner.is_empty() {
+        true => made(&[], returns),
+        false => shaped(
+            &[&[Dimension::of_length(parts.len())], &inner[..]].concat(),
+            &all,
+            returns,
+        ),
+    }
+}
+
+/// The parts of the outermost dimension: elements, or arrays of one dimension less.
+pub(super) fn outer_parts(array: &Array) -> Result<Vec<Value>> {
+    match (&array.dimensions()[..], array.items()?) {
+        ([] | [_], items) => Ok(items),
+        ([_, inner @ ..], items) => {
+            let parts = items.chunks(Dimension::elements(inner)?);
+            parts
+                .map(|part| Array::shaped(array.element(), inner, part).map(Value::Array))
+                .collect()
+        }
+    }
+}
+
+/// `array_agg` of arrays.
+pub(crate) fn accumulated(parts: &[Value], returns: &DataType) -> Result<Value> {
+    if parts.iter().any(Value::is_null) {
+        return Err(Failure::new(
+            SqlState::NullValueNotAllowed,
+            "cannot accumulate null arrays",
+        ));
+    }
+    if parts.first().is_some_and(|first| shape(first).is_empty()) {
+        return Err(subscript_error("cannot accumulate empty arrays"));
+    }
+    stacked(
+        parts,
+        returns,
+        subscript_error("cannot accumulate arrays of different dimensionality"),
+    )
+}
+
+/// The first subscript of an array of at most one dimension. `refusal`: the error for others.
+fn lower_of_list(dimensions: &[Dimension], (code, message): (SqlState, &str)) -> Result<i32> {
+    match dimensions {
+        [] => Ok(1),
+        [only] => Ok(only.lower),
+        _ => Err(Failure::new(code, message)),
+    }
+}
+
+/// An array of one dimension.
+fn list(lower: i32, items: &[Value], returns: &DataType) -> Result<Value> {
+    shaped(
+        &[Dimension {
+            lower,
+            ..Dimension::of_length(items.len())
+        }],
+        items,
+        returns,
+    )
+}
+
+/// The number of thresholds that are not above a value.
+fn bucket(value: &Value, thresholds: &Array) -> Result<Value> {
+    lower_of_list(
+        &thresholds.dimensions(),
+        (
+            SqlState::ArraySubscriptError,
+            "thresholds must be one-dimensional array",
+        ),
+    )?;
+    let all = thresholds.items()?;
+    if all.iter().any(Value::is_null) {
+        return Err(Failure::new(
+            SqlState::NullValueNotAllowed,
+            "thresholds array must not contain NULLs",
+        ));
+    }
+    Ok(Value::Int4(
+        all.partition_point(|threshold| ordering(threshold, value).is_le()) as i32,
+    ))
 }
 
 const fn typed(
@@ -106,23 +224,51 @@ fn joined(values: &[Value], returns: &DataType) -> Result<Value> {
     if left.is_null() && right.is_null() {
         return Ok(Value::Null);
     }
-    chained(items(left)?, items(right)?, returns)
+    let (mut a, mut b) = (shape(left), shape(right));
+    // An array of one dimension less is one part of the other.
+    match (&a[..], &b[..]) {
+        ([], _) if !right.is_null() => return Ok(right.clone()),
+        (_, []) => return Ok(left.clone()),
+        (_, [outer, inner @ ..]) if a.len() == inner.len() => a.insert(
+            0,
+            Dimension {
+                length: 1,
+                ..*outer
+            },
+        ),
+        ([_, inner @ ..], _) if b.len() == inner.len() => b.insert(0, Dimension::of_length(1)),
+        _ => {}
+    }
+    if a[1..] != b[1..] {
+        return Err(subscript_error("cannot concatenate incompatible arrays"));
+    }
+    a[0].length += b[0].length;
+    shaped(&a, &chained(items(left)?, items(right)?), returns)
 }
 
-/// An array of the elements of both lists. They are moved: a copy would double the memory before it is charged.
-fn chained(mut first: Vec<Value>, second: Vec<Value>, returns: &DataType) -> Result<Value> {
+/// The elements of both lists. They are moved: a copy would double the memory before it is charged.
+fn chained(mut first: Vec<Value>, second: Vec<Value>) -> Vec<Value> {
     nodedb_types::budget::reserve(size_of_val(&second[..]));
     first.reserve_exact(second.len());
     first.extend(second);
-    made(&first, returns)
+    first
 }
 
+const NO_LIST: (SqlState, &str) = (
+    SqlState::DataException,
+    "argument must be empty or one-dimensional array",
+);
+
 fn appended(values: &[Value], returns: &DataType) -> Result<Value> {
-    arguments!(values, array, item => chained(items(array)?, vec![item.clone()], returns))
+    arguments!(values, array, item => {
+        list(lower_of_list(&shape(array), NO_LIST)?, &chained(items(array)?, vec![item.clone()]), returns)
+    })
 }
 
 fn prepended(values: &[Value], returns: &DataType) -> Result<Value> {
-    arguments!(values, item, array => chained(vec![item.clone()], items(array)?, returns))
+    arguments!(values, item, array => {
+        list(lower_of_list(&shape(array), NO_LIST)?, &chained(vec![item.clone()], items(array)?), returns)
+    })
 }
 
 /// Whether two elements are equal, NULL to NULL.
@@ -133,12 +279,17 @@ fn is_same(a: &Value, b: &Value) -> Result<bool> {
     }
 }
 
-/// The positions, from 1, of an element.
+/// The subscripts of an element.
 fn places(array: &Array, wanted: &Value) -> Result<Vec<i32>> {
+    let message = "searching for elements in multidimensional arrays is not supported";
+    let lower = lower_of_list(
+        &array.dimensions(),
+        (SqlState::FeatureNotSupported, message),
+    )?;
     let mut found = Vec::new();
     for (at, item) in array.items()?.iter().enumerate() {
         if is_same(item, wanted)? {
-            found.push(at as i32 + 1);
+            found.push(at as i32 + lower);
         }
     }
     Ok(found)
@@ -163,13 +314,18 @@ fn removed(values: &[Value], returns: &DataType) -> Result<Value> {
     let [Value::Array(array), unwanted] = values else {
         return Ok(Value::Null);
     };
+    let message = "removing elements from multidimensional arrays is not supported";
+    let lower = lower_of_list(
+        &array.dimensions(),
+        (SqlState::FeatureNotSupported, message),
+    )?;
     let mut kept = Vec::new();
     for item in array.items()? {
         if !is_same(&item, unwanted)? {
             kept.push(item);
         }
     }
-    made(&kept, returns)
+    list(lower, &kept, returns)
 }
 
 fn replaced(values: &[Value], returns: &DataType) -> Result<Value> {
@@ -183,7 +339,7 @@ fn replaced(values: &[Value], returns: &DataType) -> Result<Value> {
             item.clone_from(new);
         }
     }
-    made(&items, returns)
+    shaped(&array.dimensions(), &items, returns)
 }
 
 /// Whether `a` has every element of `b`. NULLs are equal to nothing.
@@ -227,7 +383,7 @@ fn holds(sorted: &[Value], wanted: &Value) -> bool {
             .is_ok()
 }
 
-/// The order of two arrays: by their first elements that differ, NULLs last, then by their lengths.
+/// The order of two arrays: by their first elements that differ, NULLs last, then by their shapes.
 pub(super) fn compared(a: &Array, b: &Array) -> Result<Ordering> {
     for (a, b) in a.items()?.iter().zip(&b.items()?) {
         let ordering = match (a.is_null(), b.is_null()) {
@@ -238,45 +394,49 @@ pub(super) fn compared(a: &Array, b: &Array) -> Result<Ordering> {
             return Ok(ordering);
         }
     }
-    Ok(a.len().cmp(&b.len()))
+    let form = |array: &Array| {
+        let (lengths, lowers): (Vec<i32>, Vec<i32>) = array
+            .dimensions()
+            .iter()
+            .map(|d| (d.length, d.lower))
+            .unzip();
+        (array.len(), lengths.len(), lengths, lowers)
+    };
+    Ok(form(a).cmp(&form(b)))
 }
 
-/// The number of elements along a dimension; NULL without any.
-fn length(array: &Array, dimension: i32) -> Value {
-    match dimension == 1 && !array.is_empty() {
-        true => Value::Int4(array.len() as i32),
-        false => Value::Null,
-    }
-}
-
-fn element(array: &Array, place: i32) -> Result<Value> {
-    match usize::try_from(i64::from(place) - 1) {
-        Ok(at) => array.get(at),
-        Err(_) => Ok(Value::Null),
-    }
-}
-
-/// Elements `from` to `to`, as far as there are any. NULL bounds give NULL, open ones are those of the array.
-fn slice(values: &[Value], returns: &DataType) -> Result<Value> {
-    arguments!(values, Value::Array(array), Value::Int4(from), Value::Int4(to) => {
-        let from = usize::try_from(i64::from(*from) - 1).unwrap_or(0);
-        let to = usize::try_from(*to).unwrap_or(0).min(array.len());
-        let items = array.items()?;
-        made(items.get(from..to).unwrap_or_default(), returns)
+/// A property of a dimension that is counted from 1; NULL if there is no such dimension.
+fn of_dimension(values: &[Value], property: fn(Dimension) -> i32) -> Result<Value> {
+    arguments!(values, Value::Array(array), Value::Int4(number) => {
+        let at = usize::try_from(i64::from(*number) - 1).ok();
+        Ok(at.and_then(|at| array.dimensions().get(at).copied()).map(property).into())
     })
 }
 
-fn trimmed(values: &[Value], returns: &DataType) -> Result<Value> {
+fn element(values: &[Value]) -> Result<Value> {
+    match values {
+        [Value::Array(array), subscripts @ ..] => subscript::element(array, &integers(subscripts)?),
+        other => Err(wrong_arguments(other)),
+    }
+}
+
+fn slice(values: &[Value], _: &DataType) -> Result<Value> {
+    match values {
+        [Value::Array(array), bounds @ ..] => {
+            subscript::slice(array, integers(bounds)?.as_chunks().0)
+        }
+        other => Err(wrong_arguments(other)),
+    }
+}
+
+fn trimmed(values: &[Value], _: &DataType) -> Result<Value> {
     arguments!(values, Value::Array(array), Value::Int4(count) => {
-        let kept = usize::try_from(*count).ok().and_then(|count| array.len().checked_sub(count));
-        let Some(kept) = kept else {
-            let message = format!(
-                "number of elements to trim must be between 0 and {}",
-                array.len()
-            );
-            return Err(Failure::new(SqlState::ArraySubscriptError, message));
-        };
-        made(&array.items()?[..kept], returns)
+        let outer = array.dimensions().first().copied().unwrap_or(Dimension::of_length(0));
+        if !(0..=outer.length).contains(count) {
+            let length = outer.length;
+            return Err(subscript_error(format!("number of elements to trim must be between 0 and {length}")));
+        }
+        subscript::slice(array, &[[outer.lower, outer.upper().saturating_sub(*count)]])
     })
 }
 
@@ -360,7 +520,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     .sees_null(),
     typed(
         "array_fill",
-        &[Argument::Any, Argument::Is(DataType::Array(Element::Int4))],
+        &[Argument::Any, INTEGERS],
         Returns::Of(|types| array_of(types[0])),
         filled,
         "an array of one value so many times",
@@ -411,50 +571,73 @@ pub(super) static FUNCTIONS: &[Function] = &[
         &[A, INT4, INT4],
         FIRST,
         slice,
-        "the elements from one position to another",
-    ),
+        "the elements from one position to another, in each dimension",
+    )
+    .variadic(),
     Function::new(
         "array_element",
         &[A, INT4],
         Returns::Of(|types| element_of(types[0])),
-        Kernel::Row(|v| arguments!(v, Value::Array(a), Value::Int4(at) => element(a, *at))),
+        Kernel::Row(element),
         "the element at a position",
-    ),
+    )
+    .variadic(),
     row(
         "array_length",
         &[A, INT4],
         I4,
-        |v| arguments!(v, Value::Array(a), Value::Int4(d) => Ok(length(a, *d))),
-        "number of elements; NULL without any",
+        |v| of_dimension(v, |d| d.length),
+        "the length of a dimension; NULL if there is none",
     ),
     row(
         "array_upper",
         &[A, INT4],
         I4,
-        |v| arguments!(v, Value::Array(a), Value::Int4(d) => Ok(length(a, *d))),
-        "the last position; NULL without any",
+        |v| of_dimension(v, Dimension::upper),
+        "the last subscript of a dimension; NULL if there is none",
     ),
     row(
         "array_lower",
         &[A, INT4],
         I4,
-        |v| arguments!(v, Value::Array(a), Value::Int4(d) => Ok(if length(a, *d).is_null() { Value::Null } else { Value::Int4(1) })),
-        "the first position, 1; NULL without any",
+        |v| of_dimension(v, |d| d.lower),
+        "the first subscript of a dimension; NULL if there is none",
     ),
     row(
         "array_ndims",
         &[A],
         I4,
-        |v| arguments!(v, Value::Array(a) => Ok(if a.is_empty() { Value::Null } else { Value::Int4(1) })),
-        "number of dimensions, 1; NULL without elements",
+        |v| Ok(Some(shape(&v[0]).len() as i32).filter(|n| *n > 0).into()),
+        "number of dimensions; NULL without elements",
     ),
     row(
         "array_dims",
         &[A],
         TEXT_TYPE,
-        |v| arguments!(v, Value::Array(a) => Ok(if a.is_empty() { Value::Null } else { Value::Text(format!("[1:{}]", a.len())) })),
-        "the first and the last position; NULL without elements",
+        |v| {
+            Ok(shape(&v[0])
+                .iter()
+                .map(Dimension::to_string)
+                .reduce(|a, b| a + &b)
+                .into())
+        },
+        "the bounds of each dimension; NULL without elements",
     ),
+    row(
+        "width_bucket",
+        &[E, A],
+        I4,
+        |v| arguments!(v, value, Value::Array(a) => bucket(value, a)),
+        "number of the bucket, given their sorted lower bounds",
+    ),
+    typed(
+        "array_fill",
+        &[Argument::Any, INTEGERS, INTEGERS],
+        Returns::Of(|types| array_of(types[0])),
+        filled,
+        "an array of one value, with lengths and lower bounds",
+    )
+    .sees_null(),
     row(
         "cardinality",
         &[A],
@@ -466,7 +649,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "array_position",
         &[A, E],
         I4,
-        |v| arguments!(v, a, e => position(a, e, 1)),
+        |v| arguments!(v, a, e => position(a, e, i32::MIN)),
         "the first position of a value",
     )
     .sees_null(),

@@ -11,14 +11,14 @@ use arrow::array::types::{
 };
 use arrow::array::{
     Array, ArrayRef, AsArray, BinaryBuilder, BooleanArray, BooleanBuilder, Datum, Scalar,
-    new_null_array,
 };
 use arrow::compute::kernels::cmp;
 use arrow::datatypes::{DataType as Arrow, IntervalUnit};
-use nodedb_types::arrow_map::{COMPARABLE_NUMERIC, OPEN_NUMERIC, comparable, value_at};
+use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numeric_at, value_at};
 use nodedb_types::budget;
 use nodedb_types::datatype::Comparison;
 use nodedb_types::datetime::Interval;
+use nodedb_types::key;
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, json};
 
@@ -44,7 +44,8 @@ pub(crate) fn compare(
         DataType::Float4 | DataType::Float8 => {
             by_arrow(op, &canonical_operand(l), &canonical_operand(r), rows)
         }
-        DataType::Numeric(None) => by_arrow(op, &sortable_operand(l), &sortable_operand(r), rows),
+        DataType::Numeric(None) => numerics(op, l, r, rows),
+        _ if data_type.has_normal_form() => by_value(op, l, r, data_type, rows),
         _ => by_arrow(op, l, r, rows),
     }
 }
@@ -85,7 +86,7 @@ pub(crate) fn canonical(array: &ArrayRef) -> ArrayRef {
 }
 
 /// Values whose order in Arrow is SQL's: floats as [`canonical`], intervals as their lengths in
-/// microseconds, open numerics as decimals of one scale.
+/// microseconds, open numerics as their keys.
 pub(crate) fn sortable(array: &ArrayRef) -> ArrayRef {
     match array.data_type() {
         Arrow::Interval(IntervalUnit::MonthDayNano) => {
@@ -101,40 +102,42 @@ pub(crate) fn sortable(array: &ArrayRef) -> ArrayRef {
                 });
             Arc::new(spans)
         }
-        // Bytes that are no numeric cannot come from a builder of ours.
-        data_type if *data_type == OPEN_NUMERIC => match comparable(array.as_fixed_size_binary()) {
-            Ok(decimals) => Arc::new(decimals),
-            Err(_) => new_null_array(&COMPARABLE_NUMERIC, array.len()),
-        },
+        data_type if *data_type == OPEN_NUMERIC => keys(array, &DataType::Numeric(None)),
         _ => canonical(array),
     }
 }
 
 /// The form in which equal values have equal bits and the order is SQL's.
 pub(crate) fn key_form(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
-    match data_type {
-        DataType::Array(_) | DataType::Record(_) | DataType::Jsonb => {
-            let mut keys = BinaryBuilder::with_capacity(array.len(), 0);
-            for row in 0..array.len() {
-                // What is no array or document cannot come from a builder of ours.
-                match value_at(array, row, data_type)
-                    .and_then(|value| nodedb_types::key::of(&value))
-                {
-                    Ok(key) if array.is_valid(row) => keys.append_value(key),
-                    _ => keys.append_null(),
-                }
-            }
-            Arc::new(keys.finish())
-        }
-        _ => sortable(array),
+    match is_compared_by_key(data_type) {
+        true => keys(array, data_type),
+        false => sortable(array),
     }
+}
+
+/// Whether the [`key_form`] of a type is the bytes of [`key::sortable`].
+pub(crate) fn is_compared_by_key(data_type: &DataType) -> bool {
+    use DataType::{Array, Jsonb, Numeric, Record};
+    matches!(data_type, Array(_) | Record(_) | Jsonb | Numeric(None)) || data_type.has_normal_form()
+}
+
+fn keys(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
+    let mut keys = BinaryBuilder::with_capacity(array.len(), 0);
+    for row in 0..array.len() {
+        // Bytes that are no value cannot come from a builder of ours.
+        match value_at(array, row, data_type).and_then(|value| key::sortable(&value)) {
+            Ok(key) if array.is_valid(row) => keys.append_value(key),
+            _ => keys.append_null(),
+        }
+    }
+    Arc::new(keys.finish())
 }
 
 /// The type of [`sortable`] values.
 pub(crate) fn sortable_type(arrow: &Arrow) -> Arrow {
     match arrow {
         Arrow::Interval(IntervalUnit::MonthDayNano) => Decimal128Type::DATA_TYPE,
-        open if *open == OPEN_NUMERIC => COMPARABLE_NUMERIC,
+        open if *open == OPEN_NUMERIC => Arrow::Binary,
         other => other.clone(),
     }
 }
@@ -160,11 +163,18 @@ pub(crate) fn with_one_nan(array: ArrayRef) -> ArrayRef {
     }
 }
 
-fn sortable_operand(e: &Evaluated) -> Evaluated {
-    Evaluated {
-        array: sortable(&e.array),
-        scalar: e.scalar,
+fn numerics(op: CompareOp, l: &Evaluated, r: &Evaluated, rows: usize) -> Result<BooleanArray> {
+    let mut results = BooleanBuilder::with_capacity(rows);
+    for row in 0..rows {
+        let (a, b) = (l.at(row), r.at(row));
+        results.append_option(match l.array.is_valid(a) && r.array.is_valid(b) {
+            true => {
+                Some(op.holds(open_numeric_at(&l.array, a)?.cmp(&open_numeric_at(&r.array, b)?)))
+            }
+            false => None,
+        });
     }
+    Ok(results.finish())
 }
 
 fn canonical_operand(e: &Evaluated) -> Evaluated {
@@ -231,7 +241,10 @@ pub(crate) fn order(a: &Value, b: &Value) -> Result<Ordering> {
         (Value::Array(a), Value::Array(b)) => super::array::compared(a, b)?,
         (Value::Record(a), Value::Record(b)) => super::record::compared(a, b)?,
         (Value::Logical(a), Value::Logical(b)) if a.data_type() == b.data_type() => {
-            a.datum().cmp(&b.datum())
+            match a.normal_form() {
+                Some(normal) => Some(normal).cmp(&b.normal_form()),
+                None => a.datum().cmp(&b.datum()),
+            }
         }
         _ => {
             return Err(Failure::internal(

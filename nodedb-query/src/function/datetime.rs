@@ -13,7 +13,6 @@ use nodedb_types::datetime::{
 use nodedb_types::numeric::Numeric;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::arithmetic::divide_numeric;
 use super::{
     DATE, FLOAT8, Function, INT4, INTERVAL, NUMERIC_TYPE, TEXT, TIMESTAMP, TIMESTAMPTZ, arguments,
     array, row, wrong_arguments,
@@ -249,8 +248,9 @@ fn extract_timestamp(unit: &str, micros: i64, of: &str) -> Result<Value> {
         } else {
             -((999 - (year - 1)) / 1000)
         }),
-        "julian" => divide_numeric(Numeric::from_i64(time), Numeric::from_i64(DAY_US))?
-            .checked_add(Numeric::from_i64(days + JULIAN_DAY_OF_1970))
+        "julian" => Numeric::from_i64(time)
+            .checked_div(&Numeric::from_i64(DAY_US))?
+            .checked_add(&Numeric::from_i64(days + JULIAN_DAY_OF_1970))
             .map(Value::Numeric),
         "timezone" | "timezone_hour" | "timezone_minute" if of.ends_with("with time zone") => {
             whole(0)

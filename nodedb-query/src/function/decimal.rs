@@ -1,6 +1,6 @@
 //! Numerics of a known scale over whole arrays: they are integers of 128 bits.
 //!
-//! These are fast paths. They return `None` for open numerics, for what needs rounding and for results that
+//! These are fast paths. They return `None` for NaN, for what needs rounding and for results that
 //! do not fit. The batch is then computed value by value.
 
 use std::sync::Arc;
@@ -9,20 +9,32 @@ use arrow::array::types::{Decimal128Type, Int16Type, Int32Type, Int64Type};
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
 use arrow::buffer::NullBuffer;
 use nodedb_types::DataType;
+use nodedb_types::Result;
 use nodedb_types::arrow_map::arrow_type;
+use nodedb_types::arrow_map::open_numerics;
+use nodedb_types::numeric::{DECIMAL_NAN, Numeric};
 
 use crate::expr::eval::Evaluated;
 use crate::expr::types::digits;
 
 pub(super) fn add(operands: &[Evaluated], returns: &DataType) -> Option<ArrayRef> {
+    if *returns == DataType::Numeric(None) {
+        return open(operands, Numeric::checked_add);
+    }
     binary(&aligned(operands, returns)?, returns, i128::checked_add)
 }
 
 pub(super) fn subtract(operands: &[Evaluated], returns: &DataType) -> Option<ArrayRef> {
+    if *returns == DataType::Numeric(None) {
+        return open(operands, Numeric::checked_sub);
+    }
     binary(&aligned(operands, returns)?, returns, i128::checked_sub)
 }
 
 pub(super) fn multiply(operands: &[Evaluated], returns: &DataType) -> Option<ArrayRef> {
+    if *returns == DataType::Numeric(None) {
+        return open(operands, Numeric::checked_mul);
+    }
     let scales = operands.iter().map(|e| Some(decimals(e)?.scale() as u8));
     if scales.sum::<Option<u8>>()? != digits(*returns)?.1 {
         return None;
@@ -58,13 +70,37 @@ pub(crate) fn cast(array: &ArrayRef, from: &DataType, to: &DataType) -> Option<A
 }
 
 fn decimals(e: &Evaluated) -> Option<&Decimal128Array> {
-    e.array.as_primitive_opt::<Decimal128Type>()
+    let all = e.array.as_primitive_opt::<Decimal128Type>()?;
+    (!all.values().contains(&DECIMAL_NAN)).then_some(all)
+}
+
+/// An operation on numerics of a known scale whose result may need more than 38 digits.
+fn open(
+    operands: &[Evaluated],
+    f: impl Fn(&Numeric, &Numeric) -> Result<Numeric>,
+) -> Option<ArrayRef> {
+    let [l, r] = operands else {
+        return None;
+    };
+    let (left, right) = (decimals(l)?, decimals(r)?);
+    let (rows, nulls) = match (l.scalar, r.scalar) {
+        (true, false) => left
+            .is_valid(0)
+            .then(|| (right.len(), right.nulls().cloned()))?,
+        (false, true) => right
+            .is_valid(0)
+            .then(|| (left.len(), left.nulls().cloned()))?,
+        _ => (left.len(), NullBuffer::union(left.nulls(), right.nulls())),
+    };
+    let number = |all: &Decimal128Array, at| Numeric::new(all.value(at), all.scale() as u8);
+    let result = |row| f(&number(left, l.at(row))?, &number(right, r.at(row))?);
+    open_numerics(rows, nulls, result).ok()
 }
 
 /// The operands with the scale of the result.
 fn aligned(operands: &[Evaluated], returns: &DataType) -> Option<Vec<Evaluated>> {
     let align = |e: &Evaluated| {
-        let own = decimals(e)?;
+        let own = e.array.as_primitive_opt::<Decimal128Type>()?;
         let from = DataType::Numeric(Some((own.precision(), own.scale() as u8)));
         Some(Evaluated {
             array: cast(&e.array, &from, returns)?,

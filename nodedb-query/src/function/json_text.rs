@@ -80,7 +80,9 @@ fn to_json(values: &[Value]) -> Result<Value> {
 
 fn array_to_json(values: &[Value]) -> Result<Value> {
     match values {
-        [Value::Array(items), Value::Bool(true)] => array(&items.items()?, |_| ",\n "),
+        [Value::Array(items), Value::Bool(true)] => {
+            array(&super::array::outer_parts(items)?, |_| ",\n ")
+        }
         _ => to_json(&values[..1]),
     }
 }
@@ -99,6 +101,22 @@ fn build_object(values: &[Value]) -> Result<Value> {
 fn object(values: &[Value]) -> Result<String> {
     let mismatch = |message| Err(Failure::new(SqlState::ArraySubscriptError, message));
     let (keys, values): (Vec<Value>, Vec<Value>) = match values {
+        [Value::Array(both)] if both.dimensions().len() > 2 => {
+            return mismatch("wrong number of array subscripts");
+        }
+        [Value::Array(both)]
+            if both
+                .dimensions()
+                .get(1)
+                .is_some_and(|inner| inner.length != 2) =>
+        {
+            return mismatch("array must have two columns");
+        }
+        [Value::Array(keys), Value::Array(values)]
+            if keys.dimensions().len().max(values.dimensions().len()) > 1 =>
+        {
+            return mismatch("wrong number of array subscripts");
+        }
         [Value::Array(both)] if both.len() % 2 == 1 => {
             return mismatch("array must have even number of elements");
         }

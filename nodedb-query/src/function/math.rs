@@ -1,10 +1,11 @@
 //! Numbers: rounding, powers, logarithms, trigonometry, random numbers.
 
-use nodedb_types::numeric::Numeric;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use crate::expr::types::digits;
+use nodedb_types::numeric::{Numeric, overflow};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use num_bigint::BigInt;
 
-use super::arithmetic::{division_by_zero, out_of_range, underflow};
+use super::arithmetic::{out_of_range, sized, underflow};
 use super::{
     FLOAT4, FLOAT8, Function, INT2, INT4, INT8, Kernel, NUMERIC, NUMERIC_TYPE, Returns, arguments,
     row,
@@ -41,60 +42,29 @@ fn same_numeric(types: &[DataType]) -> DataType {
     types.first().copied().unwrap_or(NUMERIC_TYPE)
 }
 
-fn whole_numeric(_: &[DataType]) -> DataType {
-    DataType::Numeric(Some((38, 0)))
+fn whole_numeric(types: &[DataType]) -> DataType {
+    rounded_type(same_numeric(types), 0)
 }
 
-/// Rounds half away from zero to `scale` digits, which may be negative.
-fn round_to(n: Numeric, scale: i32) -> Result<Numeric> {
-    if scale >= 0 {
-        let scale = scale.min(38) as u8;
-        return n.rescale(38, scale);
-    }
-    let Some(unit) = 10i128.checked_pow(scale.unsigned_abs()) else {
-        return Ok(Numeric::ZERO);
-    };
-    // The fraction cannot lift a number to the half of a unit, so it is cut and not rounded.
-    let whole = truncate_to(n, 0)?.unscaled();
-    let is_up = (whole % unit).abs() >= unit / 2;
-    Numeric::new(
-        (whole / unit + i128::from(is_up) * whole.signum()) * unit,
-        0,
-    )
+/// The type of a numeric that is rounded to a scale. Rounding may add a digit before the point.
+pub(crate) fn rounded_type(of: DataType, scale: u8) -> DataType {
+    digits(of).map_or(NUMERIC_TYPE, |(all, own)| sized(all - own + 1, scale))
 }
 
-fn truncate_to(n: Numeric, scale: i32) -> Result<Numeric> {
-    let scale = scale.clamp(-38, 38);
-    let drop = i32::from(n.scale()) - scale;
-    if drop <= 0 {
-        return n.rescale(38, scale.max(0) as u8);
+fn floor(n: &Numeric) -> Result<Numeric> {
+    match n.truncate(0)? {
+        cut if cut > *n => cut.checked_sub(&Numeric::from_i64(1)),
+        cut => Ok(cut),
     }
-    let unit = 10i128.checked_pow(drop as u32);
-    let kept = unit.map_or(0, |unit| n.unscaled() / unit);
-    if scale >= 0 {
-        return Numeric::new(kept, scale as u8);
-    }
-    let back = 10i128
-        .checked_pow(scale.unsigned_abs())
-        .and_then(|unit| kept.checked_mul(unit))
-        .unwrap_or(0);
-    Numeric::new(back, 0)
 }
 
-fn floor(n: Numeric) -> Result<Numeric> {
-    let cut = truncate_to(n, 0)?;
-    if n.unscaled() < 0 && cut != n {
-        return Numeric::new(cut.unscaled() - 1, 0);
-    }
-    Ok(cut)
+fn ceiling(n: &Numeric) -> Result<Numeric> {
+    Ok(floor(&n.negated())?.negated())
 }
 
-fn ceiling(n: Numeric) -> Result<Numeric> {
-    let cut = truncate_to(n, 0)?;
-    if n.unscaled() > 0 && cut != n {
-        return Numeric::new(cut.unscaled() + 1, 0);
-    }
-    Ok(cut)
+/// Its digits behind the point; NULL if it is not finite.
+fn scale(n: &Numeric) -> Result<Value> {
+    Ok(n.is_finite().then(|| n.scale()).into())
 }
 
 /// 2201F for a power that is no real number.
@@ -187,13 +157,32 @@ fn as_int8(n: Option<i128>) -> Result<Value> {
     n.map(Value::Int8).ok_or_else(|| out_of_range("bigint"))
 }
 
-/// Of two numerics: in units of the finer scale.
-fn of_numerics(a: Numeric, b: Numeric, f: fn(i128, i128) -> Option<i128>) -> Result<Value> {
-    let scale = a.scale().max(b.scale());
-    let (a, b) = (a.rescale(38, scale)?, b.rescale(38, scale)?);
-    let result = f(a.unscaled(), b.unscaled()).ok_or_else(|| out_of_range("numeric"))?;
-    Numeric::new(result, scale).map(Value::Numeric)
+fn big_gcd(mut a: BigInt, mut b: BigInt) -> BigInt {
+    while b != BigInt::ZERO {
+        budget::scan(a.bits() as usize / 4);
+        (a, b) = (b.clone(), a % b);
+    }
+    a
 }
+
+fn big_lcm(a: BigInt, b: BigInt) -> BigInt {
+    match a == BigInt::ZERO {
+        true => a,
+        false => &a / big_gcd(a.clone(), b.clone()) * b,
+    }
+}
+
+/// Of two numerics: in units of the finer scale. NaN unless both are finite.
+fn of_numerics(a: &Numeric, b: &Numeric, f: fn(BigInt, BigInt) -> BigInt) -> Result<Value> {
+    if !a.is_finite() || !b.is_finite() {
+        return Ok(Numeric::NAN.into());
+    }
+    let (a, b, scale) = a.aligned_big(b);
+    Ok(Numeric::from_big(&f(a, b), scale)?.abs().into())
+}
+
+/// The largest number whose factorial is a numeric.
+const FACTORIAL_MAX: i64 = 32_177;
 
 fn factorial(n: i64) -> Result<Value> {
     if n < 0 {
@@ -202,25 +191,15 @@ fn factorial(n: i64) -> Result<Value> {
             "factorial of a negative number is undefined",
         ));
     }
-    let mut product = 1i128;
-    for factor in 2..=n {
-        product = product
-            .checked_mul(i128::from(factor))
-            .filter(|p| Numeric::new(*p, 0).is_ok())
-            .ok_or_else(|| {
-                Failure::new(
-                    SqlState::NumericOutOfRange,
-                    "value overflows numeric format",
-                )
-            })?;
+    if n > FACTORIAL_MAX {
+        return Err(overflow());
     }
-    Numeric::new(product, 0).map(Value::Numeric)
-}
-
-/// The quotient towards zero. Rounding it first could reach the next integer.
-fn whole_quotient(x: Numeric, y: Numeric) -> Result<Value> {
-    let quotient = x.to_decimal256().checked_div(y.to_decimal256());
-    Numeric::from_decimal256(quotient.ok_or_else(division_by_zero)?, 0).map(Value::Numeric)
+    let mut product = BigInt::from(1);
+    for factor in 2..=n {
+        budget::scan(product.bits() as usize / 8);
+        product *= factor;
+    }
+    Numeric::from_big(&product, 0).map(Value::Numeric)
 }
 
 /// SplitMix64: a well mixed number from a counter (Steele, Lea, Flood 2014).
@@ -261,9 +240,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "abs",
         &[NUMERIC],
         Returns::Of(same_numeric),
-        Kernel::Row(
-            |v| arguments!(v, Value::Numeric(x) => Numeric::new(x.unscaled().abs(), x.scale()).map(Value::Numeric)),
-        ),
+        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => Ok(x.abs().into()))),
         "absolute value",
     ),
     row(
@@ -278,14 +255,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "round",
         &[NUMERIC],
         Returns::Of(whole_numeric),
-        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => round_to(*x, 0).map(Value::Numeric))),
+        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => x.round(0).map(Value::Numeric))),
         "nearest whole number, halves away from zero",
     ),
     row(
         "round",
         &[NUMERIC, INT4],
         NUMERIC_TYPE,
-        |v| arguments!(v, Value::Numeric(x), Value::Int4(s) => round_to(*x, *s).map(Value::Numeric)),
+        |v| arguments!(v, Value::Numeric(x), Value::Int4(s) => x.round(*s).map(Value::Numeric)),
         "rounded to so many digits behind the point",
     ),
     float!(
@@ -297,14 +274,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "trunc",
         &[NUMERIC],
         Returns::Of(whole_numeric),
-        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => truncate_to(*x, 0).map(Value::Numeric))),
+        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => x.truncate(0).map(Value::Numeric))),
         "towards zero",
     ),
     row(
         "trunc",
         &[NUMERIC, INT4],
         NUMERIC_TYPE,
-        |v| arguments!(v, Value::Numeric(x), Value::Int4(s) => truncate_to(*x, *s).map(Value::Numeric)),
+        |v| arguments!(v, Value::Numeric(x), Value::Int4(s) => x.truncate(*s).map(Value::Numeric)),
         "cut to so many digits behind the point",
     ),
     float!("trunc", f64::trunc, "towards zero"),
@@ -312,7 +289,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "floor",
         &[NUMERIC],
         Returns::Of(whole_numeric),
-        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => floor(*x).map(Value::Numeric))),
+        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => floor(x).map(Value::Numeric))),
         "nearest whole number not above",
     ),
     float!("floor", f64::floor, "nearest whole number not above"),
@@ -320,7 +297,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "ceil",
         &[NUMERIC],
         Returns::Of(whole_numeric),
-        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => ceiling(*x).map(Value::Numeric))),
+        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => ceiling(x).map(Value::Numeric))),
         "nearest whole number not below",
     ),
     float!("ceil", f64::ceil, "nearest whole number not below"),
@@ -328,7 +305,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "ceiling",
         &[NUMERIC],
         Returns::Of(whole_numeric),
-        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => ceiling(*x).map(Value::Numeric))),
+        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => ceiling(x).map(Value::Numeric))),
         "nearest whole number not below",
     ),
     float!("ceiling", f64::ceil, "nearest whole number not below"),
@@ -402,7 +379,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "div",
         &[NUMERIC, NUMERIC],
         NUMERIC_TYPE,
-        |v| arguments!(v, Value::Numeric(x), Value::Numeric(y) => whole_quotient(*x, *y)),
+        |v| arguments!(v, Value::Numeric(x), Value::Numeric(y) => x.whole_quotient(y).map(Value::Numeric)),
         "whole part of a quotient",
     ),
     row(
@@ -423,7 +400,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "gcd",
         &[NUMERIC, NUMERIC],
         NUMERIC_TYPE,
-        |v| arguments!(v, Value::Numeric(x), Value::Numeric(y) => of_numerics(*x, *y, |a, b| Some(gcd(a, b)))),
+        |v| arguments!(v, Value::Numeric(x), Value::Numeric(y) => of_numerics(x, y, big_gcd)),
         "greatest common divisor",
     ),
     row(
@@ -444,7 +421,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "lcm",
         &[NUMERIC, NUMERIC],
         NUMERIC_TYPE,
-        |v| arguments!(v, Value::Numeric(x), Value::Numeric(y) => of_numerics(*x, *y, lcm)),
+        |v| arguments!(v, Value::Numeric(x), Value::Numeric(y) => of_numerics(x, y, big_lcm)),
         "least common multiple",
     ),
     row(
@@ -459,29 +436,22 @@ pub(super) static FUNCTIONS: &[Function] = &[
         &[NUMERIC],
         Returns::Of(whole_numeric),
         Kernel::Row(
-            |v| arguments!(v, Value::Numeric(x) => Numeric::new(x.unscaled().signum(), 0).map(Value::Numeric)),
+            |v| arguments!(v, Value::Numeric(x) => Ok(if x.is_nan() { x.clone() } else { Numeric::from_i64(x.cmp(&Numeric::ZERO) as i64) }.into())),
         ),
         "-1, 0 or 1",
-    ),
-    row(
-        "sqrt",
-        &[NUMERIC],
-        NUMERIC_TYPE,
-        |v| arguments!(v, Value::Numeric(x) => super::root::numeric_sqrt(*x)),
-        "square root",
     ),
     row(
         "scale",
         &[NUMERIC],
         DataType::Int4,
-        |v| arguments!(v, Value::Numeric(x) => Ok(Value::Int4(x.scale().into()))),
+        |v| arguments!(v, Value::Numeric(x) => scale(x)),
         "digits behind the point",
     ),
     row(
         "min_scale",
         &[NUMERIC],
         DataType::Int4,
-        |v| arguments!(v, Value::Numeric(x) => Ok(Value::Int4(x.normalized().scale().into()))),
+        |v| arguments!(v, Value::Numeric(x) => scale(&x.normalized())),
         "digits behind the point that are needed",
     ),
     row(
@@ -509,7 +479,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "width_bucket",
         &[NUMERIC, NUMERIC, NUMERIC, INT4],
         DataType::Int4,
-        |v| arguments!(v, Value::Numeric(x), Value::Numeric(low), Value::Numeric(high), Value::Int4(n) => exact_bucket(*x, *low, *high, *n)),
+        |v| arguments!(v, Value::Numeric(x), Value::Numeric(low), Value::Numeric(high), Value::Int4(n) => exact_bucket(x, low, high, *n)),
         "number of the equal bucket",
     ),
     Function::new(
@@ -525,26 +495,33 @@ fn no_bucket(message: &str) -> Failure {
     Failure::new(SqlState::InvalidWidthBucketArgument, message)
 }
 
-fn float_bucket(x: f64, low: f64, high: f64, count: i32) -> Result<Value> {
-    if x.is_nan() || low.is_nan() || high.is_nan() {
-        return Err(no_bucket(
+fn check_bounds(has_nan: bool, has_infinite_bound: bool) -> Result<()> {
+    match (has_nan, has_infinite_bound) {
+        (true, _) => Err(no_bucket(
             "operand, lower bound, and upper bound cannot be NaN",
-        ));
+        )),
+        (_, true) => Err(no_bucket("lower and upper bounds must be finite")),
+        _ => Ok(()),
     }
-    if low.is_infinite() || high.is_infinite() {
-        return Err(no_bucket("lower and upper bounds must be finite"));
-    }
-    let place = f64::from(count) * (x - low) / (high - low);
-    bucket([x, low, high], count, || place as i32)
 }
 
-fn exact_bucket(x: Numeric, low: Numeric, high: Numeric, count: i32) -> Result<Value> {
+fn float_bucket(x: f64, low: f64, high: f64, count: i32) -> Result<Value> {
+    check_bounds(
+        x.is_nan() || low.is_nan() || high.is_nan(),
+        low.is_infinite() || high.is_infinite(),
+    )?;
+    let place = f64::from(count) * (x - low) / (high - low);
+    bucket([x, low, high], count, || Ok(place as i32))
+}
+
+fn exact_bucket(x: &Numeric, low: &Numeric, high: &Numeric, count: i32) -> Result<Value> {
+    check_bounds(
+        x.is_nan() || low.is_nan() || high.is_nan(),
+        low.is_infinite() || high.is_infinite(),
+    )?;
     bucket([x, low, high], count, || {
-        let from_low = |n: Numeric| {
-            let distance = n.to_decimal256().wrapping_sub(low.to_decimal256());
-            BigInt::from_signed_bytes_le(&distance.to_le_bytes())
-        };
-        i32::try_from(from_low(x) * count / from_low(high)).unwrap_or(count)
+        let (part, all, _) = x.checked_sub(low)?.aligned_big(&high.checked_sub(low)?);
+        Ok(i32::try_from(part * count / all).unwrap_or(count))
     })
 }
 
@@ -552,7 +529,7 @@ fn exact_bucket(x: Numeric, low: Numeric, high: Numeric, count: i32) -> Result<V
 fn bucket<T: PartialOrd>(
     [x, low, high]: [T; 3],
     count: i32,
-    place: impl Fn() -> i32,
+    place: impl Fn() -> Result<i32>,
 ) -> Result<Value> {
     if count <= 0 {
         return Err(no_bucket("count must be greater than zero"));
@@ -566,6 +543,6 @@ fn bucket<T: PartialOrd>(
     as_int4(Some(match (is_before, is_behind) {
         (true, _) => 0,
         (_, true) => i128::from(count) + 1,
-        _ => i128::from(place().min(count - 1)) + 1,
+        _ => i128::from(place()?.min(count - 1)) + 1,
     }))
 }

@@ -11,6 +11,7 @@ pub(crate) mod arithmetic;
 pub(crate) mod array;
 pub(crate) mod bit;
 mod bytes;
+mod citext;
 pub(crate) mod compare;
 mod crypto;
 pub(crate) mod datetime;
@@ -23,7 +24,8 @@ mod interval;
 mod json;
 mod json_edit;
 pub(crate) mod json_text;
-mod math;
+pub(crate) mod math;
+mod network;
 mod normal;
 pub(crate) mod notification;
 mod null;
@@ -33,20 +35,23 @@ pub(crate) mod path;
 mod pattern;
 pub(crate) mod populate;
 mod posix;
-mod power;
+pub(crate) mod power;
 mod privilege;
+pub(crate) mod quantified;
 mod quote;
+pub(crate) mod range;
 pub(crate) mod record;
 mod regexp;
 pub(crate) mod registry;
 pub(crate) mod resolve;
-pub(crate) mod root;
+
 pub(crate) mod search;
 mod sequence;
 pub(crate) mod set;
 mod sketch;
 mod spatial;
 mod string;
+pub(crate) mod subscript;
 mod system;
 mod template;
 pub(crate) mod tile;
@@ -87,6 +92,11 @@ pub enum Argument {
     Array,
     /// An element: see [`Argument::Array`].
     Element,
+    /// A range. All ranges, multiranges and bounds of a call have one subtype.
+    Range,
+    Multirange,
+    /// A value of the subtype: see [`Argument::Range`].
+    Bound,
 }
 
 /// The type of a result.
@@ -367,6 +377,11 @@ static TABLES: &[&[Function]] = &[
     null::FUNCTIONS,
     notification::FUNCTIONS,
     bit::FUNCTIONS,
+    network::FUNCTIONS,
+    citext::FUNCTIONS,
+    range::FUNCTIONS,
+    range::CONSTRUCTORS,
+    range::RELATIONS,
     vector::VECTOR_DISTANCES,
     vector::HALFVEC_DISTANCES,
     vector::SPARSEVEC_DISTANCES,

@@ -140,30 +140,10 @@ fn parse(template: &str) -> Result<Template<'_>> {
 }
 
 /// Digits before the point (without leading zeros) and behind it, rounded to so many places.
-fn digits(number: Numeric, shift: usize, places: usize) -> Result<(String, String)> {
-    let power = 10i128
-        .checked_pow(shift as u32)
-        .and_then(|p| Numeric::new(p, 0).ok());
-    let overflow = || {
-        Failure::new(
-            SqlState::NumericOutOfRange,
-            "value overflows numeric format",
-        )
-    };
-    let shifted = match shift {
-        0 => number,
-        _ => number.checked_mul(power.ok_or_else(overflow)?)?,
-    };
-    let scale = usize::from(shifted.scale());
-    let mut unscaled = shifted.unscaled().unsigned_abs();
-    if scale > places {
-        let cut = 10u128.pow((scale - places) as u32);
-        let half = unscaled % cut >= cut / 2;
-        unscaled = unscaled / cut + u128::from(half);
-    }
-    let kept = scale.min(places);
-    let all = format!("{unscaled:0>width$}", width = kept + 1);
-    let (whole, fraction) = all.split_at(all.len() - kept);
+fn digits(number: &Numeric, shift: usize, places: usize) -> Result<(String, String)> {
+    let shifted = number.checked_mul(&Numeric::parse(&format!("1e{shift}"))?)?;
+    let all = shifted.abs().round(places as i32)?.to_string();
+    let (whole, fraction) = all.split_once('.').unwrap_or((&all, ""));
     let fraction = format!("{fraction:0<places$}");
     Ok((whole.trim_start_matches('0').to_owned(), fraction))
 }
@@ -211,26 +191,20 @@ fn scientific(number: Numeric, t: &Template<'_>) -> Result<String> {
     {
         return Err(wrong("\"EEEE\" is incompatible with other formats"));
     }
-    let text = number.unscaled().unsigned_abs().to_string();
-    let mut exponent = text.len() as i32 - 1 - i32::from(number.scale());
+    if !number.is_finite() {
+        return Ok(format!(
+            " {}.{}",
+            "#".repeat(t.before),
+            "#".repeat(t.behind + 4)
+        ));
+    }
     // The first digit and those behind the point, rounded.
     let wanted = t.behind + 1;
-    let mut all = text.clone();
-    if text.len() > wanted {
-        let kept: u128 = text[..wanted].parse().unwrap_or(0);
-        let up = text.as_bytes()[wanted] >= b'5';
-        all = (kept + u128::from(up)).to_string();
-        if all.len() > wanted {
-            exponent += 1;
-            all.pop();
-        }
-    }
-    if number.unscaled() == 0 {
-        exponent = 0;
-    }
-    let all = format!("{all:0<wanted$}");
+    let rounded = number.abs().round(t.behind as i32 - number.weight())?;
+    let (exponent, text) = (rounded.weight(), rounded.to_string().replace('.', ""));
+    let all = format!("{:0<wanted$.wanted$}", text.trim_start_matches('0'));
     let (head, tail) = all.split_at(1);
-    let sign = match (number.unscaled() < 0, t.is_bare) {
+    let sign = match (number.is_negative(), t.is_bare) {
         (true, _) => "-",
         (false, true) => "",
         (false, false) => " ",
@@ -355,6 +329,10 @@ impl Printer<'_> {
                     whole += 1;
                     self.whole_place(whole);
                 }
+                // The word for a value that is not finite ends the text.
+                Part::Point if !self.overflows && self.whole.ends_with(char::is_alphabetic) => {
+                    break;
+                }
                 Part::Point => {
                     self.start();
                     self.out.push_str(if t.behind > 0 || self.overflows {
@@ -416,7 +394,7 @@ fn float_to_char(number: f64, digits_max: usize, template: &str) -> Result<Value
     super::template::check_template(template)?;
     let mut t = parse(template)?;
     if !number.is_finite() {
-        return Err(Failure::unsupported("to_char of NaN or infinity"));
+        return print(Numeric::from_f64(number)?, &t);
     }
     if t.exponent {
         return print(
@@ -441,11 +419,11 @@ fn print(number: Numeric, t: &Template<'_>) -> Result<Value> {
     if t.exponent {
         return scientific(number, t).map(Value::Text);
     }
-    let (whole, fraction) = digits(number, t.shift, t.behind)?;
+    let (whole, fraction) = digits(&number, t.shift, t.behind)?;
     let is_zero = whole.is_empty() && fraction.bytes().all(|b| b == b'0');
     let printer = Printer {
         overflows: whole.len().max(1) > t.before,
-        is_negative: t.is_negative_float || number.unscaled() < 0 && !is_zero,
+        is_negative: t.is_negative_float || number.is_negative() && !is_zero,
         template: t,
         whole,
         fraction,
@@ -476,7 +454,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     ),
     line(
         &[NUMERIC, TEXT],
-        |v| arguments!(v, Value::Numeric(n), Value::Text(p) => to_char(*n, p)),
+        |v| arguments!(v, Value::Numeric(n), Value::Text(p) => to_char(n.clone(), p)),
     ),
     line(
         &[FLOAT8, TEXT],

@@ -100,8 +100,9 @@ fn converted(json: Fragment<'_>, to: DataType, base: &Value, zone: &TimeZone) ->
             if elements
                 .first()
                 .is_some_and(|first| first.kind() == "array")
+                && !DataType::from(element).is_json()
             {
-                return Err(Failure::unsupported("an array of several dimensions"));
+                return nested(elements, to, zone, 2);
             }
             let items = elements
                 .into_iter()
@@ -114,4 +115,19 @@ fn converted(json: Fragment<'_>, to: DataType, base: &Value, zone: &TimeZone) ->
         )),
         _ => text::parse_in(json.text(), &to, zone),
     }
+}
+
+/// An array whose parts are JSON arrays, which begin the dimension `depth`.
+fn nested(parts: Vec<Fragment<'_>>, to: DataType, zone: &TimeZone, depth: usize) -> Result<Value> {
+    nodedb_types::value::Dimension::check_count(depth)?;
+    let malformed = |message| Failure::new(SqlState::InvalidTextRepresentation, message);
+    let part = |part: Fragment<'_>| match (part.kind(), part.elements()) {
+        ("array", inner) if inner.first().is_some_and(|first| first.kind() == "array") => {
+            nested(inner, to, zone, depth + 1)
+        }
+        ("array", _) => converted(part, to, &Value::Null, zone),
+        _ => Err(malformed(EXPECTED_ARRAY)),
+    };
+    let parts = parts.into_iter().map(part).collect::<Result<Vec<_>>>()?;
+    super::array::stacked(&parts, &to, malformed("malformed JSON array"))
 }

@@ -8,10 +8,11 @@ use nodedb_types::datatype::table::json::JSON;
 use nodedb_types::datatype::table::pseudo::RECORD;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::json::{moment_in, write_fields};
-use nodedb_types::value::{Array, Element, Record};
+use nodedb_types::value::{Element, Record};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text, wire};
 
 use super::compare::{order, require_comparison};
+use super::subscript::{with_element, with_slice};
 use super::zone::session;
 use super::{
     Argument, BOOL, Function, INT4, Kernel, Returns, TEXT, TEXT_TYPE, arguments, row,
@@ -46,8 +47,9 @@ pub(crate) static FIELD_AT: Function = internal(
     |values, _| arguments!(values, Value::Record(row), Value::Int4(at) => row.get(*at as usize)),
 );
 
-/// Its first argument with the second in the place of a part. The others are the path to it: positions of fields from 0,
-/// and of elements from 1.
+/// Its first argument with the second in the place of a part. The others are the path to it. A step is the position of
+/// a field from 0, the subscripts of an element as `integer[]`, or the bounds of a slice as `bigint[]`, with
+/// [`OPEN_BOUND`] for one that is left out.
 pub(crate) static WITH_PART: Function =
     internal("with_part", &[Argument::Any], |values, of| match values {
         [whole, part, path @ ..] => with_part(whole.clone(), *of, path, part),
@@ -131,47 +133,37 @@ fn to_native(row: &Record) -> Result<Value> {
     Ok(Value::Bytea(wire::encode_row(names.zip(&values))))
 }
 
+/// See [`WITH_PART`].
+pub(crate) const OPEN_BOUND: i64 = i64::MIN;
+
 fn with_part(whole: Value, of: DataType, path: &[Value], part: &Value) -> Result<Value> {
-    let (at, rest) = match path {
-        [] => return Ok(part.clone()),
-        [Value::Int4(at), rest @ ..] => (*at, rest),
-        _ => {
-            let message = "array subscript in assignment must not be null";
-            return Err(Failure::new(SqlState::NullValueNotAllowed, message));
-        }
-    };
-    let mut parts = match &whole {
-        Value::Record(row) => row.values()?,
-        Value::Array(array) => array.items()?,
-        _ => Vec::new(),
-    };
-    let mut replace = |at: usize, count: usize, of: DataType| {
-        super::check_size(count.saturating_mul(size_of::<Value>()))?;
-        parts.resize(count.max(parts.len()), Value::Null);
-        parts[at] = with_part(
-            std::mem::replace(&mut parts[at], Value::Null),
-            of,
-            rest,
-            part,
-        )?;
-        Ok::<_, Failure>(std::mem::take(&mut parts))
-    };
-    let is_empty = !matches!(&whole, Value::Array(array) if !array.is_empty());
-    match of {
-        DataType::Record(row) => {
-            let fields = row.fields().unwrap_or_default();
-            let values = replace(at as usize, fields.len(), fields[at as usize].data_type)?;
+    match (of, path) {
+        (_, []) => Ok(part.clone()),
+        (DataType::Record(row), [Value::Int4(at), rest @ ..]) => {
+            let (fields, at) = (row.fields().unwrap_or_default(), *at as usize);
+            let mut values = match &whole {
+                Value::Record(row) => row.values()?,
+                _ => Vec::new(),
+            };
+            values.resize(fields.len(), Value::Null);
+            let old = std::mem::replace(&mut values[at], Value::Null);
+            values[at] = with_part(old, fields[at].data_type, rest, part)?;
             Record::new(row, &values).map(Value::Record)
         }
-        // PostgreSQL would make the position the array's lower bound.
-        DataType::Array(_) if at < 1 || at > 1 && is_empty => {
-            Err(Failure::unsupported("an array with bounds of its own"))
+        (DataType::Array(element), [Value::Array(step), rest @ ..]) => {
+            let subscripts = step.items()?;
+            if subscripts.iter().any(Value::is_null) {
+                let message = "array subscript in assignment must not be null";
+                return Err(Failure::new(SqlState::NullValueNotAllowed, message));
+            }
+            if step.element() == Element::Int4 {
+                let new = |old| with_part(old, element.into(), rest, part);
+                return with_element(&whole, element, &super::array::integers(&subscripts)?, new);
+            }
+            let bound = |bound: &Value| crate::array::integer(bound)?.try_into().ok();
+            let bounds: Vec<Option<i32>> = subscripts.iter().map(bound).collect();
+            with_slice(&whole, element, bounds.as_chunks().0, part)
         }
-        DataType::Array(element) => Array::new(
-            element,
-            &replace(at as usize - 1, at as usize, element.into())?,
-        )
-        .map(Value::Array),
         _ => Err(wrong_arguments(path)),
     }
 }
@@ -208,9 +200,9 @@ fn in_zone(value: Value, zone: &TimeZone, is_json: bool) -> Result<Value> {
             let fields = fields.map(|field| (field.name.clone(), type_in_zone(field.data_type)));
             Record::anonymous(fields, &each(row.values()?)?).map(Value::Record)
         }
-        (Value::Array(array), DataType::Array(element)) => {
-            Array::new(element, &each(array.items()?)?).map(Value::Array)
-        }
+        (Value::Array(array), DataType::Array(element)) => array
+            .map(element, |item| in_zone(item, zone, is_json))
+            .map(Value::Array),
         (Value::TimestampTz(micros), _) if is_json => moment_in(*micros, zone).map(Value::Text),
         _ => {
             let mut out = String::new();

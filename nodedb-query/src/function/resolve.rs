@@ -5,6 +5,7 @@
 //! first, unless the other operand of an operator gives the type.
 
 use nodedb_bridge::op::text;
+use nodedb_types::datatype::table::range::Kind;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use super::{Argument, Function, GEOGRAPHY, GEOMETRY, Returns, names, overloads};
@@ -52,6 +53,7 @@ fn fits(function: &Function, types: &[Option<DataType>]) -> bool {
     };
     count
         && element_type(function, types).is_ok()
+        && (!takes_ranges(function) || range_kind(function, types).is_some())
         && types
             .iter()
             .enumerate()
@@ -88,6 +90,36 @@ fn element_type(function: &Function, types: &[Option<DataType>]) -> Result<Optio
     }
 }
 
+fn takes_ranges(function: &Function) -> bool {
+    function
+        .arguments
+        .iter()
+        .any(|wanted| matches!(wanted, Argument::Range | Argument::Multirange))
+}
+
+/// The kind of all ranges, multiranges and bounds of a call. `None` if they differ, or if no argument tells it.
+fn range_kind(function: &Function, types: &[Option<DataType>]) -> Option<Kind> {
+    let kind = types.iter().flatten().find_map(|of| Kind::of_either(*of))?;
+    let fits = |(wanted, given): (&Argument, &Option<DataType>)| {
+        given.is_none_or(|given| of_kind(*wanted, kind) == Some(plain(given)))
+    };
+    function
+        .arguments
+        .iter()
+        .zip(types)
+        .all(fits)
+        .then_some(kind)
+}
+
+fn of_kind(wanted: Argument, kind: Kind) -> Option<DataType> {
+    match wanted {
+        Argument::Range => Some(kind.range),
+        Argument::Multirange => Some(kind.multirange),
+        Argument::Bound => Some(kind.subtype),
+        _ => None,
+    }
+}
+
 fn best(
     name: &str,
     mut fits: Vec<&'static Function>,
@@ -109,6 +141,15 @@ fn best(
     }
     if let [one] = fits[..] {
         return Ok(one);
+    }
+    let is_symmetric = |f: &&&Function| {
+        matches!(
+            f.arguments,
+            [Argument::Range, Argument::Range] | [Argument::Multirange, Argument::Multirange]
+        )
+    };
+    if let Some(function) = fits.iter().find(is_symmetric) {
+        return Ok(function);
     }
     if let [Some(known), None] | [None, Some(known)] = types
         && !name.starts_with(|c: char| c.is_alphabetic())
@@ -223,6 +264,7 @@ fn finish(function: &'static Function, types: &[Option<DataType>]) -> Result<Res
     };
     let element = element_type(function, types)?;
     let array = element.and_then(Element::of).map(DataType::Array);
+    let kind = range_kind(function, types);
     let mut arguments = Vec::with_capacity(types.len());
     for (i, given) in types.iter().enumerate() {
         arguments.push(match declared(function, i) {
@@ -230,6 +272,7 @@ fn finish(function: &'static Function, types: &[Option<DataType>]) -> Result<Res
             Some(Argument::Same) => same.unwrap_or(DataType::Text(None)),
             Some(Argument::Array) => array.unwrap_or(super::array::TEXTS),
             Some(Argument::Element) => element.unwrap_or(DataType::Text(None)),
+            Some(wanted) if let Some(of) = kind.and_then(|kind| of_kind(wanted, kind)) => of,
             _ => given.unwrap_or(DataType::Text(None)),
         });
     }

@@ -37,6 +37,9 @@ pub(crate) fn cast_from_array(array: &value::Array, to: &DataType) -> Result<Val
             other => Err(super::wrong_arguments(&[other])),
         },
     };
+    if array.dimensions().len() > 1 {
+        return Err(Failure::new(SqlState::DataException, "array must be 1-D"));
+    }
     let items = array.items()?.into_iter().map(element);
     let items = items.collect::<Result<Vec<f32>>>()?;
     let value = match to.without_length() {

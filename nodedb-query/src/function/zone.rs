@@ -105,12 +105,13 @@ fn truncate_in(zone: &TimeZone, unit: &str, moment: i64) -> Result<i64> {
 
 /// An array of texts for one of moments.
 fn each(moments: &Array, show: impl Fn(&Value) -> Result<String>) -> Result<Value> {
-    let items = moments.items()?;
-    let items = items.iter().map(|item| match item {
+    let show = |item: Value| match item {
         Value::Null => Ok(Value::Null),
-        moment => show(moment).map(Value::Text),
-    });
-    super::array::made(&items.collect::<Result<Vec<_>>>()?, &super::array::TEXTS)
+        moment => show(&moment).map(Value::Text),
+    };
+    moments
+        .map(nodedb_types::value::Element::Text(None), show)
+        .map(Value::Array)
 }
 
 fn shown(value: &Value, zone: &TimeZone) -> String {

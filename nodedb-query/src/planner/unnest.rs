@@ -81,16 +81,17 @@ fn rewrite(graph: &mut Graph, mut rel: Rel) -> Result<Rel> {
 
 /// Whether equal values of a type can be told apart, as 1.0 and 1.00 can.
 fn has_equal_forms(data_type: DataType) -> bool {
-    matches!(
-        data_type,
-        DataType::Numeric(None)
-            | DataType::Float4
-            | DataType::Float8
-            | DataType::Interval
-            | DataType::Jsonb
-            | DataType::Array(_)
-            | DataType::Record(_)
-    )
+    data_type.has_normal_form()
+        || matches!(
+            data_type,
+            DataType::Numeric(None)
+                | DataType::Float4
+                | DataType::Float8
+                | DataType::Interval
+                | DataType::Jsonb
+                | DataType::Array(_)
+                | DataType::Record(_)
+        )
 }
 
 /// Evaluates the right side for each row of the left, also for equal ones: the domain has their numbers.

@@ -36,8 +36,6 @@ pub(crate) struct States {
     pub count: Option<usize>,
     /// A sum, or the least or the greatest value.
     pub value: Option<usize>,
-    /// Digits behind the point that a sum of open numerics shows.
-    pub scale: Option<usize>,
 }
 
 /// The grouping of `input` by `keys` as a set query; `None` where the cores cannot compute it.
@@ -133,7 +131,9 @@ fn is_partial(call: &AggregateCall) -> bool {
         | AggregateKind::BoolOr => true,
         AggregateKind::Sum | AggregateKind::Avg => argument.is_some_and(|of| !of.is_dense_vector()),
         AggregateKind::Min | AggregateKind::Max => matches!(
-            argument.map(|of| of.physical()),
+            argument
+                .filter(|of| !of.has_normal_form())
+                .map(|of| of.physical()),
             Some(
                 Physical::Int2
                     | Physical::Int4
@@ -240,12 +240,11 @@ impl List<'_> {
                 filter,
             }))
         };
-        let is_open = argument.is_some_and(|e| e.data_type() == DataType::Numeric(None));
+
         Ok(Some(match call.kind {
             AggregateKind::Sum | AggregateKind::Avg => States {
                 count: place(Measure::Count),
                 value: place(Measure::Sum),
-                scale: is_open.then(|| place(Measure::Scale)).flatten(),
             },
             AggregateKind::Min | AggregateKind::BoolAnd => States {
                 value: place(Measure::Least),

@@ -40,6 +40,12 @@ pub(crate) fn plan_scan(chain: &Chain, shown: &[Expr]) -> Result<Option<ScanPlan
         ..key.clone()
     });
     let keys: Vec<SortKey> = keys.collect();
+    if !keys
+        .iter()
+        .all(|key| nodedb_types::key::is_in_order(&key.expr.data_type()))
+    {
+        return Ok(None);
+    }
     let Some((order, ranked)) = order_of(&chain.scan, &chain.conjuncts, &keys, limited)? else {
         return Ok(None);
     };

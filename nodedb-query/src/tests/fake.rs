@@ -668,18 +668,13 @@ fn groups_of(
         }
         let of = &values[aggregate.of.unwrap()];
         let nulls = NullBuffer::from(counted);
-        let of_numeric = |row: usize| match of.data_type() {
-            Arrow::FixedSizeBinary(_) => {
-                Numeric::from_bytes(of.as_fixed_size_binary().value(row)).unwrap()
-            }
-            _ => Numeric::ZERO,
-        };
+
         columns.push(match (aggregate.measure, of.data_type()) {
             (Measure::Sum, Arrow::Float32 | Arrow::Float64) => {
                 let wide = arrow::compute::cast(of, &Arrow::Float64).unwrap();
                 masked(&wide, &nulls)
             }
-            (Measure::Sum, data_type) => {
+            (Measure::Sum, data_type) if *data_type != Arrow::LargeBinary => {
                 let units = (0..rows.len()).map(|row| match data_type {
                     _ if of.is_null(row) => i256::ZERO,
                     Arrow::Int16 => i256::from(of.as_primitive::<Int16Type>().value(row)),
@@ -688,20 +683,13 @@ fn groups_of(
                     Arrow::Decimal128(..) => {
                         i256::from_i128(of.as_primitive::<Decimal128Type>().value(row))
                     }
-                    _ => of_numeric(row).to_decimal256(),
+                    other => panic!("a sum of {other}"),
                 });
                 let units = Decimal256Array::from_iter_values(units);
                 let units = units.with_data_type(Arrow::Decimal256(76, 0));
                 masked(&(Arc::new(units) as ArrayRef), &nulls)
             }
-            (Measure::Scale, _) => {
-                let scales = (0..rows.len()).map(|row| match of.is_null(row) {
-                    true => 0,
-                    false => i64::from(of_numeric(row).scale()),
-                });
-                let scales = Int64Array::from_iter_values(scales);
-                masked(&(Arc::new(scales) as ArrayRef), &nulls)
-            }
+
             _ => masked(of, &nulls),
         });
     }

@@ -81,8 +81,9 @@ impl Print for ast::Insert {
 
 fn columns(list: &[ObjectName], out: &mut Printer<'_>) {
     let (columns, overriding) = extension::insert_columns(list);
+    let columns: Vec<_> = columns.iter().map(Target).collect();
     out.put((
-        items(" (", columns, ")"),
+        items(" (", &columns, ")"),
         overriding.map(|clause| (" ", clause.words())),
     ));
 }
@@ -94,6 +95,9 @@ impl Print for Target<'_> {
     fn print(&self, out: &mut Printer<'_>) {
         for (at, part) in self.0.0.iter().enumerate() {
             match extension::subscript_of(part) {
+                _ if let Some([lower, upper]) = extension::slice_of(part) => {
+                    out.put(("[", lower, ":", upper, "]"))
+                }
                 Some(position) => out.put(("[", position, "]")),
                 None => out.put((when(at > 0, "."), part.as_ident())),
             }

@@ -184,15 +184,7 @@ fn columns(parser: &mut Parser) -> ParseResult<Vec<ObjectName>> {
     let is_query = is_any(parser.ahead(1), "( select with") || parser.sees("( values (");
     let mut columns = Vec::new();
     if parser.sees("(") && !is_query {
-        columns = parser.in_parentheses(|parser| {
-            parser.list(|parser| {
-                let name = parser.qualified_name()?;
-                match parser.ahead(0) {
-                    Token::LBracket => unsupported("a subscript in the columns of INSERT"),
-                    _ => Ok(name),
-                }
-            })
-        })?;
+        columns = parser.in_parentheses(|parser| parser.list(field))?;
     }
     let clauses = [Overriding::System, Overriding::User].map(|clause| (clause.words(), clause));
     if let Some(overriding) = parser.choose(&clauses) {
@@ -348,21 +340,32 @@ fn field(parser: &mut Parser) -> ParseResult<ObjectName> {
             return Ok(ObjectName(parts));
         }
         // A slice with longer bounds is a syntax error.
-        let mut inside = (0..16).map(|at| parser.ahead(at));
-        let end =
-            inside.position(|token| matches!(token, Token::Colon | Token::RBracket | Token::EOF));
-        if end.is_some_and(|at| *parser.ahead(at) == Token::Colon) {
-            return unsupported("assigning to a slice");
-        }
-        let is_constant = end == Some(1) || end == Some(2) && *parser.ahead(0) == Token::Minus;
+        let is_constant =
+            *parser.ahead(1 + usize::from(*parser.ahead(0) == Token::Minus)) == Token::RBracket;
         parts.push(match is_constant.then(|| parser.number()).flatten() {
             Some(position) => {
                 ast::ObjectNamePart::Identifier(Ident::with_quote_and_span('"', span, position))
             }
-            None => extension::subscript(parser.expr()?),
+            None => subscript(parser)?,
         });
         parser.expect_token(&Token::RBracket)?;
     }
+}
+
+/// What stands between the brackets of a subscript or a slice.
+fn subscript(parser: &mut Parser) -> ParseResult<ast::ObjectNamePart> {
+    let bound = |parser: &mut Parser, end: Token| {
+        (*parser.ahead(0) != end).then(|| parser.expr()).transpose()
+    };
+    Ok(
+        match (
+            bound(parser, Token::Colon)?,
+            parser.consume_token(&Token::Colon),
+        ) {
+            (Some(position), false) => extension::subscript(position),
+            (lower, _) => extension::slice([lower, bound(parser, Token::RBracket)?]),
+        },
+    )
 }
 
 fn update(parser: &mut Parser) -> ParseResult<ast::Statement> {

@@ -8,8 +8,8 @@ use arrow::array::types::{
 };
 use arrow::array::{
     ArrayBuilder, ArrayRef, BinaryBuilder, BooleanBuilder, FixedSizeBinaryBuilder,
-    FixedSizeListBuilder, Float32Builder, ListBuilder, PrimitiveBuilder, RecordBatch,
-    RecordBatchOptions, StringArray,
+    FixedSizeListBuilder, Float32Builder, LargeBinaryBuilder, ListBuilder, PrimitiveBuilder,
+    RecordBatch, RecordBatchOptions, StringArray,
 };
 use arrow::datatypes::{Field, Schema, SchemaRef};
 
@@ -17,7 +17,7 @@ use super::{NANOS_PER_MICRO, arrow_type, field, item};
 use crate::datatype::{Physical, RowType};
 use crate::datetime::Interval;
 use crate::failure::{Failure, Result};
-use crate::numeric::NUMERIC_BYTES;
+
 use crate::row::{ValueRef, malformed};
 use crate::sqlstate::SqlState;
 use crate::value::{DataType, Value, one_nan_f32, one_nan_f64};
@@ -121,7 +121,8 @@ enum ColumnBuilder {
     Float8(PrimitiveBuilder<Float64Type>),
     /// With precision and scale.
     Decimal(PrimitiveBuilder<Decimal128Type>, u8, u8),
-    OpenDecimal(FixedSizeBinaryBuilder),
+    /// With room for the bytes of one value.
+    OpenDecimal(LargeBinaryBuilder, Vec<u8>),
     /// Stored bytes are checked to be UTF-8 together, when the array is made.
     Text(BinaryBuilder),
     Bytes(BinaryBuilder),
@@ -152,7 +153,8 @@ impl ColumnBuilder {
                 scale,
             ),
             Physical::Numeric(None) => ColumnBuilder::OpenDecimal(
-                FixedSizeBinaryBuilder::with_capacity(ROWS, NUMERIC_BYTES as i32),
+                LargeBinaryBuilder::with_capacity(ROWS, BYTES),
+                Vec::new(),
             ),
             Physical::Text | Physical::Jsonb => {
                 ColumnBuilder::Text(BinaryBuilder::with_capacity(ROWS, BYTES))
@@ -203,9 +205,7 @@ impl ColumnBuilder {
             ColumnBuilder::Float4(b) => null(b, PrimitiveBuilder::append_null, 4),
             ColumnBuilder::Float8(b) => null(b, PrimitiveBuilder::append_null, 8),
             ColumnBuilder::Decimal(b, ..) => null(b, PrimitiveBuilder::append_null, 16),
-            ColumnBuilder::OpenDecimal(b) => {
-                null(b, FixedSizeBinaryBuilder::append_null, NUMERIC_BYTES)
-            }
+            ColumnBuilder::OpenDecimal(b, _) => null(b, LargeBinaryBuilder::append_null, 8),
             ColumnBuilder::Text(b) => null(b, BinaryBuilder::append_null, 4),
             ColumnBuilder::Bytes(b) | ColumnBuilder::Record(b, _) => {
                 null(b, BinaryBuilder::append_null, 4)
@@ -255,13 +255,13 @@ impl ColumnBuilder {
             (ColumnBuilder::Float4(b), ValueRef::Float4(v)) => fixed(b, one_nan_f32(v)),
             (ColumnBuilder::Float8(b), ValueRef::Float8(v)) => fixed(b, one_nan_f64(v)),
             (ColumnBuilder::Decimal(b, precision, scale), ValueRef::Numeric(v)) => {
-                fixed(b, v.rescale(*precision, *scale)?.unscaled)
+                fixed(b, v.to_owned().to_decimal128(*precision, *scale)?)
             }
-            (ColumnBuilder::OpenDecimal(b), ValueRef::Numeric(v)) => {
-                let bytes = v.to_bytes();
-                b.append_value(bytes)
-                    .expect("the builder is for so many bytes");
-                bytes.len()
+            (ColumnBuilder::OpenDecimal(b, bytes), ValueRef::Numeric(v)) => {
+                bytes.clear();
+                v.write(bytes);
+                b.append_value(&bytes);
+                bytes.len() + size_of::<i64>()
             }
             (ColumnBuilder::Text(b), ValueRef::Text(v) | ValueRef::Jsonb(v)) => {
                 b.append_value(v);
@@ -321,7 +321,7 @@ impl ColumnBuilder {
             ColumnBuilder::Bool(_) => "booleans",
             ColumnBuilder::Int2(_) | ColumnBuilder::Int4(_) | ColumnBuilder::Int8(_) => "integers",
             ColumnBuilder::Float4(_) | ColumnBuilder::Float8(_) => "floats",
-            ColumnBuilder::Decimal(..) | ColumnBuilder::OpenDecimal(_) => "numerics",
+            ColumnBuilder::Decimal(..) | ColumnBuilder::OpenDecimal(..) => "numerics",
             ColumnBuilder::Text(_) => "text",
             ColumnBuilder::Bytes(_) => "bytes",
             ColumnBuilder::Record(..) => "rows",
@@ -342,7 +342,7 @@ impl ColumnBuilder {
             ColumnBuilder::Float4(b) => b,
             ColumnBuilder::Float8(b) => b,
             ColumnBuilder::Decimal(b, ..) => b,
-            ColumnBuilder::OpenDecimal(b) => b,
+            ColumnBuilder::OpenDecimal(b, _) => b,
             ColumnBuilder::Text(b) => return texts(b),
             ColumnBuilder::Bytes(b) | ColumnBuilder::Record(b, _) => b,
             ColumnBuilder::Uuid(b) => b,

@@ -7,7 +7,7 @@ use arrow::array::{Array as ArrowArray, ArrayRef};
 use super::{BatchBuilder, value_at};
 use crate::datatype::table::json::JSON;
 use crate::failure::Result;
-use crate::value::{Array, DataType, Element, Value};
+use crate::value::{DataType, Element, Value};
 use crate::{json, text};
 
 /// The type that a column has outside of the server.
@@ -49,11 +49,9 @@ fn converted(value: Value, to: DataType) -> Result<Value> {
             json::write_text(&row, &mut object);
             text::parse(&object, &to)
         }
-        (Value::Array(array), DataType::Array(element)) => {
-            let items = array.items()?.into_iter();
-            let items = items.map(|item| converted(item, element.into()));
-            Array::new(element, &items.collect::<Result<Vec<_>>>()?).map(Value::Array)
-        }
+        (Value::Array(array), DataType::Array(element)) => array
+            .map(element, |item| converted(item, element.into()))
+            .map(Value::Array),
         (other, _) => other.coerce(&to),
     }
 }

@@ -8,7 +8,7 @@ use arrow::array::types::{
     TimestampNanosecondType, TimestampSecondType, UInt8Type, UInt16Type, UInt32Type, UInt64Type,
 };
 use arrow::array::{Array, AsArray};
-use arrow::datatypes::{DataType as Arrow, IntervalUnit, TimeUnit, i256};
+use arrow::datatypes::{DataType as Arrow, IntervalUnit, TimeUnit};
 
 use super::NANOS_PER_MICRO;
 use crate::datatype::Physical;
@@ -134,21 +134,24 @@ fn integer(array: &dyn Array, row: usize) -> Result<i64> {
 /// A declared scale is shown as it is; from an Arrow decimal an open numeric loses the zeros that its
 /// scale added.
 fn numeric(array: &dyn Array, row: usize, declared: bool) -> Result<Numeric> {
-    let (unscaled, scale) = match array.data_type() {
-        Arrow::Decimal128(_, scale) => (
-            i256::from_i128(primitive::<Decimal128Type>(array, row)?),
-            *scale,
-        ),
-        Arrow::Decimal256(_, scale) => (primitive::<Decimal256Type>(array, row)?, *scale),
-        Arrow::FixedSizeBinary(_) => {
-            return Numeric::from_bytes(array.as_fixed_size_binary().value(row));
+    let number = match array.data_type() {
+        Arrow::LargeBinary => return super::open_numeric_at(array, row),
+        Arrow::Decimal128(_, scale @ 0..) => {
+            Numeric::from_decimal128(primitive::<Decimal128Type>(array, row)?, *scale as u8)?
         }
-        _ => return Ok(Numeric::from_i64(integer(array, row)?)),
+        Arrow::Decimal128(_, scale) => {
+            Numeric::from_decimal256(primitive::<Decimal128Type>(array, row)?.into(), *scale)?
+        }
+        Arrow::Decimal256(_, scale) => {
+            Numeric::from_decimal256(primitive::<Decimal256Type>(array, row)?, *scale)?
+        }
+        _ => Numeric::from_i64(integer(array, row)?),
     };
-    if let (true, Some(narrow), Ok(scale)) = (declared, unscaled.to_i128(), u8::try_from(scale)) {
-        return Numeric::new(narrow, scale);
-    }
-    Numeric::from_decimal256(unscaled, scale)
+    Ok(if declared {
+        number
+    } else {
+        number.normalized()
+    })
 }
 
 /// Microseconds, whatever the array's unit; finer units are rounded down.

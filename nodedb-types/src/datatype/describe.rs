@@ -7,7 +7,7 @@ use super::table::bit::BIT;
 use super::table::{ArrayDefinition, TYPES};
 use super::{LogicalType, RowType};
 use crate::geo::{Kind, SRID_WGS84, Subtype};
-use crate::numeric::DIGITS_MAX;
+
 use crate::value::{DataType, Element};
 
 /// OIDs of the types. Built-in ones are PostgreSQL's; those of extensions, which PostgreSQL gives
@@ -36,6 +36,7 @@ pub mod oid {
     /// That of the array type is one more, also for `sparsevec`.
     pub const HALFVEC: u32 = 16400;
     pub const SPARSEVEC: u32 = 16402;
+    pub const CITEXT: u32 = 16410;
     pub const VARCHAR_ARRAY: u32 = 1015;
     pub const RECORD: u32 = 2249;
     /// Types that users define, and the row types of relations, have OIDs from here on.
@@ -60,6 +61,7 @@ impl DataType {
     pub fn name(&self) -> String {
         match self {
             DataType::Numeric(Some((precision, scale))) => format!("numeric({precision},{scale})"),
+            DataType::WideNumeric(precision, scale) => format!("numeric({precision},{scale})"),
             DataType::Text(Some(limit)) => format!("character varying({limit})"),
             DataType::Char(0) => self.catalog_name().into_owned(),
             DataType::Char(length) => format!("character({length})"),
@@ -149,6 +151,9 @@ impl DataType {
             DataType::Numeric(Some((precision, scale))) => {
                 (i32::from(*precision) << 16 | i32::from(*scale)) + MODIFIER_OFFSET
             }
+            DataType::WideNumeric(precision, scale) => {
+                (i32::from(*precision) << 16 | i32::from(*scale) & 0x7ff) + MODIFIER_OFFSET
+            }
             DataType::Rounded(of, digits) => of.modifier(*digits),
             DataType::Text(Some(limit)) | DataType::Char(limit @ 1..) => i32::try_from(*limit)
                 .unwrap_or(i32::MAX)
@@ -166,6 +171,7 @@ impl DataType {
     pub fn spelling(&self) -> String {
         match self {
             DataType::Numeric(Some((precision, scale))) => format!("numeric({precision},{scale})"),
+            DataType::WideNumeric(precision, scale) => format!("numeric({precision},{scale})"),
             DataType::Text(Some(limit)) => format!("varchar({limit})"),
             DataType::Char(length @ 1..) => format!("char({length})"),
             DataType::Rounded(_, digits) => format!("{}({digits})", self.catalog_name()),
@@ -203,9 +209,7 @@ impl DataType {
             }
             ("numeric", Some(argument)) => {
                 let (precision, scale) = argument.split_once(',')?;
-                let (precision, scale) = (precision.parse().ok()?, scale.parse().ok()?);
-                let valid = (1..=DIGITS_MAX).contains(&precision) && scale <= precision;
-                DataType::Numeric(Some(valid.then_some((precision, scale))?))
+                DataType::numeric(precision.parse().ok()?, scale.parse().ok()?)?
             }
             ("enum" | "row", Some(oid)) => {
                 let oid = oid.parse().ok().filter(|oid| *oid >= oid::FIRST_USER)?;

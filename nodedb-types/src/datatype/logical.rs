@@ -2,7 +2,7 @@
 //!
 //! Codecs store the [`Datum`] of a value and never interpret it. In memory a value keeps its type
 //! ([`LogicalValue`]), so code that expects a `bigint` or a `text` cannot accept it by mistake.
-//! Values are compared and sorted by their datums.
+//! Values are compared and sorted by their datums, or by the normal forms of those.
 
 use super::enumeration::Version;
 use super::table::halfvec::HALFVEC;
@@ -253,6 +253,14 @@ impl<T: AsRef<str>, B: AsRef<[u8]>> LogicalValue<T, B> {
         match self.datum {
             Datum::Int8(number) => Some(number),
             Datum::Text(_) | Datum::Bytes(_) => None,
+        }
+    }
+
+    /// The datum by which it is compared, if the type has a [normal form](TypeDefinition::normal_form).
+    pub fn normal_form(&self) -> Option<Datum> {
+        match self.datum() {
+            Datum::Int8(_) => None,
+            datum => Some(self.of.definition().normal_form?(datum)),
         }
     }
 

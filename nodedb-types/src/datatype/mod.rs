@@ -44,6 +44,9 @@ pub enum DataType {
     Float8,
     /// `NUMERIC` or `NUMERIC(precision, scale)`, to 38 digits.
     Numeric(Option<(u8, u8)>),
+    /// `NUMERIC(precision, scale)` of more digits, or with a scale that is negative or above the precision. As with
+    /// [`DataType::Rounded`], only declarations and casts have such a type; values and expressions are open numerics.
+    WideNumeric(u16, i16),
     /// `TEXT`, or `VARCHAR(n)` with its limit in characters.
     Text(Option<u32>),
     /// `CHAR(n)`: text whose trailing blanks are not significant. Values are stored without them, and
@@ -74,4 +77,20 @@ pub enum DataType {
 impl DataType {
     /// `bpchar` without a length.
     pub const BPCHAR: DataType = DataType::Char(0);
+
+    /// `numeric(precision, scale)`. `None` if one of them is out of range.
+    pub fn numeric(precision: i64, scale: i64) -> Option<DataType> {
+        let max = i64::from(crate::limits::NUMERIC_PRECISION_MAX);
+        if precision <= crate::numeric::DIGITS_MAX.into() && precision >= scale.max(1) && scale >= 0
+        {
+            return Some(DataType::Numeric(Some((precision as u8, scale as u8))));
+        }
+        let is_valid = (1..=max).contains(&precision) && (-max..=max).contains(&scale);
+        is_valid.then_some(DataType::WideNumeric(precision as u16, scale as i16))
+    }
+
+    /// Whether it is a logical type with a [normal form](TypeDefinition::normal_form).
+    pub fn has_normal_form(&self) -> bool {
+        matches!(self, DataType::Logical(_)) && self.definition().normal_form.is_some()
+    }
 }

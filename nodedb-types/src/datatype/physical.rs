@@ -44,6 +44,7 @@ impl DataType {
             DataType::Float4 => Physical::Float4,
             DataType::Float8 => Physical::Float8,
             DataType::Numeric(size) => Physical::Numeric(size),
+            DataType::WideNumeric(..) => Physical::Numeric(None),
             DataType::Text(_) | DataType::Char(_) => Physical::Text,
             DataType::Bytea => Physical::Bytea,
             DataType::Uuid => Physical::Uuid,

@@ -70,11 +70,12 @@ impl DataType {
         (digits <= PRECISION_MAX).then_some(DataType::Rounded(of, digits))
     }
 
-    /// The type without a precision of seconds. Other modifiers stay.
+    /// The type without a precision of seconds, or that of a [`DataType::WideNumeric`]. Other modifiers stay.
     #[inline]
     pub const fn unrounded(self) -> DataType {
         match self {
             DataType::Rounded(of, _) => of.data_type(),
+            DataType::WideNumeric(..) => DataType::Numeric(None),
             other => other,
         }
     }

@@ -9,16 +9,20 @@
 
 pub mod bit;
 pub mod box2d;
+pub mod citext;
 pub mod h3index;
 pub mod halfvec;
 pub mod json;
+pub mod macaddr;
+pub mod network;
 pub mod pseudo;
+pub mod range;
 pub mod refcursor;
 pub mod sparsevec;
 pub mod time;
 pub mod timetz;
 
-use super::{DataType, Methods, oid};
+use super::{DataType, Datum, Methods, oid};
 use crate::failure::{Failure, Result};
 use crate::limits::CHARACTERS_MAX;
 use crate::sqlstate::SqlState;
@@ -52,6 +56,23 @@ pub static TYPES: &[&TypeDefinition] = &[
     &json::DEFINITION,
     &bit::BIT_DEFINITION,
     &bit::VARBIT_DEFINITION,
+    &network::INET_DEFINITION,
+    &network::CIDR_DEFINITION,
+    &macaddr::MACADDR_DEFINITION,
+    &macaddr::MACADDR8_DEFINITION,
+    &citext::DEFINITION,
+    &range::INT4[0],
+    &range::INT4[1],
+    &range::INT8[0],
+    &range::INT8[1],
+    &range::NUM[0],
+    &range::NUM[1],
+    &range::TS[0],
+    &range::TS[1],
+    &range::TSTZ[0],
+    &range::TSTZ[1],
+    &range::DATE[0],
+    &range::DATE[1],
     &halfvec::DEFINITION,
     &sparsevec::DEFINITION,
     &pseudo::RECORD_DEFINITION,
@@ -87,6 +108,9 @@ pub struct LengthModifier {
     pub check: fn(&[u8], usize) -> Result<()>,
 }
 
+/// See [`TypeDefinition::normal_form`].
+pub type NormalForm = fn(Datum<&str, &[u8]>) -> Datum;
+
 /// The definition of a type, independent of modifiers such as a length.
 pub struct TypeDefinition {
     /// The type without modifiers, or with the largest length where it must have one.
@@ -116,6 +140,9 @@ pub struct TypeDefinition {
     /// Set for logical types. The other types have their forms in `text` and in the protocols.
     pub methods: Option<&'static Methods>,
     pub length_modifier: Option<LengthModifier>,
+    /// Set for a logical type whose equal values can have different datums. Returns the one datum that stands for all of
+    /// them. Values are compared, grouped and indexed by it.
+    pub normal_form: Option<NormalForm>,
 }
 
 impl TypeDefinition {
@@ -137,6 +164,7 @@ impl TypeDefinition {
             is_json: false,
             methods: None,
             length_modifier: None,
+            normal_form: None,
         }
     }
 
@@ -178,7 +206,7 @@ impl DataType {
             DataType::TimestampTz => &TIMESTAMPTZ,
             DataType::Interval => &INTERVAL,
             DataType::Rounded(of, _) => of.data_type().definition(),
-            DataType::Numeric(_) => &NUMERIC,
+            DataType::Numeric(_) | DataType::WideNumeric(..) => &NUMERIC,
             DataType::Uuid => &UUID,
             DataType::Jsonb => &JSONB,
             DataType::Vector(_) => &VECTOR,
@@ -314,7 +342,7 @@ static INTERVAL: TypeDefinition = TypeDefinition {
 
 static NUMERIC: TypeDefinition = TypeDefinition {
     aliases: &["decimal"],
-    summary: "an exact decimal of up to 38 digits",
+    summary: "an exact decimal of any precision",
     array: array(1231, "numeric[]", "_numeric"),
     category: "N",
     ..TypeDefinition::new(DataType::Numeric(None), oid::NUMERIC, "numeric")

@@ -105,6 +105,9 @@ impl DataType {
     pub fn has_time_zone(&self) -> bool {
         match self.element_or_self() {
             DataType::Record(row) => row.has_time_zone(),
+            other if let Some(kind) = super::table::range::Kind::of_either(other) => {
+                kind.subtype == DataType::TimestampTz
+            }
             other => other.unrounded() == DataType::TimestampTz,
         }
     }

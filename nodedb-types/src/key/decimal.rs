@@ -3,92 +3,92 @@
 //! A positive value is `0.d1d2… × 10^exponent` with `d1` not zero and no zero at the end, so
 //! equal values have one form. A larger exponent is a larger value; under one exponent the pairs
 //! compare like the digits. A negative value has everything after its first byte complemented.
+//!
+//! An exponent takes one byte if it can. The others take four more, behind a byte that is less or greater than those.
 
-use crate::numeric::{DIGITS_MAX, Numeric};
+use crate::numeric::{Digits, Numeric};
 
+const NEGATIVE_INFINITY: u8 = 0x20;
 const NEGATIVE: u8 = 0x40;
 const ZERO: u8 = 0x80;
 const POSITIVE: u8 = 0xc0;
-/// Exponents run from -37 to 38.
+const INFINITY: u8 = 0xe0;
+const NAN: u8 = 0xf0;
 const EXPONENT_BIAS: i32 = 64;
+const SMALL_EXPONENT: u8 = 0x01;
+const LARGE_EXPONENT: u8 = 0xfe;
 const END: u8 = 0;
 
-pub(super) fn encode(value: Numeric, out: &mut Vec<u8>) {
-    if value.unscaled == 0 {
-        return out.push(ZERO);
+pub(super) fn encode(value: &Numeric, out: &mut Vec<u8>) {
+    let is_negative = value.is_negative();
+    match (value.is_infinite(), is_negative) {
+        _ if value.is_nan() => return out.push(NAN),
+        _ if value.is_zero() => return out.push(ZERO),
+        (true, true) => return out.push(NEGATIVE_INFINITY),
+        (true, false) => return out.push(INFINITY),
+        (false, true) => out.push(NEGATIVE),
+        (false, false) => out.push(POSITIVE),
     }
-    let negative = value.unscaled < 0;
-    out.push(if negative { NEGATIVE } else { POSITIVE });
     let start = out.len();
-    let mut digits = [0u8; DIGITS_MAX as usize + 1];
-    let mut rest = value.unscaled.unsigned_abs();
-    let mut first = digits.len();
-    while rest > 0 {
-        first -= 1;
-        digits[first] = (rest % 10) as u8;
-        rest /= 10;
+    let short = value.narrow().map(|(n, _)| u64::try_from(n.unsigned_abs()));
+    if let Some(Ok(mut rest)) = short {
+        let (mut digits, mut first) = ([0; 20], 20);
+        while rest > 0 {
+            first -= 1;
+            digits[first] = b'0' + (rest % 10) as u8;
+            rest /= 10;
+        }
+        encode_size(&digits[first..], value.scale(), out);
+    } else {
+        encode_size(&value.digits().digits, value.scale(), out);
     }
-    let digits = &digits[first..];
-    let exponent = digits.len() as i32 - i32::from(value.scale);
-    out.push((exponent + EXPONENT_BIAS) as u8);
-    let last = digits
-        .iter()
-        .rposition(|d| *d != 0)
-        .expect("the value is not zero");
-    for pair in digits[..=last].chunks(2) {
-        out.push(pair[0] * 10 + pair.get(1).copied().unwrap_or(0) + 1);
-    }
-    out.push(END);
-    if negative {
+    if is_negative {
         out[start..].iter_mut().for_each(|b| *b = !*b);
     }
+}
+
+fn encode_size(digits: &[u8], scale: i32, out: &mut Vec<u8>) {
+    let exponent = digits.len() as i32 - scale;
+    let first = (exponent + EXPONENT_BIAS).clamp(SMALL_EXPONENT.into(), LARGE_EXPONENT.into());
+    out.push(first as u8);
+    if let SMALL_EXPONENT | LARGE_EXPONENT = first as u8 {
+        out.extend((exponent ^ i32::MIN).to_be_bytes());
+    }
+    let last = digits.iter().rposition(|digit| *digit != b'0');
+    for pair in digits[..=last.expect("the value is not zero")].chunks(2) {
+        out.push((pair[0] - b'0') * 10 + pair.get(1).map_or(0, |digit| digit - b'0') + 1);
+    }
+    out.push(END);
 }
 
 /// The value and the number of bytes it took; None for bytes that [`encode`] does not write.
 pub(super) fn decode(bytes: &[u8]) -> Option<(Numeric, usize)> {
     let flip = match *bytes.first()? {
         ZERO => return Some((Numeric::ZERO, 1)),
+        NAN => return Some((Numeric::NAN, 1)),
+        INFINITY => return Some((Numeric::INFINITY, 1)),
+        NEGATIVE_INFINITY => return Some((Numeric::NEGATIVE_INFINITY, 1)),
         POSITIVE => 0x00,
         NEGATIVE => 0xff,
         _ => return None,
     };
-    let exponent = i32::from(bytes.get(1)? ^ flip) - EXPONENT_BIAS;
-    let mut unscaled = 0i128;
-    let mut count = 0i32;
-    let mut at = 2;
-    loop {
-        let byte = bytes.get(at)? ^ flip;
-        at += 1;
-        if byte == END {
-            break;
+    let mut rest = bytes[1..].iter().map(|byte| byte ^ flip);
+    let exponent = match rest.next()? {
+        SMALL_EXPONENT | LARGE_EXPONENT => {
+            i32::from_be_bytes([rest.next()?, rest.next()?, rest.next()?, rest.next()?]) ^ i32::MIN
         }
-        let pair = byte - 1;
-        if pair > 99 || count > i32::from(DIGITS_MAX) {
-            return None;
-        }
-        // A pair `d0` at the end stands for one digit, so that 38 digits never become 39.
-        let ends = *bytes.get(at)? ^ flip == END;
-        let (factor, addend, digits) = if ends && pair % 10 == 0 {
-            (10, pair / 10, 1)
-        } else {
-            (100, pair, 2)
-        };
-        unscaled = unscaled
-            .checked_mul(factor)?
-            .checked_add(i128::from(addend))?;
-        count += digits;
+        biased => i32::from(biased) - EXPONENT_BIAS,
+    };
+    let mut digits = Vec::new();
+    for pair in rest.take_while(|byte| *byte != END) {
+        let pair = Some(pair - 1).filter(|pair| *pair <= 99)?;
+        digits.extend([b'0' + pair / 10, b'0' + pair % 10]);
     }
-    let scale = count - exponent;
-    if unscaled == 0 {
-        return None;
-    }
-    if scale < 0 {
-        unscaled = unscaled.checked_mul(10i128.checked_pow(scale.unsigned_abs())?)?;
-    }
-    let signed = if flip == 0 { unscaled } else { -unscaled };
-    let value = Numeric::new(signed, u8::try_from(scale.max(0)).ok()?).ok()?;
+    let scale = digits.len() as i64 - i64::from(exponent);
+    let digits = Digits::new(flip != 0, digits.into_iter(), scale);
+    let value = digits.trimmed().finish().ok()?;
     // Only the canonical form is a key.
-    let mut again = Vec::with_capacity(at);
-    encode(value, &mut again);
-    (again == bytes[..at]).then_some((value, at))
+    let mut again = Vec::new();
+    encode(&value, &mut again);
+    bytes.starts_with(&again).then_some((value, again.len()))
 }

@@ -3,7 +3,7 @@
 use crate::datatype::{LogicalValue, Physical};
 use crate::datetime::Interval;
 use crate::failure::Result;
-use crate::numeric::Numeric;
+use crate::numeric::NumericRef;
 use crate::simd::distance::bytes_of;
 use crate::value::{ArrayView, DataType, RecordView, Value};
 
@@ -19,7 +19,7 @@ pub enum ValueRef<'a> {
     Int8(i64),
     Float4(f32),
     Float8(f64),
-    Numeric(Numeric),
+    Numeric(NumericRef<'a>),
     Text(&'a str),
     Bytea(&'a [u8]),
     Uuid([u8; 16]),
@@ -103,7 +103,7 @@ impl<'a> From<&'a Value> for ValueRef<'a> {
             Value::Int8(v) => ValueRef::Int8(*v),
             Value::Float4(v) => ValueRef::Float4(*v),
             Value::Float8(v) => ValueRef::Float8(*v),
-            Value::Numeric(v) => ValueRef::Numeric(*v),
+            Value::Numeric(v) => ValueRef::Numeric(v.borrowed()),
             Value::Text(v) => ValueRef::Text(v),
             Value::Bytea(v) => ValueRef::Bytea(v),
             Value::Uuid(v) => ValueRef::Uuid(*v),
@@ -137,7 +137,7 @@ impl<'a> ValueRef<'a> {
             ValueRef::Int8(v) => Value::Int8(v),
             ValueRef::Float4(v) => Value::Float4(v),
             ValueRef::Float8(v) => Value::Float8(v),
-            ValueRef::Numeric(v) => Value::Numeric(v),
+            ValueRef::Numeric(v) => Value::Numeric(v.to_owned()),
             ValueRef::Text(v) => Value::Text(v.to_string()),
             ValueRef::Bytea(v) => Value::Bytea(v.to_vec()),
             ValueRef::Uuid(v) => Value::Uuid(v),
@@ -169,7 +169,7 @@ impl<'a> ValueRef<'a> {
             }
             Physical::Float4 => ValueRef::Float4(f32::from_le_bytes(exactly(bytes)?)),
             Physical::Float8 => ValueRef::Float8(f64::from_le_bytes(exactly(bytes)?)),
-            Physical::Numeric(_) => ValueRef::Numeric(numeric(bytes)?),
+            Physical::Numeric(_) => ValueRef::Numeric(NumericRef::from_bytes(bytes)?),
             Physical::Text => ValueRef::Text(utf8(bytes)?).with_type(data_type),
             Physical::Bytea => ValueRef::Bytea(bytes).with_type(data_type),
             Physical::Uuid => ValueRef::Uuid(exactly(bytes)?),
@@ -205,18 +205,4 @@ fn exactly<const N: usize>(bytes: &[u8]) -> Result<[u8; N]> {
 
 fn utf8(bytes: &[u8]) -> Result<&str> {
     std::str::from_utf8(bytes).map_err(|_| malformed("text that is not UTF-8"))
-}
-
-fn numeric(bytes: &[u8]) -> Result<Numeric> {
-    let (scale, digits) = bytes
-        .split_first()
-        .ok_or_else(|| malformed("not a numeric"))?;
-    if digits.len() > 16 {
-        return Err(malformed("not a numeric"));
-    }
-    let negative = digits.last().is_some_and(|b| b >> 7 == 1);
-    let mut wide = if negative { [0xff; 16] } else { [0; 16] };
-    wide[..digits.len()].copy_from_slice(digits);
-    let value = Numeric::new(i128::from_le_bytes(wide), *scale);
-    value.map_err(|_| malformed("a numeric out of range"))
 }

@@ -1,82 +1,163 @@
-//! Arrays as text: `{1,NULL,"a, b"}`.
+//! Arrays as text: `{1,NULL,"a, b"}`, `{{1,2},{3,4}}` and `[0:1]={1,2}`.
+
+use std::iter::Peekable;
+use std::str::Chars;
 
 use crate::budget;
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
-use crate::value::{Array, DataType, Element, Value};
+use crate::value::{Array, DataType, Dimension, Element, Value};
 
 /// Blanks as PostgreSQL has them between elements.
 pub(super) fn is_blank(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\n' | '\r' | '\x0b' | '\x0c')
 }
 
-/// The texts of an array's elements, `None` for NULL. 22P02 for text that is no array, 0A000 for several
-/// dimensions and for bounds.
-pub fn elements(text: &str) -> Result<Vec<Option<String>>> {
-    let bad = || {
-        Failure::new(
-            SqlState::InvalidTextRepresentation,
-            format!("malformed array literal: \"{text}\""),
-        )
-    };
-    let trimmed = text.trim_matches(is_blank);
-    if trimmed.starts_with('[') && trimmed.contains("]=") {
-        return Err(Failure::unsupported("an array with bounds of its own"));
+/// Reads the text of an array.
+struct Reader<'a> {
+    text: &'a str,
+    chars: Peekable<Chars<'a>>,
+    /// The texts of the elements, `None` for NULL.
+    items: Vec<Option<String>>,
+}
+
+impl Reader<'_> {
+    fn bad(&self) -> Failure {
+        let message = format!("malformed array literal: \"{}\"", self.text);
+        Failure::new(SqlState::InvalidTextRepresentation, message)
     }
-    let inner = trimmed.strip_prefix('{').and_then(|t| t.strip_suffix('}'));
-    let inner = inner.ok_or_else(bad)?.trim_matches(is_blank);
-    let mut items = Vec::new();
-    if inner.is_empty() {
-        return Ok(items);
+
+    /// The next character that is not a blank.
+    fn peek(&mut self) -> Option<char> {
+        while self.chars.next_if(|c| is_blank(*c)).is_some() {}
+        self.chars.peek().copied()
     }
-    if inner.starts_with('{') {
-        return Err(Failure::unsupported("an array of several dimensions"));
+
+    fn eat(&mut self, wanted: char) -> bool {
+        self.peek() == Some(wanted) && self.chars.next().is_some()
     }
-    let mut chars = inner.chars().peekable();
-    loop {
+
+    fn expect(&mut self, wanted: char) -> Result<()> {
+        self.eat(wanted).then_some(()).ok_or_else(|| self.bad())
+    }
+
+    fn next(&mut self) -> Result<char> {
+        self.chars.next().ok_or_else(|| self.bad())
+    }
+
+    fn subscript(&mut self) -> Result<i32> {
+        let digits =
+            std::iter::from_fn(|| self.chars.next_if(|c| matches!(c, '0'..='9' | '+' | '-')));
+        digits.collect::<String>().parse().map_err(|_| self.bad())
+    }
+
+    /// `[1:2][3]=`, if it is there.
+    fn bounds(&mut self) -> Result<Vec<Dimension>> {
+        let mut dimensions = Vec::new();
+        while self.eat('[') {
+            Dimension::check_count(dimensions.len() + 1)?;
+            let first = self.subscript()?;
+            let (lower, upper) = match self.eat(':') {
+                true => (first, self.subscript()?),
+                false => (1, first),
+            };
+            self.expect(']')?;
+            if upper < lower {
+                let message = "upper bound cannot be less than lower bound";
+                return Err(Failure::new(SqlState::ArraySubscriptError, message));
+            }
+            dimensions.push(Dimension::between(lower, upper)?);
+        }
+        if !dimensions.is_empty() {
+            self.expect('=')?;
+        }
+        Ok(dimensions)
+    }
+
+    /// Reads a pair of braces at a depth from 1, and returns the lengths of its dimensions.
+    fn braces(&mut self, depth: usize) -> Result<Vec<usize>> {
+        self.expect('{')?;
+        Dimension::check_count(depth)?;
+        if self.eat('}') {
+            return Ok(vec![0]);
+        }
+        let (mut count, mut inner) = (0, None);
+        while count == 0 || self.eat(',') {
+            let own = match self.peek() {
+                Some('{') => self.braces(depth + 1)?,
+                _ => self.element().map(|()| Vec::new())?,
+            };
+            if inner
+                .as_ref()
+                .is_some_and(|first| *first != own || own.contains(&0))
+            {
+                return Err(self.bad());
+            }
+            (count, inner) = (count + 1, Some(own));
+        }
+        self.expect('}')?;
+        Ok([count]
+            .into_iter()
+            .chain(inner.into_iter().flatten())
+            .collect())
+    }
+
+    fn element(&mut self) -> Result<()> {
         budget::tick();
         let mut item = String::new();
-        let mut quoted = false;
-        while chars.next_if(|c| is_blank(*c)).is_some() {}
-        if chars.next_if_eq(&'"').is_some() {
-            quoted = true;
+        let mut is_quoted = self.eat('"');
+        if is_quoted {
             loop {
-                match chars.next().ok_or_else(bad)? {
+                match self.next()? {
                     '"' => break,
-                    '\\' => item.push(chars.next().ok_or_else(bad)?),
+                    '\\' => item.push(self.next()?),
                     c => item.push(c),
                 }
             }
-            while chars.next_if(|c| is_blank(*c)).is_some() {}
         } else {
             // Blanks at the end mean nothing unless a backslash says otherwise.
             let mut kept = 0;
-            while let Some(c) = chars.next_if(|c| *c != ',') {
+            while let Some(c) = self.chars.next_if(|c| !matches!(c, ',' | '}')) {
                 match c {
-                    '{' | '}' | '"' => return Err(bad()),
-                    '\\' => {
-                        quoted = true;
-                        item.push(chars.next().ok_or_else(bad)?);
-                        kept = item.len();
-                    }
-                    c => {
-                        item.push(c);
-                        kept = if is_blank(c) { kept } else { item.len() };
-                    }
+                    '{' | '"' => return Err(self.bad()),
+                    '\\' => item.push(self.next()?),
+                    c => item.push(c),
                 }
+                is_quoted |= c == '\\';
+                kept = if is_blank(c) { kept } else { item.len() };
             }
             item.truncate(kept);
             if item.is_empty() {
-                return Err(bad());
+                return Err(self.bad());
             }
         }
-        let null = !quoted && item.eq_ignore_ascii_case("null");
-        items.push((!null).then_some(item));
-        match chars.next() {
-            None => return Ok(items),
-            Some(',') => {}
-            Some(_) => return Err(bad()),
-        }
+        let is_null = !is_quoted && item.eq_ignore_ascii_case("null");
+        self.items.push((!is_null).then_some(item));
+        Ok(())
+    }
+}
+
+/// The shape of an array and the texts of its elements, `None` for NULL. 22P02 for text that is no array.
+fn read(text: &str) -> Result<(Vec<Dimension>, Vec<Option<String>>)> {
+    let mut reader = Reader {
+        text,
+        chars: text.chars().peekable(),
+        items: Vec::new(),
+    };
+    let declared = reader.bounds()?;
+    let found: Vec<Dimension> = reader
+        .braces(1)?
+        .into_iter()
+        .map(Dimension::of_length)
+        .collect();
+    let fits = declared
+        .iter()
+        .map(|d| d.length)
+        .eq(found.iter().map(|d| d.length));
+    match (reader.peek(), declared.is_empty()) {
+        (None, true) => Ok((found, reader.items)),
+        (None, false) if fits => Ok((declared, reader.items)),
+        _ => Err(reader.bad()),
     }
 }
 
@@ -107,30 +188,29 @@ pub(super) fn parse(
     read: impl Fn(&str, &DataType) -> Result<Value>,
 ) -> Result<Value> {
     let data_type = DataType::from(element);
-    let items = elements(text)?.into_iter();
+    let (dimensions, items) = self::read(text)?;
+    let items = items.into_iter();
     let items = items.map(|item| item.map_or(Ok(Value::Null), |text| read(&text, &data_type)));
     let items = items.collect::<Result<Vec<Value>>>()?;
-    Array::new(element, &items).map(Value::Array)
+    Array::shaped(element, &dimensions, &items).map(Value::Array)
 }
 
 /// Appends an array whose elements `show` shows.
 pub(super) fn format(array: &Array, out: &mut String, show: impl Fn(&Value, &mut String)) {
-    out.push('{');
-    let mut shown = String::new();
-    for at in 0..array.len() {
-        if at > 0 {
-            out.push(',');
-        }
-        match array.shown(at) {
-            Value::Null => out.push_str("NULL"),
-            value => {
-                shown.clear();
-                show(&value, &mut shown);
-                push_element(&shown, out);
-            }
-        }
+    let dimensions = array.dimensions();
+    if dimensions.iter().any(|dimension| dimension.lower != 1) {
+        out.extend(dimensions.iter().map(Dimension::to_string));
+        out.push('=');
     }
-    out.push('}');
+    let mut shown = String::new();
+    array.write_nested(["{", ",", "}"], out, |value, out| match value {
+        Value::Null => out.push_str("NULL"),
+        value => {
+            shown.clear();
+            show(value, &mut shown);
+            push_element(&shown, out);
+        }
+    });
 }
 
 #[cfg(test)]
@@ -140,7 +220,11 @@ mod tests {
     #[test]
     fn elements_of_text() {
         let some = |items: &[&str]| items.iter().map(|i| Some((*i).to_owned())).collect();
-        let read = |text| elements(text).map_err(|f| f.code().code());
+        let read = |text| {
+            read(text)
+                .map(|(_, items)| items)
+                .map_err(|f| f.code().code())
+        };
         assert_eq!(read("{}"), Ok(Vec::new()));
         assert_eq!(read(" { } "), Ok(Vec::new()));
         assert_eq!(read("{1, 2 ,3}"), Ok(some(&["1", "2", "3"])));
@@ -154,8 +238,8 @@ mod tests {
         for text in ["", "1,2", "{1,}", "{,1}", "{1", r#"{"a}"#, r#"{"a"b}"#] {
             assert_eq!(read(text), Err("22P02"), "{text}");
         }
-        for text in ["{{1},{2}}", "[0:1]={1,2}"] {
-            assert_eq!(read(text), Err("0A000"), "{text}");
+        for text in ["{{1},2}", "{{1},{2,3}}", "[0:2]={1,2}"] {
+            assert_eq!(read(text), Err("22P02"), "{text}");
         }
     }
 
@@ -170,7 +254,7 @@ mod tests {
             text.push(',');
             push_element(element, &mut text);
             text.push('}');
-            let read = elements(&text).expect("an array");
+            let (_, read) = read(&text).expect("an array");
             let wanted = Some(element.to_owned());
             assert_eq!(read, [wanted.clone(), wanted], "{text}");
         }

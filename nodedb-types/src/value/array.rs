@@ -1,17 +1,21 @@
-//! One-dimensional arrays of nullable values, with subscripts from 1.
+//! Arrays of nullable values, with up to six dimensions and any bounds. Elements are in row-major order.
 //!
 //! An [`Array`] keeps its elements as the bytes in which it is stored and travels, little-endian:
 //!
 //! | offset | bytes | meaning |
 //! |---|---|---|
-//! | 0 | 4 | n, the number of elements |
+//! | 0 | 4 | n, the number of elements; the top bit is set if a shape follows them |
 //! | 4 | n × 4 | end of each element's bytes, counted from the start of the data; the top bit is set for NULL |
 //! | … | … | the elements' bytes, each as a row has it ([`crate::row`]), one behind another |
+//! | … | d × 8 + 1 | the shape: length and lower bound of each dimension, then d |
+//!
+//! A *list* has no shape: it is empty, or has one dimension with subscripts from 1.
 
 use crate::budget;
 use crate::datatype::{LogicalType, RowType};
 use crate::failure::{Failure, Result};
 use crate::geo::Kind;
+use crate::limits::{ARRAY_DIMENSIONS_MAX, ARRAY_ELEMENTS_MAX};
 use crate::row::{self, ValueRef};
 use crate::sqlstate::SqlState;
 use crate::value::{DataType, Value};
@@ -61,7 +65,7 @@ macro_rules! elements {
                     DataType::Logical(logical) if data_type.definition().array.is_some() => {
                         Element::Logical(logical)
                     }
-DataType::Logical(_) | DataType::Rounded(..) | DataType::Array(_) => return None,
+DataType::Logical(_) | DataType::Rounded(..) | DataType::WideNumeric(..) | DataType::Array(_) => return None,
                 })
             }
         }
@@ -77,6 +81,80 @@ elements! {
 /// Set in an element's end when it is NULL.
 const NULL: u32 = 1 << 31;
 const WORD: usize = 4;
+/// Set in the number of elements when the array has a shape.
+const SHAPED: u32 = 1 << 31;
+
+/// One dimension of an array.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Dimension {
+    pub length: i32,
+    /// The first subscript.
+    pub lower: i32,
+}
+
+impl Dimension {
+    /// With subscripts from 1.
+    pub fn of_length(length: usize) -> Dimension {
+        Dimension {
+            length: i32::try_from(length).unwrap_or(i32::MAX),
+            lower: 1,
+        }
+    }
+
+    /// From one subscript to another. 54000 if that is too long.
+    pub fn between(lower: i32, upper: i32) -> Result<Dimension> {
+        let length = i32::try_from(i64::from(upper) - i64::from(lower) + 1);
+        Ok(Dimension {
+            length: length.map_err(|_| too_many_elements())?,
+            lower,
+        })
+    }
+
+    /// The last subscript.
+    pub fn upper(self) -> i32 {
+        self.lower.saturating_add(self.length - 1)
+    }
+
+    /// Fails with 54000 for more dimensions than an array can have.
+    pub fn check_count(count: usize) -> Result<()> {
+        if count <= ARRAY_DIMENSIONS_MAX {
+            return Ok(());
+        }
+        let message = format!(
+            "number of array dimensions ({count}) exceeds the maximum allowed ({ARRAY_DIMENSIONS_MAX})"
+        );
+        Err(Failure::new(SqlState::ProgramLimitExceeded, message))
+    }
+
+    /// The number of elements of an array with these dimensions. 54000 if there can be no such array.
+    pub fn elements(dimensions: &[Dimension]) -> Result<usize> {
+        Dimension::check_count(dimensions.len())?;
+        let mut count = usize::from(!dimensions.is_empty());
+        for Dimension { length, lower } in dimensions {
+            let product = usize::try_from(*length).ok().map(|length| count * length);
+            count = product
+                .filter(|count| *count <= ARRAY_ELEMENTS_MAX)
+                .ok_or_else(too_many_elements)?;
+            if lower.checked_add(*length).is_none() {
+                let message = format!("array lower bound is too large: {lower}");
+                return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+            }
+        }
+        Ok(count)
+    }
+}
+
+/// As in `[1:3]`.
+impl std::fmt::Display for Dimension {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "[{}:{}]", self.lower, self.upper())
+    }
+}
+
+fn too_many_elements() -> Failure {
+    let message = format!("array size exceeds the maximum allowed ({ARRAY_ELEMENTS_MAX})");
+    Failure::new(SqlState::ProgramLimitExceeded, message)
+}
 
 /// An array with bytes of its own.
 #[derive(Clone, PartialEq, Debug)]
@@ -124,6 +202,73 @@ impl Array {
             bytes[WORD + WORD * at..][..WORD].copy_from_slice(&end.to_le_bytes());
         }
         Ok(Array { element, bytes })
+    }
+
+    /// The same with a shape. 54000 if there can be no such array, XX000 if the shape has another number of elements.
+    pub fn shaped(element: Element, dimensions: &[Dimension], items: &[Value]) -> Result<Array> {
+        if Dimension::elements(dimensions)? != items.len() {
+            return Err(Failure::internal(
+                "an array's shape does not fit its elements",
+            ));
+        }
+        let mut array = Array::new(element, items)?;
+        if !items.is_empty() && !matches!(dimensions, [Dimension { lower: 1, .. }]) {
+            array.bytes[..WORD].copy_from_slice(&(items.len() as u32 | SHAPED).to_le_bytes());
+            let numbers = dimensions.iter().flat_map(|d| [d.length, d.lower]);
+            array.bytes.extend(numbers.flat_map(i32::to_le_bytes));
+            array.bytes.push(dimensions.len() as u8);
+        }
+        Ok(array)
+    }
+
+    /// An array of the same shape, with what `convert` makes of each element.
+    pub fn map(
+        &self,
+        element: Element,
+        convert: impl FnMut(Value) -> Result<Value>,
+    ) -> Result<Array> {
+        let items = self.items()?.into_iter().map(convert);
+        Array::shaped(
+            element,
+            &self.dimensions(),
+            &items.collect::<Result<Vec<_>>>()?,
+        )
+    }
+
+    /// From the outermost to the innermost. An empty array has none.
+    pub fn dimensions(&self) -> Vec<Dimension> {
+        self.view().dimensions().unwrap_or_default()
+    }
+
+    /// Whether it is empty, or has one dimension with subscripts from 1.
+    pub fn is_list(&self) -> bool {
+        self.view().word(0) & SHAPED == 0
+    }
+
+    /// Appends the [shown](Array::shown) elements with `write`. The marks open, separate and close the parts of each dimension.
+    pub fn write_nested(
+        &self,
+        [open, separator, close]: [&str; 3],
+        out: &mut String,
+        mut write: impl FnMut(&Value, &mut String),
+    ) {
+        let dimensions = self.dimensions();
+        let inner = dimensions.iter().skip(1).rev().scan(1, |size, dimension| {
+            *size *= dimension.length as usize;
+            Some(*size)
+        });
+        let sizes: Vec<usize> = inner.collect();
+        let edges = |at: usize| sizes.iter().filter(move |size| at.is_multiple_of(**size));
+        out.push_str(open);
+        for at in 0..self.len() {
+            if at > 0 {
+                out.push_str(separator);
+            }
+            out.extend(edges(at).map(|_| open));
+            write(&self.shown(at), out);
+            out.extend(edges(at + 1).map(|_| close));
+        }
+        out.push_str(close);
     }
 
     pub fn view(&self) -> ArrayView<'_> {
@@ -181,11 +326,34 @@ impl<'a> ArrayView<'a> {
     /// checked when they are read.
     pub fn new(element: Element, bytes: &'a [u8]) -> Result<ArrayView<'a>> {
         let head = bytes.first_chunk::<WORD>().ok_or_else(malformed)?;
-        let count = u32::from_le_bytes(*head) as usize;
-        match bytes.len() / WORD > count {
-            true => Ok(ArrayView { element, bytes }),
+        let (word, view) = (u32::from_le_bytes(*head), ArrayView { element, bytes });
+        let has_its_shape = || {
+            let count = view
+                .dimensions()
+                .and_then(|all| Dimension::elements(&all).ok());
+            count == Some(view.len()) && !view.is_empty()
+        };
+        match bytes.len() / WORD > view.len() && (word & SHAPED == 0 || has_its_shape()) {
+            true => Ok(view),
             false => Err(malformed()),
         }
+    }
+
+    /// `None` if the bytes are too few.
+    fn dimensions(&self) -> Option<Vec<Dimension>> {
+        if self.word(0) & SHAPED == 0 {
+            let only = (!self.is_empty()).then(|| Dimension::of_length(self.len()));
+            return Some(only.into_iter().collect());
+        }
+        let (count, rest) = self.bytes.split_last()?;
+        let start = rest.len().checked_sub(2 * WORD * usize::from(*count))?;
+        let (pairs, _) = rest[start..].as_chunks::<WORD>().0.as_chunks::<2>();
+        let pairs = pairs.iter().map(|pair| pair.map(i32::from_le_bytes));
+        Some(
+            pairs
+                .map(|[length, lower]| Dimension { length, lower })
+                .collect(),
+        )
     }
 
     pub fn element(&self) -> Element {
@@ -198,7 +366,7 @@ impl<'a> ArrayView<'a> {
 
     /// Number of elements.
     pub fn len(&self) -> usize {
-        self.word(0) as usize
+        (self.word(0) & !SHAPED) as usize
     }
 
     pub fn is_empty(&self) -> bool {

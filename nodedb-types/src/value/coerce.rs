@@ -13,7 +13,7 @@ use crate::geo::{Geometry, Kind, Subtype};
 use crate::numeric::Numeric;
 use crate::sqlstate::SqlState;
 use crate::text;
-use crate::value::{Array, DataType, Value};
+use crate::value::{DataType, Value};
 use crate::vector;
 
 impl Value {
@@ -27,6 +27,14 @@ impl Value {
             (Value::Null, _) => Ok(Value::Null),
             (value, DataType::Rounded(of, digits)) => {
                 value.coerce(&of.data_type())?.rounded(*digits)
+            }
+            (value, DataType::WideNumeric(precision, scale)) => numeric(value, to)?
+                .rescale(*precision, *scale)
+                .map(Value::Numeric),
+            (Value::Logical(value), DataType::Text(_) | DataType::Char(_))
+                if let Some(cast) = Cast::find(value.data_type(), DataType::Text(None)) =>
+            {
+                (cast.convert)(&Value::Logical(value))?.coerce(to)
             }
             (Value::Text(string), DataType::Text(limit)) => limited(string, *limit),
             (value, DataType::Char(length)) => {
@@ -86,7 +94,9 @@ impl Value {
             (value, DataType::Numeric(size)) => {
                 let exact = numeric(value, to)?;
                 let sized = match size {
-                    Some((precision, scale)) => exact.rescale(*precision, *scale)?,
+                    Some((precision, scale)) => {
+                        exact.rescale((*precision).into(), (*scale).into())?
+                    }
                     None => exact,
                 };
                 Ok(Value::Numeric(sized))
@@ -133,9 +143,9 @@ impl Value {
             }
             (Value::Array(array), DataType::Array(element)) => {
                 let to = DataType::from(*element);
-                let items = array.items()?.into_iter().map(|item| item.coerce(&to));
-                let items = items.collect::<Result<Vec<Value>>>()?;
-                Array::new(*element, &items).map(Value::Array)
+                array
+                    .map(*element, |item| item.coerce(&to))
+                    .map(Value::Array)
             }
 
             (
@@ -183,6 +193,11 @@ fn integer(value: Value, to: &DataType) -> Result<i128> {
         Value::Int2(v) => Ok(i128::from(v)),
         Value::Int4(v) => Ok(i128::from(v)),
         Value::Int8(v) => Ok(i128::from(v)),
+        Value::Numeric(v) if !v.is_finite() => {
+            let what = if v.is_nan() { "NaN" } else { "infinity" };
+            let message = format!("cannot convert {what} to {}", to.plain_name());
+            Err(Failure::new(SqlState::FeatureNotSupported, message))
+        }
         Value::Numeric(v) => Ok(v.round_to_integer()),
         // Half to even, as PostgreSQL's casts of floats; `as` saturates, so that what is too big
         // is still too big for any integer type, and NaN is refused here.
@@ -200,9 +215,18 @@ fn float8(value: Value, to: &DataType) -> Result<f64> {
         Value::Int8(v) => Ok(v as f64),
         Value::Float4(v) => Ok(f64::from(v)),
         Value::Float8(v) => Ok(v),
-        Value::Numeric(v) => Ok(v.to_f64()),
+        Value::Numeric(v) => checked_float(&v, v.to_f64(), to),
         other => Err(mismatch(&other, to)),
     }
+}
+
+/// The float of a numeric, unless it has overflowed or underflowed.
+fn checked_float(exact: &Numeric, float: f64, to: &DataType) -> Result<f64> {
+    if float.is_infinite() == exact.is_infinite() && (float == 0.0) == exact.is_zero() {
+        return Ok(float);
+    }
+    let message = format!("\"{exact}\" is out of range for type {}", to.plain_name());
+    Err(Failure::new(SqlState::NumericOutOfRange, message))
 }
 
 fn float4(value: Value, to: &DataType) -> Result<f32> {
@@ -210,7 +234,10 @@ fn float4(value: Value, to: &DataType) -> Result<f32> {
         Value::Float4(v) => Ok(v),
         Value::Int8(v) => Ok(v as f32),
         // Through the text, since two roundings may differ from one.
-        Value::Numeric(v) => Ok(v.to_string().parse().expect("our own spelling is a number")),
+        Value::Numeric(v) => {
+            let narrow: f32 = v.to_string().parse().expect("our own spelling is a number");
+            checked_float(&v, narrow.into(), to).map(|_| narrow)
+        }
         other => {
             let wide = float8(other, to)?;
             let narrow = wide as f32;

@@ -81,10 +81,13 @@ impl Writer {
             Value::Int8(v) => self.tagged(4, &v.to_le_bytes()),
             Value::Float4(v) => self.tagged(5, &v.to_le_bytes()),
             Value::Float8(v) => self.tagged(6, &v.to_le_bytes()),
-            Value::Numeric(v) => {
-                self.tagged(7, &v.unscaled().to_le_bytes());
-                self.u8(v.scale());
-            }
+            Value::Numeric(v) => match v.narrow() {
+                Some((unscaled, scale)) => {
+                    self.tagged(7, &unscaled.to_le_bytes());
+                    self.u8(scale);
+                }
+                None => self.tagged_bytes(21, &v.send()),
+            },
             Value::Text(v) => self.tagged_bytes(8, v.as_bytes()),
             Value::Bytea(v) => self.tagged_bytes(9, v),
             Value::Uuid(v) => self.tagged(10, v),
@@ -303,6 +306,7 @@ impl<'a> Reader<'a> {
             17 => Value::Geometry(self.ewkb()?),
             18 => Value::Geography(self.ewkb()?),
             19 => Value::Array(self.elements()?),
+            21 => Value::Numeric(Numeric::receive(self.bytes()?)?),
             20 => match LogicalType::from_oid(self.u32()?) {
                 Some(logical) => logical.receive(self.bytes()?)?,
                 None => return Err(violation("a value of unknown type")),
@@ -318,8 +322,11 @@ impl<'a> Reader<'a> {
             .filter(|of| !of.needs_definition())
             .and_then(Element::of);
         let element = element.ok_or_else(|| violation("an array of an unknown type"))?;
-        let items = ArrayView::new(element, self.bytes()?).and_then(|array| array.items());
-        let items = items.map_err(|_| violation("a malformed array"))?;
+        let array =
+            ArrayView::new(element, self.bytes()?).and_then(|array| array.items().map(|_| array));
+        let array = array
+            .map_err(|_| violation("a malformed array"))?
+            .to_owned();
         let checked = |item: Value| match item {
             Value::Text(ref text) => crate::text::check_text(text).map(|()| item),
             Value::Logical(v) => v.logical_type().receive(&v.send()),
@@ -331,10 +338,7 @@ impl<'a> Reader<'a> {
             }
             other => Ok(other),
         };
-        let items = items
-            .into_iter()
-            .map(|item| checked(item)?.coerce(&element.into()));
-        Array::new(element, &items.collect::<Result<Vec<_>>>()?)
+        array.map(element, |item| checked(item)?.coerce(&element.into()))
     }
 
     fn ewkb(&mut self) -> Result<Vec<u8>> {

@@ -154,7 +154,9 @@ fn value(data_type: DataType, random: &mut Random) -> String {
         DataType::Uuid => &["md5(#::text)"],
         DataType::Date | DataType::Timestamp | DataType::TimestampTz => MOMENTS,
         DataType::Interval => INTERVALS,
-        DataType::Rounded(of, _) => return value(of.data_type(), random),
+        DataType::Rounded(..) | DataType::WideNumeric(..) => {
+            return value(data_type.unrounded(), random);
+        }
         DataType::Jsonb => DOCUMENTS,
         DataType::Logical(_) if data_type.is_json() => DOCUMENTS,
         halfvec::HALFVEC => &["('[' || repeat('1,', least(#, 15999)) || '1]')"],

@@ -11,6 +11,8 @@ use super::table::create::{check_width, refuse};
 use nodedb_bridge::op;
 use nodedb_sql::print::stored_expression;
 use nodedb_sql::statement::index::CreateIndex;
+use nodedb_types::datatype::table::network::{CIDR, INET};
+use nodedb_types::datatype::table::range::Kind;
 use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::schema::{ColumnOrder, IndexState, Unique};
 use nodedb_types::{
@@ -48,6 +50,12 @@ pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Resu
         .method
         .as_ref()
         .map_or(Ok("btree".to_owned()), fold)?;
+    let method = match &*method {
+        "gist" | "spgist" | "hash" if is_over_ranges(create, collection, typed) => {
+            "btree".to_owned()
+        }
+        _ => method,
+    };
     let contract = op::contract(&method).ok_or_else(|| {
         let failure = match &*method {
             "hash" | "brin" | "spgist" => {
@@ -122,6 +130,15 @@ pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Resu
         index,
         collection: is_changed.then_some(changed),
     })
+}
+
+/// Whether an index has a range or a network address among its elements. It becomes an ordered index then, which answers
+/// comparisons. The other operators of these types are evaluated row by row.
+fn is_over_ranges(create: &CreateIndex, collection: &Collection, typed: Typed<'_>) -> bool {
+    let elements = create.elements.iter();
+    let mut types = elements
+        .filter_map(|element| typed(collection, &stored_expression(&element.value).ok()?).ok());
+    !create.is_unique && types.any(|of| Kind::of_either(of).is_some() || matches!(of, INET | CIDR))
 }
 
 /// Whether the statement asks for pgvector's `ivfflat`, which gives an `hnsw` index.

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use nodedb_query::{VariableUse, Variables, assigned, no_record_field, unassigned_record};
+use nodedb_query::{
+    VariableUse, Variables, assigned, no_record_field, unassigned_record, with_element, with_slice,
+};
 use nodedb_sql::plpgsql::{Access, Slot, SqlId, Target};
 use nodedb_types::datetime::TimeZone;
-use nodedb_types::value::{Array, Element, Record};
+use nodedb_types::value::{Element, Record};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
 use super::compiled::{CastType, Layout, VariableType};
@@ -176,17 +178,9 @@ fn updated(
             );
             Err(Failure::new(SqlState::DatatypeMismatch, message))
         }
-        ([_, Key::Element(_) | Key::Slice(..), ..], DataType::Array(_)) => {
-            Err(Failure::unsupported("a subscript of several dimensions"))
+        (_, DataType::Array(element)) => {
+            budget::scope(|| updated_array(&old()?, element, keys, new, zone))
         }
-        ([key, rest @ ..], DataType::Array(element)) => budget::scope(|| {
-            let mut items = match old()? {
-                Value::Array(array) => array.items()?,
-                _ => Vec::new(),
-            };
-            update_items(&mut items, element, (key, rest), new, zone)?;
-            Array::new(element, &items).map(Value::Array)
-        }),
         (_, DataType::Jsonb) => Err(Failure::unsupported(
             "an assignment to a subscript of jsonb",
         )),
@@ -194,64 +188,46 @@ fn updated(
     }
 }
 
-/// Replaces an element or a slice. An array grows at its end, with NULLs in a gap.
-fn update_items(
-    items: &mut Vec<Value>,
+/// Replaces the element or the slice that the first of `keys` name.
+fn updated_array(
+    old: &Value,
     element: Element,
-    (key, rest): (&Key<'_>, &[Key<'_>]),
+    keys: &[Key<'_>],
     new: Value,
     zone: &TimeZone,
-) -> Result<()> {
+) -> Result<Value> {
     let position = |value: &Value| match assigned(value.clone(), &DataType::Int4, zone)? {
-        Value::Int4(position) => Ok(i64::from(position)),
+        Value::Int4(position) => Ok(position),
         _ => {
             let message = "array subscript in assignment must not be null";
             Err(Failure::new(SqlState::NullValueNotAllowed, message))
         }
     };
-    let (from, to) = match key {
-        Key::Slice(from, to) => (
-            from.as_ref().map_or(Ok(1), position)?,
-            to.as_ref().map_or(Ok(items.len() as i64), position)?,
-        ),
-        Key::Element(at) => position(at).map(|at| (at, at))?,
-        Key::Field(_) => return Err(Failure::internal("a field of an array")),
-    };
-    if from < 1 || (items.is_empty() && from > 1) {
-        return Err(Failure::unsupported(
-            "an array whose first subscript is not 1",
-        ));
+    let (mut bounds, mut is_slice) = (Vec::new(), false);
+    for key in keys {
+        bounds.push(match key {
+            Key::Element(at) => [Some(1), Some(position(at)?)],
+            Key::Slice(from, to) => [
+                from.as_ref().map(position).transpose()?,
+                to.as_ref().map(position).transpose()?,
+            ],
+            Key::Field(_) => break,
+        });
+        is_slice |= matches!(key, Key::Slice(..));
     }
-    if to < from {
-        return Err(Failure::new(
-            SqlState::ArraySubscriptError,
-            "upper bound cannot be less than lower bound",
-        ));
+    let rest = &keys[bounds.len()..];
+    if is_slice {
+        let source = updated(
+            &|| Ok(Value::Null),
+            DataType::Array(element),
+            rest,
+            new,
+            zone,
+        )?;
+        return with_slice(old, element, &bounds, &source);
     }
-    let range = from as usize - 1..to as usize;
-    let new = match key {
-        Key::Element(_) => {
-            let old = || Ok(items.get(range.start).cloned().unwrap_or(Value::Null));
-            vec![updated(&old, element.into(), rest, new, zone)?]
-        }
-        _ => match assigned(new, &DataType::Array(element), zone)? {
-            Value::Array(array) if array.len() >= range.len() => array.items()?,
-            Value::Array(_) => {
-                return Err(Failure::new(
-                    SqlState::ArraySubscriptError,
-                    "source array too small",
-                ));
-            }
-            _ => return Ok(()),
-        },
-    };
-    if items.len() < range.end {
-        budget::reserve(range.end * size_of::<Value>());
-        items.resize(range.end, Value::Null);
-    }
-    items[range]
-        .iter_mut()
-        .zip(new)
-        .for_each(|(item, value)| *item = value);
-    Ok(())
+    let subscripts: Vec<i32> = bounds.iter().filter_map(|[_, at]| *at).collect();
+    with_element(old, element, &subscripts, |old| {
+        updated(&|| Ok(old.clone()), element.into(), rest, new, zone)
+    })
 }

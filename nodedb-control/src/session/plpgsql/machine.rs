@@ -12,6 +12,7 @@ use std::rc::Rc;
 use nodedb_bridge::account::Charge;
 use nodedb_sql::plpgsql::{Action, Handlers, Iteration, Operand, Slot, SqlId, Target};
 use nodedb_types::value::Array;
+use nodedb_types::value::Dimension;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::compiled::{Compiled, VariableType};
@@ -72,7 +73,8 @@ pub(super) enum Items {
         array: Array,
         next: usize,
         /// The whole array is the only item.
-        is_slice: bool,
+        /// The number of dimensions of each item.
+        slice: usize,
         _memory: Charge,
     },
 }
@@ -355,7 +357,7 @@ impl<'a> Machine<'a> {
                 return Err(Failure::new(SqlState::DatatypeMismatch, message));
             }
         };
-        let dimensions = u32::from(!array.is_empty());
+        let dimensions = array.dimensions().len() as u32;
         if slice > dimensions {
             let message =
                 format!("slice dimension ({slice}) is out of the valid range 0..{dimensions}");
@@ -371,13 +373,13 @@ impl<'a> Machine<'a> {
         let message = match (slice > 0, is_array) {
             (true, false) => "FOREACH ... SLICE loop variable must be of an array type",
             (false, true) => "FOREACH loop variable must not be of an array type",
-            (is_slice, _) => {
+            _ => {
                 let mut memory = Charge::new(self.session.inner.account()?);
                 memory.add(array.bytes().len())?;
                 return Ok(Items::Elements {
                     array,
                     next: 0,
-                    is_slice,
+                    slice: slice as usize,
                     _memory: memory,
                 });
             }
@@ -393,17 +395,24 @@ impl<'a> Machine<'a> {
         };
         let row = match items {
             Items::Elements {
-                array,
-                next,
-                is_slice,
-                ..
+                array, next, slice, ..
             } => {
-                let element = match (*is_slice, *next) {
-                    (true, 0) => Value::Array(array.clone()),
-                    (false, at) if at < array.len() => array.get(at)?,
-                    _ => return Ok(false),
+                if *next >= array.len() {
+                    return Ok(false);
+                }
+                let all = array.dimensions();
+                let inner = &all[all.len() - *slice..];
+                let start = *next;
+                *next += Dimension::elements(inner)?.max(1);
+                let element = match inner {
+                    [] => array.get(start)?,
+                    _ => {
+                        let items = (start..*next)
+                            .map(|at| array.get(at))
+                            .collect::<Result<Vec<_>>>()?;
+                        Value::Array(Array::shaped(array.element(), inner, &items)?)
+                    }
                 };
-                *next += 1;
                 *has_run = true;
                 if let [only] = targets {
                     return self.assign(only, element).await.map(|()| true);

@@ -99,6 +99,14 @@ impl Key {
                 let (offsets, values, _) = array.as_binary::<i32>().clone().into_parts();
                 Bytes::Variable(offsets, values)
             }
+            Arrow::LargeBinary => {
+                let (offsets, values, _) = array.as_binary::<i64>().clone().into_parts();
+                let offsets = offsets.iter().map(|end| i32::try_from(*end));
+                let offsets = offsets.collect::<std::result::Result<Vec<_>, _>>();
+                let offsets =
+                    offsets.map_err(|_| Failure::internal("a batch of more than 2 GiB"))?;
+                Bytes::Variable(OffsetBuffer::new(offsets.into()), values)
+            }
             other => {
                 let width = match other {
                     Arrow::FixedSizeBinary(width) => usize::try_from(*width).ok(),

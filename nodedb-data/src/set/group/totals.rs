@@ -15,9 +15,10 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, PrimitiveArray, Strin
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::datatypes::{DataType as Arrow, i256};
 use nodedb_bridge::plan::Measure;
-use nodedb_types::numeric::{NUMERIC_BYTES, Numeric};
+use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numeric_at, open_numerics};
+use nodedb_types::numeric::{DECIMAL_NAN, Numeric};
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Failure, Result};
 
 /// One aggregate of all groups.
 pub(super) struct Totals {
@@ -33,15 +34,19 @@ enum State {
     Counts(Vec<i64>),
     /// In units of the type's scale; what does not fit is carried.
     Exact(Vec<i128>, Vec<i64>),
-    Huge(Vec<i256>),
+
     Floats(Vec<f64>),
     /// Numbers in the order of the values, and how many of them are greater than others.
     Words(Vec<i64>),
     Wide(Vec<i128>),
-    Open(Vec<Numeric>),
+    /// Sums or extremes of open numerics, with the bytes that they have on the heap.
+    Open(Vec<Numeric>, usize),
     /// With the bytes of all of them.
     Texts(Vec<Box<[u8]>>, usize),
 }
+
+/// What is carried for a sum with a NaN. Later carries leave it below half of this.
+const CARRIED_NAN: i64 = i64::MIN / 2;
 
 /// Shows the rows that count, ascending.
 fn each(rows: usize, counted: Option<&BooleanBuffer>, mut add: impl FnMut(usize)) {
@@ -66,21 +71,14 @@ fn ranked(rank: i64) -> f64 {
     f64::from_bits((rank ^ ((rank >> 63) & i64::MAX)) as u64)
 }
 
-fn open_numeric(array: &ArrayRef, row: usize) -> Result<Numeric> {
-    Numeric::from_bytes(array.as_fixed_size_binary().value(row))
-}
-
 impl Totals {
     /// `of`: the type of the values; none where rows are counted.
     pub(super) fn new(measure: Measure, of: Option<&Arrow>) -> Result<Totals> {
         let refused = || Failure::internal(format!("{measure:?} of {of:?} in a core"));
-        let is_open =
-            matches!(of, Some(Arrow::FixedSizeBinary(width)) if *width == NUMERIC_BYTES as i32);
+        let is_open = of == Some(&OPEN_NUMERIC);
         let state = match (measure, of) {
             (Measure::Count, _) => State::Counts(Vec::new()),
-            (Measure::Scale, _) if is_open => State::Counts(Vec::new()),
-            (Measure::Sum, _) if is_open => State::Huge(Vec::new()),
-            (Measure::Least | Measure::Greatest, _) if is_open => State::Open(Vec::new()),
+            _ if is_open => State::Open(Vec::new(), 0),
             (Measure::Sum, Some(of)) => match of {
                 Arrow::Int16 | Arrow::Int32 | Arrow::Int64 | Arrow::Decimal128(..) => {
                     State::Exact(Vec::new(), Vec::new())
@@ -101,7 +99,7 @@ impl Totals {
                 | Arrow::Timestamp(..) => State::Words(Vec::new()),
                 _ => return Err(refused()),
             },
-            (Measure::Sum | Measure::Scale | Measure::Least | Measure::Greatest, _) => {
+            (Measure::Sum | Measure::Least | Measure::Greatest, _) => {
                 return Err(refused());
             }
         };
@@ -119,7 +117,9 @@ impl Totals {
             State::Counts(_) | State::Floats(_) | State::Words(_) => 8,
             State::Wide(_) => 16,
             State::Exact(..) => 24,
-            State::Huge(_) | State::Open(_) => 32,
+            State::Open(_, bytes) => {
+                return bytes + self.known.capacity() * (1 + size_of::<Numeric>());
+            }
             State::Texts(_, bytes) => return bytes + self.known.capacity() * 17,
         };
         self.known.capacity() * (1 + width)
@@ -134,10 +134,10 @@ impl Totals {
                 sums.resize(groups, 0);
                 carried.resize(groups, 0);
             }
-            State::Huge(all) => all.resize(groups, i256::ZERO),
+
             State::Floats(all) => all.resize(groups, 0.0),
             State::Wide(all) => all.resize(groups, 0),
-            State::Open(all) => all.resize(groups, Numeric::ZERO),
+            State::Open(all, _) => all.resize(groups, Numeric::ZERO),
             State::Texts(all, _) => all.resize(groups, Box::default()),
         }
     }
@@ -145,7 +145,7 @@ impl Totals {
     /// Forgets all groups.
     pub(super) fn clear(&mut self) {
         self.grow(0);
-        if let State::Texts(_, bytes) = &mut self.state {
+        if let State::Texts(_, bytes) | State::Open(_, bytes) = &mut self.state {
             *bytes = 0;
         }
     }
@@ -171,26 +171,12 @@ impl Totals {
         };
         let greatest = self.measure == Measure::Greatest;
         match (&mut self.state, values) {
-            (State::Counts(counts), _) if self.measure == Measure::Count => {
+            (State::Counts(counts), _) => {
                 each(groups.len(), rows.counted, |row| {
                     counts[groups[row] as usize] += 1;
                 });
             }
             (_, None) => return Err(Failure::internal("an aggregate of nothing")),
-            (State::Counts(scales), Some(values)) => {
-                rows.fold(values, scales, |most, value| {
-                    *most = i64::from(value.scale()).max(*most);
-                    Ok(())
-                })?;
-            }
-            (State::Huge(sums), Some(values)) => rows.fold(values, sums, |sum, value| {
-                let more = sum.checked_add(value.to_decimal256());
-                *sum = more.ok_or_else(|| {
-                    let message = "value overflows numeric format";
-                    Failure::new(SqlState::NumericOutOfRange, message)
-                })?;
-                Ok(())
-            })?,
             (State::Exact(sums, carried), Some(values)) => match values.data_type() {
                 Arrow::Int16 => rows.sum(sums, values.as_primitive::<Int16Type>().values()),
                 Arrow::Int32 => rows.sum(sums, values.as_primitive::<Int32Type>().values()),
@@ -203,6 +189,9 @@ impl Totals {
                         sums[group] = sum;
                         if is_over {
                             carried[group] += value.signum() as i64;
+                        }
+                        if value == DECIMAL_NAN {
+                            carried[group] = CARRIED_NAN;
                         }
                         rows.known[group] = true;
                     });
@@ -233,17 +222,18 @@ impl Totals {
                 let values = values.as_primitive::<Decimal128Type>().values();
                 rows.best(best, greatest, |row| values[row]);
             }
-            (State::Open(best), Some(values)) => {
-                let mut failed = None;
-                rows.best(best, greatest, |row| {
-                    open_numeric(values, row).unwrap_or_else(|failure| {
-                        failed = Some(failure);
-                        Numeric::ZERO
-                    })
-                });
-                if let Some(failure) = failed {
-                    return Err(failure);
-                }
+            (State::Open(all, bytes), Some(values)) => {
+                rows.fold(values, all, |own, value, is_first| {
+                    let new = match self.measure {
+                        _ if is_first => value,
+                        Measure::Sum => own.checked_add(&value)?,
+                        _ if value == *own || (value > *own) != greatest => return Ok(()),
+                        _ => value,
+                    };
+                    *bytes = *bytes + new.heap_bytes() - own.heap_bytes();
+                    *own = new;
+                    Ok(())
+                })?
             }
             (State::Texts(best, bytes), Some(values)) => {
                 let values = values.as_string::<i32>();
@@ -269,6 +259,7 @@ impl Totals {
     pub(super) fn width(&self, group: usize) -> usize {
         match &self.state {
             State::Texts(best, _) => best[group].len() + 4,
+            State::Open(all, _) => all[group].bytes_max() + 8,
             _ => 16,
         }
     }
@@ -281,21 +272,19 @@ impl Totals {
             false => Some(NullBuffer::from(known)),
         };
         Ok(match &self.state {
-            State::Counts(counts) => {
-                let nulls = nulls.filter(|_| self.measure != Measure::Count);
-                primitive::<Int64Type>(counts[groups].iter().copied(), nulls)
-            }
+            State::Counts(counts) => primitive::<Int64Type>(counts[groups].iter().copied(), None),
             State::Exact(sums, carried) => {
                 let all = sums[groups.clone()].iter().zip(&carried[groups]);
                 let whole = all.map(|(sum, carried)| match carried {
                     0 => i256::from_i128(*sum),
+                    _ if *carried < CARRIED_NAN / 2 => i256::MAX,
                     // One for each 2^128.
                     _ => i256::from_parts(0, i128::from(*carried))
                         .wrapping_add(i256::from_i128(*sum)),
                 });
                 exact(whole.collect(), nulls)
             }
-            State::Huge(sums) => exact(sums[groups].to_vec(), nulls),
+
             State::Floats(sums) => primitive::<Float64Type>(sums[groups].iter().copied(), nulls),
             State::Words(best) => {
                 let best = best[groups].iter().copied();
@@ -326,15 +315,9 @@ impl Totals {
                 let array = PrimitiveArray::<Decimal128Type>::new(values.into(), nulls);
                 Arc::new(array.with_data_type(self.data_type.clone()))
             }
-            State::Open(best) => {
-                let bytes: Vec<u8> = best[groups]
-                    .iter()
-                    .flat_map(|value| value.to_bytes())
-                    .collect();
-                let width = NUMERIC_BYTES as i32;
-                let array = arrow::array::FixedSizeBinaryArray::new(width, bytes.into(), nulls);
-                Arc::new(array)
-            }
+            State::Open(all, _) => open_numerics(groups.len(), nulls, |row| {
+                Ok(all[groups.start + row].clone())
+            })?,
             State::Texts(best, _) => {
                 let texts = best[groups]
                     .iter()
@@ -401,17 +384,18 @@ impl Rows<'_> {
         );
     }
 
-    /// Of open numerics.
-    fn fold<S>(
+    /// Of open numerics. `add` is told whether a value is the first of its group.
+    fn fold(
         self,
         values: &ArrayRef,
-        states: &mut [S],
-        add: impl Fn(&mut S, Numeric) -> Result<()>,
+        states: &mut [Numeric],
+        mut add: impl FnMut(&mut Numeric, Numeric, bool) -> Result<()>,
     ) -> Result<()> {
         let mut outcome = Ok(());
         each(self.groups.len(), self.counted, |row| {
             let group = self.groups[row] as usize;
-            let added = open_numeric(values, row).and_then(|value| add(&mut states[group], value));
+            let added = open_numeric_at(values, row)
+                .and_then(|value| add(&mut states[group], value, !self.known[group]));
             self.known[group] = true;
             if outcome.is_ok() {
                 outcome = added;
@@ -485,23 +469,17 @@ mod tests {
             assert!(best.is_null(1));
         }
         let texts = ["1.50", "1.5", "-2"].map(|text| Numeric::parse(text).unwrap().to_bytes());
-        let open = arrow::array::FixedSizeBinaryArray::try_from_iter(texts.iter()).unwrap();
+        let open = arrow::array::LargeBinaryArray::from_iter_values(texts);
         let open: ArrayRef = Arc::new(open);
         let of = |measure| {
             let mut totals = Totals::new(measure, Some(open.data_type())).unwrap();
             totals.grow(1);
             totals.add(&[0; 3], Some(&open), None).unwrap();
-            totals.values(0..1).unwrap()
+            open_numeric_at(&totals.values(0..1).unwrap(), 0)
+                .unwrap()
+                .to_string()
         };
-        assert_eq!(
-            of(Measure::Greatest).as_fixed_size_binary().value(0),
-            texts[0]
-        );
-        assert_eq!(of(Measure::Scale).as_primitive::<Int64Type>().value(0), 2);
-        let sum = of(Measure::Sum).as_primitive::<Decimal256Type>().value(0);
-        assert_eq!(
-            Numeric::from_decimal256(sum, 38).unwrap(),
-            Numeric::from_i64(1)
-        );
+        assert_eq!(of(Measure::Greatest), "1.50");
+        assert_eq!(of(Measure::Sum), "1.00");
     }
 }

@@ -2,7 +2,10 @@
 //!
 //! They become an assignment of the whole column. Several of them to one column are applied in their order.
 
+use nodedb_sql::extension::slice_of;
 use nodedb_sql::extension::subscript_of;
+use nodedb_types::Collection;
+use nodedb_types::value::{Dimension, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
@@ -13,6 +16,7 @@ use crate::bind::record::call;
 use crate::bind::{Binder, type_of};
 use crate::expr::Expr;
 use crate::expr::types::casts_on_assignment;
+use crate::function::record::OPEN_BOUND;
 use crate::function::record::WITH_PART;
 use crate::rel::Scan;
 
@@ -42,11 +46,7 @@ impl Binder<'_> {
                 ),
             };
         }
-        if is_default(value) {
-            return Err(Failure::unsupported(
-                "setting an element or a field to DEFAULT",
-            ));
-        }
+
         self.check_updatable(value, collection, target)?;
         let whole = match earlier.iter().position(|(known, _)| *known == target) {
             Some(at) => earlier.remove(at).1,
@@ -55,19 +55,113 @@ impl Binder<'_> {
                 Expr::column(scan.columns[target], collection.columns[target].data_type)
             }
         };
-        let is_subscript = |step: &ast::ObjectNamePart| {
-            step.as_ident()
-                .is_none_or(|name| number(&name.value).is_ok())
-        };
-        if steps.windows(2).any(|pair| pair.iter().all(is_subscript)) {
-            return Err(Failure::unsupported("a subscript of several dimensions"));
+        Ok(Some((
+            target,
+            self.with_part(whole, &column, steps, value)?,
+        )))
+    }
+
+    /// The rows of an `INSERT` whose list of columns names parts, with one value for each of the columns that it returns.
+    /// `None` if the list names no part.
+    pub(super) fn inserted_parts(
+        &mut self,
+        names: &[ast::ObjectName],
+        source: Option<&ast::Query>,
+        collection: &Collection,
+    ) -> Result<Option<(Vec<usize>, Vec<Vec<Expr>>)>> {
+        let target =
+            |name: &ast::ObjectName| collection.column(&fold_case(name.0.first()?.as_ident()?));
+        if !names
+            .iter()
+            .any(|name| name.0.len() > 1 && target(name).is_some())
+        {
+            return Ok(None);
         }
-        let mut of = whole.data_type();
+        let is_plain = |query: &&ast::Query| {
+            query.with.is_none()
+                && query.order_by.is_none()
+                && query.limit_clause.is_none()
+                && query.fetch.is_none()
+        };
+        let (Some(ast::SetExpr::Values(values)), None) = (
+            source.filter(is_plain).map(|query| &*query.body),
+            collection.document(),
+        ) else {
+            return Err(Failure::unsupported(
+                "a field or an element in the columns of an INSERT without VALUES",
+            ));
+        };
+        let (mut targets, mut places) = (Vec::new(), Vec::new());
+        for (at, name) in names.iter().enumerate() {
+            let column = name.0[0].as_ident().map(fold_case).unwrap_or_default();
+            let own = self.target_column(collection, &column)?;
+            let first = names[..at]
+                .iter()
+                .position(|earlier| target(earlier) == Some(own));
+            if first.is_some_and(|first| names[first].0.len() == 1 || name.0.len() == 1) {
+                return Err(Failure::new(
+                    SqlState::DuplicateColumn,
+                    format!("column \"{column}\" specified more than once"),
+                ));
+            }
+            places.push(first.map_or(targets.len(), |first| places[first]));
+            targets.extend(first.is_none().then_some(own));
+        }
+        let mut rows = Vec::new();
+        for written in &values.rows {
+            if written.content.len() != names.len() {
+                return Err(Failure::new(
+                    SqlState::SyntaxError,
+                    "INSERT must have as many expressions as target columns",
+                ));
+            }
+            let null = |at: &usize| {
+                Expr::Constant(Value::Null, collection.columns[*at].data_type.unrounded())
+            };
+            let mut row: Vec<Expr> = targets.iter().map(null).collect();
+            for ((name, value), place) in names.iter().zip(&written.content).zip(&places) {
+                let column = targets[*place];
+                row[*place] = match &name.0[1..] {
+                    [] => self.inserted_value(value, collection, column)?,
+                    steps => self.with_part(
+                        row[*place].clone(),
+                        &collection.columns[column].name,
+                        steps,
+                        value,
+                    )?,
+                };
+            }
+            rows.push(row);
+        }
+        Ok(Some((targets, rows)))
+    }
+
+    /// The value of a column in which the part that `steps` name is `value`.
+    fn with_part(
+        &mut self,
+        whole: Expr,
+        column: &str,
+        mut steps: &[ast::ObjectNamePart],
+        value: &ast::Expr,
+    ) -> Result<Expr> {
+        if is_default(value) {
+            return Err(Failure::unsupported(
+                "setting an element or a field to DEFAULT",
+            ));
+        }
+        let (returns, mut of) = (whole.data_type(), whole.data_type());
         let mut arguments = vec![whole, Expr::bool(true)];
-        for step in steps {
-            let position;
-            (position, of) = self.step_of(of, step, &column)?;
+        while let [step, ..] = steps {
+            let subscripts = steps.iter().take_while(|step| is_subscript(step)).count();
+            let (position, used);
+            ((position, of), used) = match of {
+                DataType::Array(_) if subscripts > 0 => {
+                    (self.subscripts_of(of, &steps[..subscripts])?, subscripts)
+                }
+                _ => (field_of(of, step, column)?, 1),
+            };
             arguments.push(position);
+            steps = &steps[used..];
         }
         let value = self.expr(value)?;
         if let Some(from) =
@@ -81,55 +175,77 @@ impl Binder<'_> {
                 .with_hint("You will need to rewrite or cast the expression."));
         }
         arguments[1] = self.coerce(value, of)?;
-        Ok(Some((
-            target,
-            call(&WITH_PART, arguments, collection.columns[target].data_type),
-        )))
+        Ok(call(&WITH_PART, arguments, returns))
     }
 
-    /// The position that a subscript or a field's name selects in a value of a type, and the type of what is there.
-    fn step_of(
+    /// The step of [`WITH_PART`] for the subscripts of an array, and the type of what is there.
+    fn subscripts_of(
         &mut self,
         of: DataType,
-        step: &ast::ObjectNamePart,
-        column: &str,
+        steps: &[ast::ObjectNamePart],
     ) -> Result<(Expr, DataType)> {
-        let mismatch = |message| Err(Failure::new(SqlState::DatatypeMismatch, message));
-        let name = step.as_ident().map(fold_case).unwrap_or_default();
-        // The parser writes a constant subscript like a name.
-        let subscript = match subscript_of(step) {
-            Some(written) => Some(self.expr(written)?),
-            None => number(&name).ok(),
-        };
-        match (of, subscript) {
-            (DataType::Array(element), Some(at)) => match type_of(&at) {
-                Some(from) if !casts_on_assignment(from, DataType::Int4) => {
-                    mismatch("array subscript must have type integer".to_owned())
-                }
-                _ => Ok((self.coerce(at, DataType::Int4)?, element.into())),
-            },
-            (DataType::Record(row), _) if step.as_ident().is_some() => {
-                let fields = row.fields().unwrap_or_default();
-                let Some(at) = fields.iter().position(|field| field.name == name) else {
-                    let message = format!(
-                        "cannot assign to field \"{name}\" of column \"{column}\" because there is no such column in data type {}",
-                        of.name()
-                    );
-                    return Err(Failure::new(SqlState::UndefinedColumn, message));
+        Dimension::check_count(steps.len())?;
+        let is_slice = steps.iter().any(|step| slice_of(step).is_some());
+        let mut positions = Vec::new();
+        for step in steps {
+            let Some(bounds) = slice_of(step) else {
+                let at = match subscript_of(step) {
+                    Some(written) => self.expr(written)?,
+                    None => number(step.as_ident().map_or("", |name| &name.value))?,
                 };
-                Ok((
-                    Expr::Constant(Value::Int4(at as i32), DataType::Int4),
-                    fields[at].data_type,
-                ))
+                positions
+                    .extend(is_slice.then_some(Expr::Constant(Value::Int4(1), DataType::Int4)));
+                positions.push(self.position_in_array(at)?);
+                continue;
+            };
+            for bound in bounds {
+                positions.push(match bound.map(|written| self.expr(written)).transpose()? {
+                    Some(at) => self.position_in_array(at)?,
+                    None => Expr::Constant(Value::Int8(OPEN_BOUND), DataType::Int8),
+                });
             }
-            (_, Some(_)) => mismatch(format!(
-                "cannot subscript type {} because it does not support subscripting",
-                of.name()
-            )),
-            (_, None) => mismatch(format!(
-                "cannot assign to field \"{name}\" of column \"{column}\" because its type {} is not a composite type",
-                of.name()
-            )),
         }
+        Ok(match is_slice {
+            true => (self.packed(positions, Element::Int8)?, of),
+            false => (self.packed(positions, Element::Int4)?, of.element_or_self()),
+        })
+    }
+}
+
+/// The parser writes a constant subscript like a name.
+fn is_subscript(step: &ast::ObjectNamePart) -> bool {
+    step.as_ident().is_none_or(|name| {
+        name.value
+            .starts_with(|c: char| c == '-' || c.is_ascii_digit())
+            && number(&name.value).is_ok()
+    })
+}
+
+/// The position that a field's name selects in a value of a type, and the type of what is there.
+fn field_of(of: DataType, step: &ast::ObjectNamePart, column: &str) -> Result<(Expr, DataType)> {
+    let mismatch = |message| Err(Failure::new(SqlState::DatatypeMismatch, message));
+    let (name, type_name) = (
+        step.as_ident().map(fold_case).unwrap_or_default(),
+        of.name(),
+    );
+    let refusal = format!("cannot assign to field \"{name}\" of column \"{column}\" because");
+    match of {
+        DataType::Record(row) if step.as_ident().is_some() => {
+            let fields = row.fields().unwrap_or_default();
+            let Some(at) = fields.iter().position(|field| field.name == name) else {
+                let message = format!("{refusal} there is no such column in data type {type_name}");
+                return Err(Failure::new(SqlState::UndefinedColumn, message));
+            };
+            Ok((
+                Expr::Constant(Value::Int4(at as i32), DataType::Int4),
+                fields[at].data_type,
+            ))
+        }
+        _ if is_subscript(step) => mismatch(format!(
+            "cannot subscript type {type_name} because it does not support subscripting"
+        )),
+        _ => mismatch(format!(
+            "{refusal} its type {type_name} is not a composite type"
+        )),
     }
 }

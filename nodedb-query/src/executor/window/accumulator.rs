@@ -175,6 +175,8 @@ pub(super) fn of(call: &Call, aggregate: &AggregateCall) -> Result<Box<dyn Funct
         AggregateKind::StringAgg
         | AggregateKind::ArrayAgg
         | AggregateKind::Shapes(_)
+        | AggregateKind::RangeUnion
+        | AggregateKind::RangeIntersection
         | AggregateKind::JsonAgg
         | AggregateKind::JsonObjectAgg
         | AggregateKind::JsonbAgg

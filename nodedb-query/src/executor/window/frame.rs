@@ -263,7 +263,7 @@ fn check(distance: &Value, side: Side, units: FrameUnits) -> Result<()> {
             ));
         }
         Value::Int8(n) => *n < 0,
-        Value::Numeric(n) => n.unscaled() < 0,
+        Value::Numeric(n) => n.is_negative() || n.is_nan(),
         Value::Float8(n) => *n < 0.0 || n.is_nan(),
         Value::Interval(interval) => interval.span() < 0,
         other => return Err(Failure::internal(format!("a distance of {other:?}"))),

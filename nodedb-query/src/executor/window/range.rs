@@ -6,12 +6,14 @@
 use std::cmp::Ordering;
 
 use arrow::compute::SortOptions;
-use arrow::datatypes::i256;
+
+use nodedb_types::key;
+use nodedb_types::numeric::Numeric;
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::program::RangeKey;
 use super::store::Keyed;
-use crate::executor::column::{Column, rank, ranked};
+use crate::executor::column::{Column, rank, ranked, slice};
 use crate::function::datetime::add_interval;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +25,7 @@ pub(super) enum Side {
 /// The value at which a frame starts or ends, in the form of the column's keys.
 pub(super) enum Limit {
     Whole(i128),
-    Huge(i256),
+    Key(Vec<u8>),
     /// The current row's key is NULL.
     Null,
 }
@@ -66,13 +68,24 @@ pub(super) fn limit(
         (Column::Wide(keys), Value::Interval(interval)) => {
             Limit::Whole(keys[at] + sign * interval.span())
         }
-        (Column::Huge(keys), Value::Numeric(n)) => {
-            let distance = n.to_decimal256();
-            // Both have at most 76 digits, so their sum fits.
-            Limit::Huge(match backwards {
-                true => keys[at].wrapping_sub(distance),
-                false => keys[at].wrapping_add(distance),
-            })
+        (Column::Bytes(offsets, keys), Value::Numeric(n)) => {
+            let (Value::Numeric(own), _) =
+                key::decode(slice(offsets, keys, at), &DataType::Numeric(None))?
+            else {
+                return Ok(Limit::Null);
+            };
+            let sum = own.checked_add(&if backwards { n.negated() } else { n.clone() })?;
+            // Infinity minus infinity, as for floats.
+            let is_first = (side == Side::Start) != range_key.options.descending;
+            let is_all = sum.is_nan() && own.is_infinite();
+            Limit::Key(key::of(
+                &if is_all {
+                    Numeric::infinity(is_first)
+                } else {
+                    sum
+                }
+                .into(),
+            )?)
         }
         _ => {
             let what = format!("a distance of {distance:?} along {:?}", range_key.data_type);
@@ -100,7 +113,9 @@ impl Limit {
                 let order = match (&key.column, self) {
                     (Column::Word(keys), Limit::Whole(limit)) => i128::from(keys[at]).cmp(limit),
                     (Column::Wide(keys), Limit::Whole(limit)) => keys[at].cmp(limit),
-                    (Column::Huge(keys), Limit::Huge(limit)) => keys[at].cmp(limit),
+                    (Column::Bytes(offsets, keys), Limit::Key(limit)) => {
+                        slice(offsets, keys, at).cmp(limit)
+                    }
                     // Not reached: the limit was made from the same column.
                     _ => Ordering::Equal,
                 };

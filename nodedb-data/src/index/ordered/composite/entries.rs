@@ -33,7 +33,7 @@ impl Field {
             [_, rest @ ..] => return push(None).map(|()| rest),
             [] => return Err(Failure::new(SqlState::DataCorrupted, "short index entry")),
         };
-        // The common types need no value in between. `key::decode` would also refuse infinite timestamps.
+        // The common types need no value in between.
         match self.physical {
             Physical::Int4 | Physical::Date
                 if let Some((digits, rest)) = value.split_first_chunk() =>

@@ -320,7 +320,7 @@ fn both(kind: AggregateKind, a: Value, b: Value) -> Value {
     let order = order(&a, &b).expect("one type");
     match (kind, a, b) {
         (AggregateKind::Sum, Value::Numeric(a), Value::Numeric(b)) => {
-            Value::Numeric(a.checked_add(b).expect("in range"))
+            Value::Numeric(a.checked_add(&b).expect("in range"))
         }
         (AggregateKind::StringAgg, Value::Text(a), Value::Text(b)) => Value::Text(a + "," + &b),
         (AggregateKind::Max, a, _) if order == Ordering::Greater => a,

@@ -1,0 +1,114 @@
+//! `ANY` and `ALL` over an array with another operator than `= ANY` and `<> ALL`.
+
+use std::borrow::Cow;
+
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use sqlparser::ast::{self, BinaryOperator};
+use sqlparser::tokenizer::Span;
+
+use super::operator::{comparison, symbol, without_negation};
+use super::record::call;
+use super::{Binder, array, type_of};
+use crate::expr::Expr;
+use crate::expr::types::plain;
+use crate::function::Volatility;
+use crate::function::quantified::QUANTIFIED;
+
+/// The array behind `LIKE ANY` or `LIKE ALL`, and whether it is the former. The parser reads `ALL (…)` as a call.
+pub(super) fn quantifier(pattern: &ast::Expr, is_any: bool) -> Option<(&ast::Expr, bool)> {
+    let ast::Expr::Function(ast::Function {
+        name,
+        args: ast::FunctionArguments::List(list),
+        ..
+    }) = pattern
+    else {
+        return is_any.then_some((pattern, true));
+    };
+    match (
+        name.to_string().to_ascii_lowercase().as_str(),
+        &list.args[..],
+    ) {
+        (
+            word @ ("all" | "some"),
+            [ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(array))],
+        ) => Some((array, word == "some")),
+        _ => is_any.then_some((pattern, true)),
+    }
+}
+
+pub(super) fn not_boolean() -> Failure {
+    Failure::new(
+        SqlState::WrongObjectType,
+        "op ANY/ALL (array) requires operator to yield boolean",
+    )
+}
+
+impl Binder<'_> {
+    /// The elements of `ARRAY[…]`, unless they are written as arrays themselves.
+    pub(super) fn written_scalars<'e>(&self, e: &'e ast::Expr) -> Option<Cow<'e, [ast::Expr]>> {
+        let inner = match e {
+            ast::Expr::Cast { expr, .. } => expr,
+            other => other,
+        };
+        let is_nested = array::items_of(inner)?
+            .iter()
+            .any(|item| array::items_of(item).is_some());
+        array::written_elements(e).filter(|_| !is_nested)
+    }
+
+    /// `left op ANY (right)` or `ALL`, where `right` is an array.
+    pub(super) fn over_elements(
+        &mut self,
+        left: &ast::Expr,
+        op: &BinaryOperator,
+        right: &ast::Expr,
+        any: bool,
+    ) -> Result<Expr> {
+        let (left, (right, _)) = (self.expr(left)?, self.array_operand(right)?);
+        let element = match (type_of(&right), type_of(&left)) {
+            (Some(DataType::Array(element)), _) => plain(element.into()),
+            (None, own) => own.map_or(DataType::Text(None), plain),
+            (Some(_), _) => {
+                let message = "op ANY/ALL (array) requires array on right side";
+                return Err(Failure::new(SqlState::WrongObjectType, message));
+            }
+        };
+        // The operator is bound for one element, to learn the types that it takes.
+        let (symbol, element) = (symbol(op)?, Expr::Shared(element));
+        let (symbol, is_negated) = without_negation(&symbol);
+        let test = match comparison(op) {
+            Some(op) => self.compare(op, left, element)?,
+            None => self.call(symbol, vec![left, element], Span::empty())?,
+        };
+        let (name, [left, element]) = match test {
+            test if test.data_type() != DataType::Bool => return Err(not_boolean()),
+            Expr::Compare(op, left, element) => (op.symbol(), [*left, *element]),
+            Expr::Call {
+                function,
+                arguments,
+                ..
+            } if function.volatility == Volatility::Immutable
+                && let Ok(both) = <[Expr; 2]>::try_from(arguments.clone()) =>
+            {
+                (function.name, both)
+            }
+            _ => return Err(Failure::unsupported(format!("{op} over an array"))),
+        };
+        let to = plain(element.data_type());
+        if !matches!(element, Expr::Shared(_) | Expr::Cast { .. })
+            || matches!(to, DataType::Array(_))
+        {
+            return Err(Failure::unsupported(format!(
+                "{op} over an array of this type"
+            )));
+        }
+        let arguments = vec![
+            left,
+            self.coerce(right, array::of(to)?)?,
+            Expr::Constant(Value::from(name), DataType::Text(None)),
+            Expr::bool(is_negated),
+            Expr::bool(any),
+        ];
+        Ok(call(&QUANTIFIED, arguments, DataType::Bool))
+    }
+}

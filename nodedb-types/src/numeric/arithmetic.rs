@@ -1,0 +1,269 @@
+//! The four basic operations and rounding, with the result scales of PostgreSQL 15.
+//!
+//! All of them fail with 22003 for a result of too many digits. NaN and the infinities behave as in IEEE 754, except that
+//! a division by zero fails with 22012.
+
+use num_bigint::{BigInt, Sign};
+
+use super::{Digits, Form, Numeric, POW10};
+use crate::budget;
+use crate::failure::{Failure, Result};
+use crate::limits::{NUMERIC_PRECISION_MAX, NUMERIC_SCALE_MAX, NUMERIC_WHOLE_DIGITS_MAX};
+use crate::sqlstate::SqlState;
+
+/// Significant digits that an inexact result has at least.
+const SIGNIFICANT_DIGITS_MIN: i32 = 16;
+
+fn division_by_zero() -> Failure {
+    Failure::new(SqlState::DivisionByZero, "division by zero")
+}
+
+/// Counts a conversion, product or quotient of integers with so many digits.
+fn pay(digits: usize) {
+    budget::spend((digits / 32).pow(2));
+}
+
+fn ten_to(power: i32) -> BigInt {
+    pay(power.unsigned_abs() as usize);
+    BigInt::from(10).pow(power.unsigned_abs())
+}
+
+impl Numeric {
+    /// The digits of a finite value as one integer, to be divided by ten to the power of [`Numeric::scale`].
+    pub fn to_big(&self) -> BigInt {
+        if let Some((unscaled, _)) = self.narrow() {
+            return unscaled.into();
+        }
+        let all = self.digits();
+        pay(all.digits.len());
+        let size = BigInt::parse_bytes(&all.digits, 10).unwrap_or_default();
+        if all.is_negative { -size } else { size }
+    }
+
+    /// `unscaled / 10^scale`. 22003 if it has too many digits.
+    pub fn from_big(unscaled: &BigInt, scale: i32) -> Result<Numeric> {
+        match (i128::try_from(unscaled), u8::try_from(scale)) {
+            (Ok(unscaled), Ok(scale)) => Numeric::new(unscaled, scale),
+            _ => digits_of(unscaled, scale).finish(),
+        }
+    }
+
+    /// `above / below`, rounded half away from zero to a scale that is not negative.
+    pub fn from_ratio(above: &BigInt, below: &BigInt, scale: i32) -> Result<Numeric> {
+        if below.sign() == Sign::NoSign {
+            return Err(division_by_zero());
+        }
+        pay(above.bits() as usize / 3);
+        let doubled: BigInt = above * ten_to(scale) * 2 / below;
+        let (sign, size) = doubled.into_parts();
+        Numeric::from_big(&BigInt::from_biguint(sign, (size + 1u32) >> 1u32), scale)
+    }
+
+    /// The scale of an inexact result whose first digit is estimated to have the power of ten `weight`.
+    pub fn result_scale(weight: i32, operands: &[&Numeric]) -> i32 {
+        let scales = operands.iter().map(|operand| operand.scale());
+        let wanted = scales.fold(SIGNIFICANT_DIGITS_MIN - weight, i32::max);
+        wanted.clamp(0, NUMERIC_PRECISION_MAX.into())
+    }
+
+    /// Two narrow values as integers of one scale, if they fit.
+    #[inline]
+    pub(super) fn aligned(&self, other: &Numeric) -> Option<(i128, i128, u8)> {
+        let ((a, own), (b, others)) = (self.narrow()?, other.narrow()?);
+        let factor = POW10[usize::from(own.abs_diff(others))];
+        Some(match own.cmp(&others) {
+            std::cmp::Ordering::Equal => (a, b, own),
+            std::cmp::Ordering::Less => (a.checked_mul(factor)?, b, others),
+            std::cmp::Ordering::Greater => (a, b.checked_mul(factor)?, own),
+        })
+    }
+
+    /// Two finite values as integers of one scale.
+    pub fn aligned_big(&self, other: &Numeric) -> (BigInt, BigInt, i32) {
+        let scale = self.scale().max(other.scale());
+        let integer = |n: &Numeric| n.to_big() * ten_to(scale - n.scale());
+        (integer(self), integer(other), scale)
+    }
+
+    #[must_use]
+    pub fn negated(&self) -> Numeric {
+        Numeric(match &self.0 {
+            Form::Narrow(unscaled, scale) => Form::Narrow(-unscaled, *scale),
+            Form::Wide(_) if self.is_zero() => self.0.clone(),
+            Form::Wide(text) => Form::Wide(match text.strip_prefix('-') {
+                Some(size) => size.into(),
+                None => ["-", text].concat().into(),
+            }),
+            Form::NegativeInfinity => Form::Infinity,
+            Form::Infinity => Form::NegativeInfinity,
+            Form::NaN => Form::NaN,
+        })
+    }
+
+    #[must_use]
+    pub fn abs(&self) -> Numeric {
+        match self.is_negative() {
+            true => self.negated(),
+            false => self.clone(),
+        }
+    }
+
+    #[inline]
+    pub fn checked_add(&self, other: &Numeric) -> Result<Numeric> {
+        if let Some((a, b, scale)) = self.aligned(other)
+            && let Some(sum) = a.checked_add(b)
+        {
+            return Numeric::new(sum, scale);
+        }
+        match (self.is_finite(), other.is_finite()) {
+            (true, true) => self.digits().plus(other.digits()).finish(),
+            (true, false) => Ok(other.clone()),
+            (false, false) if self != other => Ok(Numeric::NAN),
+            (false, _) => Ok(self.clone()),
+        }
+    }
+
+    #[inline]
+    pub fn checked_sub(&self, other: &Numeric) -> Result<Numeric> {
+        self.checked_add(&other.negated())
+    }
+
+    #[inline]
+    pub fn checked_mul(&self, other: &Numeric) -> Result<Numeric> {
+        if let (Some((a, own)), Some((b, others))) = (self.narrow(), other.narrow())
+            && let Some(product) = a.checked_mul(b)
+        {
+            return Numeric::new(product, own + others);
+        }
+        if !self.is_finite() || !other.is_finite() {
+            return Ok(
+                match [self, other].iter().any(|n| n.is_nan() || n.is_zero()) {
+                    true => Numeric::NAN,
+                    false => Numeric::infinity(self.is_negative() != other.is_negative()),
+                },
+            );
+        }
+        let scale = self.scale() + other.scale();
+        let product = digits_of(&(self.to_big() * other.to_big()), scale);
+        let rounded = product.cut(scale.min(NUMERIC_SCALE_MAX).into(), true);
+        rounded.finish()
+    }
+
+    /// The quotient if an operand is not finite. Fails for a divisor of zero.
+    fn special_quotient(&self, other: &Numeric) -> Result<Option<Numeric>> {
+        Ok(match (self.is_infinite(), other.is_infinite()) {
+            _ if self.is_nan() || other.is_nan() => Some(Numeric::NAN),
+            _ if other.is_zero() => return Err(division_by_zero()),
+            (true, true) => Some(Numeric::NAN),
+            (true, false) => Some(Numeric::infinity(self.is_negative() != other.is_negative())),
+            (false, true) => Some(Numeric::ZERO),
+            (false, false) => None,
+        })
+    }
+
+    /// The position and the value of the first group of four digits, with groups counted from the point.
+    fn leading_group(&self) -> (i32, i128) {
+        let weight = self.weight();
+        let length = weight.rem_euclid(4) as usize + 1;
+        let group = match self.narrow() {
+            Some((0, _)) => 0,
+            Some((unscaled, _)) => {
+                let own = unscaled.abs().ilog10() as usize + 1;
+                unscaled.abs() / POW10[own.saturating_sub(length)]
+                    * POW10[length.saturating_sub(own)]
+            }
+            None => {
+                let digits = self.digits().digits.into_iter().chain([b'0'; 4]);
+                let digits = digits.take(length);
+                digits.fold(0, |n, digit| n * 10 + i128::from(digit - b'0'))
+            }
+        };
+        (weight.div_euclid(4), group)
+    }
+
+    /// The quotient with at least 16 significant digits, and no fewer after the point than either operand has.
+    /// PostgreSQL estimates its size in groups of four digits.
+    pub fn checked_div(&self, other: &Numeric) -> Result<Numeric> {
+        if let Some(special) = self.special_quotient(other)? {
+            return Ok(special);
+        }
+        let ((own, first), (others, others_first)) = (self.leading_group(), other.leading_group());
+        let groups = own - others - i32::from(first <= others_first);
+        let scale = Numeric::result_scale(groups * 4, &[self, other]);
+        if let Some((a, b, _)) = self.aligned(other)
+            && let Some(a) = POW10
+                .get(scale as usize)
+                .and_then(|unit| a.checked_mul(*unit))
+        {
+            return Numeric::new(divide_rounding(a, b), scale as u8);
+        }
+        let (a, b, _) = self.aligned_big(other);
+        Numeric::from_ratio(&a, &b, scale)
+    }
+
+    /// The quotient towards zero, without a fraction.
+    pub fn whole_quotient(&self, other: &Numeric) -> Result<Numeric> {
+        if let Some(special) = self.special_quotient(other)? {
+            return Ok(special);
+        }
+        let (a, b, _) = self.aligned_big(other);
+        Numeric::from_big(&(a / b), 0)
+    }
+
+    /// The remainder, with the sign of the dividend.
+    pub fn checked_rem(&self, other: &Numeric) -> Result<Numeric> {
+        match (self.special_quotient(other)?, self.aligned(other)) {
+            (Some(special), _) if special.is_finite() => Ok(self.clone()),
+            (Some(_), _) => Ok(Numeric::NAN),
+            (None, Some((a, b, scale))) => Numeric::new(a % b, scale),
+            (None, None) => {
+                let (a, b, scale) = self.aligned_big(other);
+                Numeric::from_big(&(a % b), scale)
+            }
+        }
+    }
+
+    /// Rounded half away from zero to `scale` digits after the point. A negative scale rounds before the point.
+    #[inline]
+    pub fn round(&self, scale: i32) -> Result<Numeric> {
+        match self.0 {
+            Form::Narrow(_, own) if i32::from(own) == scale => Ok(self.clone()),
+            _ => self.cut(scale, true),
+        }
+    }
+
+    /// The same towards zero.
+    pub fn truncate(&self, scale: i32) -> Result<Numeric> {
+        self.cut(scale, false)
+    }
+
+    fn cut(&self, scale: i32, rounds: bool) -> Result<Numeric> {
+        if let (Some((unscaled, own)), 0..=38) = (self.narrow(), scale) {
+            let unit = POW10[scale.abs_diff(own.into()) as usize];
+            let unscaled = match (scale >= own.into(), rounds) {
+                (true, _) => unscaled.checked_mul(unit),
+                (false, true) => Some(divide_rounding(unscaled, unit)),
+                (false, false) => Some(unscaled / unit),
+            };
+            if let Some(unscaled) = unscaled {
+                return Numeric::new(unscaled, scale as u8);
+            }
+        }
+        let scale = scale.clamp(-NUMERIC_WHOLE_DIGITS_MAX - 1, NUMERIC_SCALE_MAX);
+        match self.is_finite() {
+            true => self.digits().cut(scale.into(), rounds).finish(),
+            false => Ok(self.clone()),
+        }
+    }
+}
+
+fn digits_of(unscaled: &BigInt, scale: i32) -> Digits {
+    pay(unscaled.bits() as usize / 3);
+    Digits::of_integer(&unscaled.to_string(), scale.into())
+}
+
+/// `a / b`, half away from zero.
+fn divide_rounding(a: i128, b: i128) -> i128 {
+    let is_up = (a % b).unsigned_abs() >= b.unsigned_abs().div_ceil(2);
+    a / b + i128::from(is_up) * a.signum() * b.signum()
+}
