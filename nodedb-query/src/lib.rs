@@ -12,7 +12,8 @@
 
 pub mod array;
 pub mod catalog;
-pub mod equivalence;
+pub mod collation;
+mod equivalence;
 pub mod live;
 pub mod plan;
 pub mod property_graph;
@@ -61,6 +62,7 @@ pub use executor::{
 pub use explain::{Analyzed, explain};
 pub use expr::simple::{Inputs, SimpleExpression, assigned, is_same_type, value_bytes};
 pub use expr::types::casts_on_assignment;
+pub use collation::checked_collation;
 pub use function::subscript::{with_element, with_slice};
 pub use function::{Argument, Function, Returns, Volatility, add_in, reference};
 

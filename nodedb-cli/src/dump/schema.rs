@@ -82,8 +82,9 @@ const ENGINES: &str = "SELECT c.oid, (SELECT string_agg(split_part(o, '=', 1) ||
      WHERE c.relkind = 'r' AND c.relpersistence = 'p' AND array_to_string(c.reloptions, ',') LIKE 'engine=%'";
 const COLUMNS: &str = "SELECT a.attrelid, a.attnum, quote_ident(a.attname), \
      format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity, d.adbin, \
-     a.attgenerated \
+     a.attgenerated, quote_ident(l.collname) \
      FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid \
+     LEFT JOIN pg_collation l ON l.oid = a.attcollation AND l.collname <> 'default' \
      LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum \
      WHERE c.relkind = 'r' ORDER BY a.attrelid, a.attnum";
 const VIEWS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), \
@@ -379,7 +380,8 @@ impl Definitions {
 
     fn column(&self, column: &Row) -> String {
         let mut text = format!("{} {}", column.text(2), column.text(3));
-        if column.text(4) == "t" {
+        if !column.text(8).is_empty() { text = format!("{text} COLLATE {}", column.text(8)); }
+if column.text(4) == "t" {
             text.push_str(" NOT NULL");
         }
         let is_its = |s: &&Row| {

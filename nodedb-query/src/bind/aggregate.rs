@@ -307,6 +307,8 @@ impl Binder<'_> {
             return self.call(name, bound.arguments, span);
         }
         let (id, returns) = (self.column_id(), bound.returns);
+self.inherit_collation(id, &bound.arguments);
+let is_key = bound.arguments.first().is_some_and(super::collation::is_key);
         if let (AggregateKind::ArrayAgg, [value]) = (&bound.kind, &bound.arguments[..])
             && self.shown_as(value) == Some(CatalogType::Oid)
         {
@@ -340,12 +342,9 @@ impl Binder<'_> {
                 id
             }
         };
-        Ok(Expr::Column {
-            id,
-            data_type: returns,
-            outer,
-        })
-    }
+        let value = Expr::Column { id, data_type: returns, outer };
+Ok(if is_key { super::collation::text_of_key(value) } else { value })
+}
 
     /// An aggregate's arguments and result; `grouping` is off meanwhile, so that one inside
     /// another is refused.
@@ -405,7 +404,7 @@ impl Binder<'_> {
             return Err(Failure::unsupported(format!("DISTINCT in {name}()")));
         }
         let mut distinct = distinct && aggregate.distinct == Distinct::Applied;
-        let (arguments, returns) = self.aggregate_types(name, aggregate, arguments)?;
+        let (mut arguments, mut returns) = self.aggregate_types(name, aggregate, arguments)?;
         if returns == DataType::Interval {
             distinct &= !matches!(kind, AggregateKind::Min | AggregateKind::Max);
             if distinct {
@@ -424,6 +423,10 @@ impl Binder<'_> {
                 SqlState::InvalidColumnReference,
                 "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list",
             ));
+        }
+        self.collate_keys(&mut order)?;
+        if matches!(kind, AggregateKind::Min | AggregateKind::Max) && self.apply_collation(&mut arguments)? {
+            returns = DataType::Bytea;
         }
         let filter = match &call.filter {
             Some(e) => Some(self.aggregate_filter(e)?),

@@ -537,7 +537,8 @@ impl Binder<'_> {
             .iter()
             .zip(names)
             .zip(start.columns.iter().zip(&step.columns))
-            .map(|(((id, data_type), (name, _)), ((_, first), (_, later)))| {
+            .map(|(((id, data_type), (name, _)), ((of_first, first), (of_later, later)))| {
+self.unite_collations(*id, [*of_first, *of_later]);
                 let shown_as = first
                     .shown_as
                     .filter(|shown| later.shown_as == Some(*shown));

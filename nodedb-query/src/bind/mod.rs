@@ -16,6 +16,7 @@ mod bound;
 mod catalog;
 mod cells;
 mod citext;
+mod collation;
 mod define;
 mod document;
 mod domain;

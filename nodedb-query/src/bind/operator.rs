@@ -91,7 +91,11 @@ impl Binder<'_> {
         if self.is_field(&l) != self.is_field(&r) {
             return self.compare_field(op, l, r);
         }
-        let (l, r) = self.unify_operands(op, l, r)?;
+        let mut both: [Expr; 2] = self.unify_operands(op, l, r)?.into();
+        if !matches!(op, CompareOp::Eq | CompareOp::NotEq) {
+            self.apply_collation(&mut both)?;
+        }
+        let [l, r] = both;
         Ok(Expr::Compare(op, Box::new(l), Box::new(r)))
     }
 

@@ -28,6 +28,10 @@ pub(super) struct Rows {
     /// The definitions of the statement's enums and row types.
     pub pins: Vec<Pin>,
     pub literals: super::stored::Literals,
+    /// The columns whose collation is not the default.
+    pub collations: std::collections::HashMap<ColumnId, super::collation::Collation>,
+    /// Whether the statement has met such a column, or a `COLLATE` clause with a locale.
+    pub has_collations: bool,
     /// The types of the catalog that a definition uses, while its names are resolved.
     pub used: BTreeSet<RelationName>,
     /// An expression of a table's definition is being bound.

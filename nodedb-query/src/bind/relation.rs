@@ -301,7 +301,11 @@ impl Binder<'_> {
             id: self.column_id(),
             data_type: c.data_type.unrounded(),
         });
-        named.collect()
+        let named: Vec<NamedColumn> = named.collect();
+        for (own, column) in named.iter().zip(&collection.columns) {
+            self.declare_collation(own.id, column.collation.as_ref());
+        }
+        named
     }
 
     /// A scan of a collection under the name that the statement gives it.

@@ -91,7 +91,8 @@ impl Binder<'_> {
         let bound = bound.map_err(|f| self.at(f, span))?;
         let returns = bound.returns;
         let id = self.column_id();
-        self.sets.get_or_insert_with(Vec::new).push((id, bound));
+        self.inherit_collation(id, &bound.arguments);
+self.sets.get_or_insert_with(Vec::new).push((id, bound));
         let value = Expr::column(id, returns);
         match name {
             "unnest" => self.convert(value, element, true),

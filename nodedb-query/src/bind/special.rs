@@ -306,25 +306,6 @@ impl Binder<'_> {
         self.function_of(name, &arguments, e.start())
     }
 
-    pub(super) fn collate(&mut self, e: &ast::Expr, name: &ast::ObjectName) -> Result<Expr> {
-        let (_, collation, _) = schema_and_name(name)?;
-        let bound = self.typed(e)?;
-        if !matches!(bound.data_type(), DataType::Text(_)) {
-            return Err(Failure::new(
-                SqlState::DatatypeMismatch,
-                format!(
-                    "collations are not supported by type {}",
-                    bound.data_type().plain_name()
-                ),
-            ));
-        }
-        // Text sorts by code point, which is what these say.
-        match collation.as_str() {
-            "C" | "POSIX" | "default" | "ucs_basic" => Ok(bound),
-            other => Err(Failure::unsupported(format!("collation \"{other}\""))),
-        }
-    }
-
     /// A call by name.
     pub(super) fn function(&mut self, function: &ast::Function) -> Result<Expr> {
         let span = function.name.span();
@@ -524,16 +505,12 @@ impl Binder<'_> {
     /// GREATEST and LEAST: NULL only when every argument is.
     fn extreme(&mut self, name: &str, arguments: &[&ast::Expr]) -> Result<Expr> {
         let items = self.exprs(arguments)?;
-        let (arguments, returns) = self.unified(&name.to_uppercase(), items)?;
+        let (mut arguments, returns) = self.unified(&name.to_uppercase(), items)?;
         require_comparison(returns, "a comparison function")?;
-        Ok(Expr::Call {
-            function: if name == "greatest" {
-                &GREATEST
-            } else {
-                &LEAST
-            },
-            arguments,
-            returns,
+        let function = if name == "greatest" { &GREATEST } else { &LEAST };
+        Ok(match self.apply_collation(&mut arguments)? {
+            true => super::collation::text_of_key(Expr::Call { function, arguments, returns: DataType::Bytea }),
+            false => Expr::Call { function, arguments, returns },
         })
     }
 

@@ -139,8 +139,11 @@ impl Binder<'_> {
         let bound = bound?;
         let returns = bound.returns;
         let id = self.column_id();
+        self.inherit_collation(id, &bound.arguments);
+        let is_key = bound.arguments.first().is_some_and(super::collation::is_key);
         self.windows.get_or_insert_with(Vec::new).push((id, bound));
-        Ok(Expr::column(id, returns))
+        let value = Expr::column(id, returns);
+        Ok(if is_key { super::collation::text_of_key(value) } else { value })
     }
 
     fn window_parts(&mut self, name: &str, call: &ast::Function) -> Result<WindowCall> {
@@ -193,7 +196,8 @@ impl Binder<'_> {
             let e = self.typed(&item.expr)?;
             order.push(sort_key(e, item)?);
         }
-        let exclude = exclusion(&spec);
+        self.collate_keys(&mut order)?;
+let exclude = exclusion(&spec);
         let frame = match &spec.window_frame {
             Some(frame) => Some(self.frame(frame, exclude, &mut order)?),
             None => None,

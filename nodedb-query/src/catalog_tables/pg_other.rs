@@ -1,6 +1,7 @@
 //! The other tables of `pg_catalog`: namespaces, types, methods, roles, settings, and those that
 //! have no rows here but that clients read.
 
+use crate::collation;
 use std::sync::Arc;
 
 use nodedb_bridge::op::CONTRACTS;
@@ -478,25 +479,30 @@ fn streams(snapshot: &Snapshot) -> Vec<Row> {
         .collect()
 }
 
-fn collations(_: &Snapshot) -> Vec<Row> {
-    [(100, "default"), (950, "C"), (951, "POSIX")]
-        .into_iter()
-        .map(|(id, name)| {
-            vec![
-                oid(id),
-                text(name),
-                oid(PG_CATALOG_OID),
-                oid(OWNER_OID),
-                text("c"),
-                YES,
-                int(-1),
-                text("C"),
-                text("C"),
-                NULL,
-                NULL,
-            ]
-        })
-        .collect()
+/// Those by code point, and the locales that columns use.
+fn collations(snapshot: &Snapshot) -> Vec<Row> {
+    let tables = snapshot.catalog.collections();
+    let columns = tables.iter().flat_map(|table| &table.columns);
+    let used = columns.filter_map(|column| column.collation.as_deref());
+    let names: std::collections::BTreeSet<&str> = used.chain(collation::BY_CODE_POINT.map(|(_, name)| name)).collect();
+    let row = |name: &str| {
+        let locale = collation::locale(name).map(|locale| locale.to_string());
+        let plain = locale.is_none().then_some("C");
+        vec![
+            oid(collation::oid(name)),
+            text(name),
+            oid(PG_CATALOG_OID),
+            oid(OWNER_OID),
+            text(if plain.is_some() { "c" } else { "i" }),
+            YES,
+            int(-1),
+            plain.into(),
+            plain.into(),
+            locale.into(),
+            NULL,
+        ]
+    };
+    names.into_iter().map(row).collect()
 }
 
 fn tablespaces(_: &Snapshot) -> Vec<Row> {

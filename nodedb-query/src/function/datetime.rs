@@ -183,8 +183,7 @@ fn extract_infinite(unit: &str, micros: i64, of: &str) -> Result<Value> {
 /// A field as `extract` returns it.
 pub(super) fn exact_field(field: Value) -> Result<Value> {
     match field {
-        Value::Float8(_) => Err(Failure::unsupported("an infinite value of type numeric")
-            .with_hint("Use date_part(), which returns double precision.")),
+        Value::Float8(infinite) => Numeric::from_f64(infinite).map(Value::Numeric),
         exact => Ok(exact),
     }
 }

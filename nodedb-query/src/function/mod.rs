@@ -322,7 +322,7 @@ macro_rules! arguments {
 pub(crate) use arguments;
 use json_edit::equality_key;
 
-fn wrong_arguments(values: &[Value]) -> Failure {
+pub(crate) fn wrong_arguments(values: &[Value]) -> Failure {
     Failure::internal(format!(
         "a function met arguments of other types: {values:?}"
     ))

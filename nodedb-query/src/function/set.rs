@@ -102,7 +102,8 @@ static FUNCTIONS: &[SetFunction] = &[
         is_strict: false,
         ..set("string_to_table", &[T, T], T, string_to_table)
     },
-    // The binder tells the type of the elements.
+    SetFunction { is_strict: false, ..set("string_to_table", &[T, T, T], T, string_to_table) },
+// The binder tells the type of the elements.
     set(
         "unnest",
         &[super::array::TEXTS],

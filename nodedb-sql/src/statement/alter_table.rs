@@ -84,6 +84,7 @@ pub enum ColumnChange {
         if_exists: bool,
     },
     SetType {
+collation: Option<ObjectName>,
         to: ast::DataType,
         using: Option<Expr>,
     },
@@ -269,9 +270,7 @@ fn column_change(parser: &mut Parser) -> ParseResult<ColumnChange> {
         parser.eat("set data");
         parser.need("type")?;
         let to = table::data_type(parser)?;
-        parser.refuse(&["collate"], " for a column")?;
-        ColumnChange::SetType {
-            to,
+        ColumnChange::SetType { to, collation: parser.after("collate", Grammar::qualified_name)?,
             using: parser.after("using", Grammar::expr)?,
         }
     })
@@ -354,7 +353,7 @@ impl Print for ColumnChange {
             ColumnChange::DropExpression { if_exists } => {
                 out.put(("DROP EXPRESSION", when(*if_exists, " IF EXISTS")));
             }
-            ColumnChange::SetType { to, using } => out.put(("TYPE ", to, clause(" USING ", using))),
+            ColumnChange::SetType { to, collation, using } => out.put(("TYPE ", to, clause(" COLLATE ", collation),  clause(" USING ", using))),
         }
     }
 }

@@ -66,6 +66,7 @@ pub struct ColumnDefinition {
 #[derive(Debug, Clone, PartialEq)]
 pub enum ColumnClause {
     Null,
+Collate(ObjectName),
     NotNull,
     Default(Expr),
     /// `GENERATED ALWAYS AS (…) STORED`.
@@ -274,16 +275,23 @@ pub(super) fn column(parser: &mut Parser) -> ParseResult<ColumnDefinition> {
     let mut clauses = Vec::new();
     loop {
         parser.refuse(
-            &["collate", "compression", "storage", "options"],
+            &["compression", "storage", "options"],
             " for a column",
         )?;
         let label = parser.after("constraint", Grammar::name)?;
-        clauses.push(if parser.eat("null") {
+        let clause = if parser.eat("null") {
             ColumnClause::Null
-        } else if parser.eat("not null") {
+        } else if parser.eat("collate") { ColumnClause::Collate(parser.qualified_name()?) } else if parser.eat("not null") {
             ColumnClause::NotNull
         } else if parser.eat("default") {
-            ColumnClause::Default(parser.expr()?)
+            match parser.expr()? {
+                // A default ends before COLLATE, unless it is in parentheses.
+                Expr::Collate { expr, collation } => {
+                    clauses.push(ColumnClause::Default(*expr));
+                    ColumnClause::Collate(collation)
+                }
+                value => ColumnClause::Default(value),
+            }
         } else if let Some(identity) = parser.choose(&IDENTITIES) {
             let options = parser
                 .sees("(")
@@ -304,12 +312,7 @@ pub(super) fn column(parser: &mut Parser) -> ParseResult<ColumnDefinition> {
             check_clauses(&name, &clauses)?;
             return Ok(ColumnDefinition {
                 name,
-                data_type,
-                clauses,
-            });
-        });
-    }
-}
+                data_type, clauses, }); }; clauses.push(clause); } }
 
 /// Refuses clauses of a column that contradict each other.
 fn check_clauses(column: &Ident, clauses: &[ColumnClause]) -> ParseResult<()> {
@@ -490,6 +493,7 @@ impl Print for ColumnClause {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
             ColumnClause::Null => out.put("NULL"),
+ColumnClause::Collate(name) => out.put(("COLLATE ", name)),
             ColumnClause::NotNull => out.put("NOT NULL"),
             ColumnClause::Default(value) => out.put(("DEFAULT ", value)),
             ColumnClause::Generated(value) => out.put(("GENERATED ALWAYS AS (", value, ") STORED")),

@@ -134,7 +134,7 @@ impl Subject<'_> {
                         effect: Effect::Read,
                         failing: self.nulls(&[at]).await?,
                     }),
-                    ColumnChange::SetType { to, using } => {
+                    ColumnChange::SetType { to, using, .. } => {
                         self.data_type(at, to, using.as_ref()).await
                     }
                     _ => Ok(Prediction::of(Effect::Untouched)),

@@ -377,9 +377,11 @@ fn check_types(routine: &Routine) -> Result<()> {
         let Declared::Polymorphic(wanted) = result else {
             continue;
         };
-        let decides = |p: &Parameter| matches!(p.declared, Declared::Polymorphic(given) if given.is_compatible == wanted.is_compatible);
+        // Several range types can have one subtype.
+let tells = |given: Polymorphic| given.is_compatible == wanted.is_compatible && (given.shape.is_of_ranges() || !wanted.shape.is_of_ranges());
+let decides = |p: &Parameter| matches!(p.declared, Declared::Polymorphic(given) if tells(given));
         if !routine.inputs().any(decides) {
-            let inputs = match wanted.is_compatible {
+            let inputs = match wanted.is_compatible { true if wanted.shape.is_of_ranges() => "anycompatiblerange or anycompatiblemultirange", false if wanted.shape.is_of_ranges() => "anyrange or anymultirange",
                 true => {
                     "anycompatible, anycompatiblearray, anycompatiblenonarray, anycompatiblerange, or anycompatiblemultirange"
                 }

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use nodedb_types::datatype::table::range::{KINDS, Kind};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use crate::bind::array;
@@ -137,7 +138,7 @@ impl Actual {
         arguments: impl Iterator<Item = (Wanted, Option<DataType>)>,
     ) -> Option<Actual> {
         let (mut actual, mut compatible) = (Actual::default(), Vec::new());
-        let mut shapes = Vec::new();
+        let (mut shapes, mut subtypes) = (Vec::new(), Vec::new());
         for (wanted, given) in arguments {
             let Wanted::Polymorphic(polymorphic) = wanted else {
                 continue;
@@ -146,6 +147,10 @@ impl Actual {
             let element = match (polymorphic.shape, given.map(plain)) {
                 (Shape::Array, Some(DataType::Array(element))) => Some(element.into()),
                 (Shape::Array, Some(_)) => return None,
+(shape @ (Shape::Range | Shape::Multirange), Some(given)) => {
+let kind = Kind::of_either(given).filter(|kind| (kind.range == given) == (shape == Shape::Range))?;
+subtypes.push((polymorphic, kind.subtype));
+Some(kind.subtype) }
                 (_, given) => given,
             };
             match element {
@@ -162,7 +167,9 @@ impl Actual {
             (Shape::Enum, element) => element.is_some_and(|element| category(element) == "E"),
             _ => true,
         };
-        shapes.iter().all(has_shape).then_some(actual)
+        // A range is not converted to one of another subtype.
+let is_kept = |(of, subtype): &(Polymorphic, DataType)| actual.element_of(*of) == Some(*subtype);
+(shapes.iter().all(has_shape) && subtypes.iter().all(is_kept)).then_some(actual)
     }
 
     fn element_of(self, polymorphic: Polymorphic) -> Option<DataType> {
@@ -185,8 +192,8 @@ impl Actual {
                 Err(Failure::new(SqlState::UndefinedObject, message))
             }
             (Some(element), Shape::Array) => array::of(element),
-            (Some(element), _) => Ok(element),
-            (None, _) => Err(Failure::new(
+            (Some(element), shape @ (Shape::Range | Shape::Multirange)) if let Some(kind) = KINDS.iter().find(|kind| kind.subtype == element) => Ok(if shape == Shape::Range { kind.range } else { kind.multirange }),
+(Some(element), shape) if !shape.is_of_ranges() => Ok(element), _ => Err(Failure::new(
                 SqlState::DatatypeMismatch,
                 "could not determine polymorphic type because input has type unknown",
             )),

@@ -82,12 +82,14 @@ impl Binder<'_> {
             expressions,
         };
         if is_distinct {
-            rel = Rel::Distinct {
-                input: Box::new(rel),
-                on,
-                order: keys.clone(),
-            };
+            // Any order brings equal values together.
+            let mut order = keys.clone();
+            if let Some(on) = &on {
+                self.collate_keys(order.iter_mut().filter(|key| !on.contains(&key.expr)))?;
+            }
+            rel = Rel::Distinct { input: Box::new(rel), on, order };
         }
+        self.collate_keys(&mut keys)?;
         if !keys.is_empty() {
             rel = Rel::Sort {
                 input: Box::new(rel),
@@ -122,7 +124,8 @@ impl Binder<'_> {
             return *id;
         }
         let id = self.column_id();
-        expressions.push((id, e));
+self.inherit_collation(id, [&e]);
+expressions.push((id, e));
         id
     }
 }

@@ -40,6 +40,7 @@ impl Binder<'_> {
             returns,
         };
         let result = self.column_id();
+self.inherit_collation(result, &call.arguments);
         let column = ResultColumn {
             name: "array".to_owned(),
             data_type: returns,
@@ -116,6 +117,9 @@ impl Binder<'_> {
                 .unify_operands(op, operand, inner)
                 .map_err(|f| self.at(f, span))?,
         };
+        if !matches!(op, crate::expr::CompareOp::Eq | crate::expr::CompareOp::NotEq) && self.apply_collation(&mut [operand.clone(), inner.clone()])? {
+            return Err(Failure::unsupported("ANY or ALL over a subquery with the order of a collation"));
+        }
         let to = inner.data_type();
         self.cast_output(&mut query, &[to])?;
         Ok(subquery(kind, query, Some(operand)))

@@ -1,0 +1,145 @@
+//! Finds the collation of an expression, and applies it where text is ordered. See [`crate::collation`].
+//!
+//! The rules are those of PostgreSQL (section 24.2 of its documentation). A `COLLATE` clause is explicit, and the collation
+//! of a column is implicit. A text that is computed from texts gets theirs. An explicit collation wins over an implicit
+//! one, and that over the default.
+
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use sqlparser::ast;
+
+use super::Binder;
+use super::record::call;
+use crate::collation::{COLLATE, DEFAULT, KEY, TEXT_OF_KEY, checked_collation, is_by_code_point, is_collatable};
+use crate::expr::{ColumnId, Expr};
+use crate::rel::SortKey;
+
+/// The collation of an expression, unless that is the default.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) enum Collation {
+    Implicit(String),
+    /// It has parts with different implicit collations.
+    Indeterminate,
+    Explicit(String),
+    /// It has parts with different explicit collations.
+    Conflict,
+}
+
+impl Collation {
+    fn with(self, other: Collation) -> Collation {
+        use Collation::{Conflict, Explicit, Indeterminate};
+        match (self, other) {
+            (own, other) if own == other => own,
+            (Conflict, _) | (_, Conflict) | (Explicit(_), Explicit(_)) => Conflict,
+            (explicit @ Explicit(_), _) | (_, explicit @ Explicit(_)) => explicit,
+            _ => Indeterminate,
+        }
+    }
+}
+
+fn with_name(function: &'static crate::function::Function, e: Expr, name: &str, returns: DataType) -> Expr {
+    call(function, vec![e, Expr::Constant(Value::from(name), DataType::Text(None))], returns)
+}
+
+/// Whether an expression is a collation key.
+pub(super) fn is_key(e: &Expr) -> bool {
+    matches!(e, Expr::Call { function, .. } if function.name == KEY.name)
+}
+
+/// The text of an expression whose value is a collation key.
+pub(super) fn text_of_key(key: Expr) -> Expr {
+    call(&TEXT_OF_KEY, vec![key], DataType::Text(None))
+}
+
+impl Binder<'_> {
+    /// `e COLLATE name`.
+    pub(super) fn collate(&mut self, e: &ast::Expr, name: &ast::ObjectName) -> Result<Expr> {
+        let bound = self.typed(e)?;
+        let of = bound.data_type();
+        let name = checked_collation(name, of)?.unwrap_or(DEFAULT.to_owned());
+        if is_by_code_point(&name) && !self.rows.has_collations {
+            return Ok(bound);
+        }
+        self.rows.has_collations = true;
+        Ok(with_name(&COLLATE, bound, &name, of))
+    }
+
+    /// Notes the collation that a column of a table was declared with.
+    pub(super) fn declare_collation(&mut self, id: ColumnId, name: Option<&String>) {
+        if let Some(name) = name {
+            self.rows.has_collations = true;
+            self.rows.collations.insert(id, Collation::Implicit(name.clone()));
+        }
+    }
+
+    /// Notes that a new column holds the values of expressions. Outside of their query its collation is implicit.
+    pub(super) fn inherit_collation<'e>(&mut self, id: ColumnId, from: impl IntoIterator<Item = &'e Expr>) {
+        let found = match self.common_collation(from) {
+            Some(Collation::Explicit(name)) if name == DEFAULT => None,
+            Some(Collation::Explicit(name)) => Some(Collation::Implicit(name)),
+            other => other,
+        };
+        self.rows.collations.extend(found.map(|found| (id, found)));
+    }
+
+    /// The same for the values of other columns.
+    pub(super) fn unite_collations(&mut self, id: ColumnId, from: [ColumnId; 2]) {
+        self.inherit_collation(id, &from.map(|id| Expr::column(id, DataType::Text(None))));
+    }
+
+    pub(super) fn common_collation<'e>(&self, all: impl IntoIterator<Item = &'e Expr>) -> Option<Collation> {
+        let all = all.into_iter().take_while(|_| self.rows.has_collations);
+        all.filter_map(|e| self.collation_of(e)).reduce(Collation::with)
+    }
+
+    fn collation_of(&self, e: &Expr) -> Option<Collation> {
+        match e {
+            Expr::Call { function, arguments, .. } if [COLLATE.name, KEY.name].contains(&function.name)
+                && let Some(Value::Text(name)) = arguments[1].constant() => match function.name == KEY.name {
+                true => self.collation_of(&arguments[0]),
+                false => Some(Collation::Explicit(name.clone())),
+            },
+            Expr::Call { function, arguments, .. } if function.name == TEXT_OF_KEY.name => match &arguments[0] {
+                Expr::Column { id, .. } => self.rows.collations.get(id).cloned(),
+                computed => self.common_collation(computed.children()),
+            },
+            _ if !is_collatable(e.data_type().element_or_self()) => None,
+            Expr::Column { id, .. } => self.rows.collations.get(id).cloned(),
+            Expr::Subquery(query) => self.rows.collations.get(&query.columns.first()?.0).cloned(),
+            _ => self.common_collation(e.children()),
+        }
+    }
+
+    /// Replaces texts that are to be ordered among each other by their collation keys. Returns whether it has: not for
+    /// other types, and not if they are ordered by code point.
+    pub(super) fn apply_collation(&self, operands: &mut [Expr]) -> Result<bool> {
+        let Some(found) = self.common_collation(&*operands) else {
+            return Ok(false);
+        };
+        let hint = "Use a COLLATE clause to choose one.";
+        let name = match found {
+            Collation::Implicit(name) | Collation::Explicit(name) if is_by_code_point(&name) => return Ok(false),
+            Collation::Implicit(name) | Collation::Explicit(name) => name,
+            Collation::Indeterminate => {
+                let message = "could not determine which collation to use for string comparison";
+                return Err(Failure::new(SqlState::IndeterminateCollation, message).with_hint(hint));
+            }
+            Collation::Conflict => {
+                return Err(Failure::new(SqlState::CollationMismatch, "collation mismatch between explicit collations"));
+            }
+        };
+        for e in operands {
+            if !matches!(e.data_type(), DataType::Text(_) | DataType::Char(_)) {
+                let of = e.data_type().plain_name();
+                return Err(Failure::unsupported(format!("ordering type {of} by collation \"{name}\"")));
+            }
+            *e = with_name(&KEY, std::mem::replace(e, Expr::bool(true)), &name, DataType::Bytea);
+        }
+        Ok(true)
+    }
+
+    /// Makes sort keys follow the collations of their expressions.
+    pub(super) fn collate_keys<'k>(&self, keys: impl IntoIterator<Item = &'k mut SortKey>) -> Result<()> {
+        let mut keys = keys.into_iter();
+        keys.try_for_each(|key| self.apply_collation(std::slice::from_mut(&mut key.expr)).map(drop))
+    }
+}
