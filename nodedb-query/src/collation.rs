@@ -19,7 +19,13 @@ use crate::function::{Argument, Function, arguments};
 pub(crate) const DEFAULT: &str = "default";
 
 /// The collations that sort by code point, with their OIDs.
-pub(crate) const BY_CODE_POINT: [(i64, &str); 5] = [(100, DEFAULT), (950, "C"), (951, "POSIX"), (962, "ucs_basic"), (963, "C.utf8")];
+pub(crate) const BY_CODE_POINT: [(i64, &str); 5] = [
+    (100, DEFAULT),
+    (950, "C"),
+    (951, "POSIX"),
+    (962, "ucs_basic"),
+    (963, "C.utf8"),
+];
 
 /// The OIDs of the other collations are computed from their names, and start here.
 const FIRST_LOCALE_OID: i64 = 1 << 29;
@@ -42,8 +48,15 @@ pub(crate) fn locale(name: &str) -> Option<Locale> {
     }
     let (posix, encoding) = name.split_once('.').unwrap_or((name, "utf8"));
     let (language, region) = posix.split_once('_')?;
-    let is_known = language.len() <= 3 && region.len() == 2 && region.bytes().all(|b| b.is_ascii_uppercase()) && matches!(encoding, "utf8" | "UTF-8");
-    [language, region].join("-").parse().ok().filter(|_| is_known)
+    let is_known = language.len() <= 3
+        && region.len() == 2
+        && region.bytes().all(|b| b.is_ascii_uppercase())
+        && matches!(encoding, "utf8" | "UTF-8");
+    [language, region]
+        .join("-")
+        .parse()
+        .ok()
+        .filter(|_| is_known)
 }
 
 pub(crate) fn is_collatable(of: DataType) -> bool {
@@ -54,9 +67,15 @@ pub(crate) fn is_collatable(of: DataType) -> bool {
 ///
 /// Fails with 42704 for an unknown name, with 42804 for a type without collations, and with 0A000 for a locale on an
 /// array or a `citext`.
-pub fn checked_collation(name: &sqlparser::ast::ObjectName, of: DataType) -> Result<Option<String>> {
+pub fn checked_collation(
+    name: &sqlparser::ast::ObjectName,
+    of: DataType,
+) -> Result<Option<String>> {
     let last = name.0.last().and_then(|part| part.as_ident());
-    let name = last.map(nodedb_sql::name::fold).transpose()?.unwrap_or_default();
+    let name = last
+        .map(nodedb_sql::name::fold)
+        .transpose()?
+        .unwrap_or_default();
     if !is_by_code_point(&name) && locale(&name).is_none() {
         let message = format!("collation \"{name}\" for encoding \"UTF8\" does not exist");
         return Err(Failure::new(SqlState::UndefinedObject, message));
@@ -66,26 +85,34 @@ pub fn checked_collation(name: &sqlparser::ast::ObjectName, of: DataType) -> Res
         return Err(Failure::new(SqlState::DatatypeMismatch, message));
     }
     if !is_by_code_point(&name) && !matches!(of, DataType::Text(_) | DataType::Char(_)) {
-        return Err(Failure::unsupported(format!("collation \"{name}\" for type {}", of.plain_name())));
+        return Err(Failure::unsupported(format!(
+            "collation \"{name}\" for type {}",
+            of.plain_name()
+        )));
     }
     Ok(Some(name).filter(|name| name != DEFAULT))
 }
 
 /// `text COLLATE name`. It returns the text.
-pub(crate) static COLLATE: Function = internal("collate", &[Argument::Any; 2], |values, _| Ok(values[0].clone()));
+pub(crate) static COLLATE: Function = internal("collate", &[Argument::Any; 2], |values, _| {
+    Ok(values[0].clone())
+});
 
 /// The collation key of a text under the collation with a name.
-pub(crate) static KEY: Function = internal("collation_key", &[Argument::Any; 2], |values, _| {
-    arguments!(values, Value::Text(text), Value::Text(name) => key(text, name).map(Value::Bytea))
-});
+pub(crate) static KEY: Function = internal(
+    "collation_key",
+    &[Argument::Any; 2],
+    |values, _| arguments!(values, Value::Text(text), Value::Text(name) => key(text, name).map(Value::Bytea)),
+);
 
 /// The text of a collation key.
-pub(crate) static TEXT_OF_KEY: Function = internal("collated_text", &[Argument::Any], |values, _| {
-    arguments!(values, Value::Bytea(key) => {
-        let text = key.rsplit(|byte| *byte == 0).next().unwrap_or_default();
-        Ok(Value::Text(String::from_utf8_lossy(text).into_owned()))
-    })
-});
+pub(crate) static TEXT_OF_KEY: Function =
+    internal("collated_text", &[Argument::Any], |values, _| {
+        arguments!(values, Value::Bytea(key) => {
+            let text = key.rsplit(|byte| *byte == 0).next().unwrap_or_default();
+            Ok(Value::Text(String::from_utf8_lossy(text).into_owned()))
+        })
+    });
 
 thread_local! {
     /// The collator that the thread has used last, with its name.

@@ -55,6 +55,7 @@ pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutio
 pub use bind::{async_trigger, trigger_condition, truncate_triggers};
 pub use bind::{graph_of, is_policy_shadowed, is_view_shadowed};
 pub use catalog_tables::collection_oid;
+pub use collation::checked_collation;
 pub use executor::{
     Executor, ExecutorConfig, Outline, RelationalPlan, Reports, RowStream, RunContext, ScanItem,
     ScanRun, ScanStream, Scans, TemporaryFiles, TemporaryFilesConfig, run_inline,
@@ -62,7 +63,6 @@ pub use executor::{
 pub use explain::{Analyzed, explain};
 pub use expr::simple::{Inputs, SimpleExpression, assigned, is_same_type, value_bytes};
 pub use expr::types::casts_on_assignment;
-pub use collation::checked_collation;
 pub use function::subscript::{with_element, with_slice};
 pub use function::{Argument, Function, Returns, Volatility, add_in, reference};
 

@@ -254,6 +254,9 @@ impl Dialect for NodeDialect {
                     .map(|collation| Expr::Collate { expr, collation }),
             );
         }
+        if let Some(test) = quantified(parser, left) {
+            return Some(test);
+        }
         if let Some(cast) = national_cast(parser, left) {
             return Some(cast);
         }
@@ -310,6 +313,38 @@ fn level(e: &Expr) -> Option<u8> {
         _ => return None,
     };
     Some(POSTGRES.prec_value(precedence))
+}
+
+/// `left @> ANY (…)` and its like. sqlparser takes only comparisons and patterns before `ANY` and `ALL`.
+fn quantified(parser: &mut Parser, left: &Expr) -> Option<Result<Expr, ParserError>> {
+    const OPERATORS: [&str; 13] = [
+        "<<", "<<=", ">>", ">>=", "&&", "@>", "<@", "&<", "&>", "-|-", "@@", "^@", "%",
+    ];
+    let is_all = is(parser.ahead(1), "all");
+    if !(is_all || is(parser.ahead(1), "any") || is(parser.ahead(1), "some"))
+        || *parser.ahead(2) != Token::LParen
+    {
+        return None;
+    }
+    let symbol =
+        Some(parser.ahead(0).to_string()).filter(|symbol| OPERATORS.contains(&&**symbol))?;
+    parser.advance_token();
+    parser.advance_token();
+    let (left, compare_op) = (Box::new(left.clone()), BinaryOperator::Custom(symbol));
+    let right = parser.in_parentheses(Grammar::expr).map(Box::new);
+    Some(right.map(|right| match is_all {
+        true => Expr::AllOp {
+            left,
+            compare_op,
+            right,
+        },
+        false => Expr::AnyOp {
+            left,
+            compare_op,
+            right,
+            is_some: false,
+        },
+    }))
 }
 
 /// `[NOT] BETWEEN SYMMETRIC` and `ASYMMETRIC`.

@@ -380,8 +380,10 @@ impl Definitions {
 
     fn column(&self, column: &Row) -> String {
         let mut text = format!("{} {}", column.text(2), column.text(3));
-        if !column.text(8).is_empty() { text = format!("{text} COLLATE {}", column.text(8)); }
-if column.text(4) == "t" {
+        if !column.text(8).is_empty() {
+            text = format!("{text} COLLATE {}", column.text(8));
+        }
+        if column.text(4) == "t" {
             text.push_str(" NOT NULL");
         }
         let is_its = |s: &&Row| {

@@ -287,8 +287,10 @@ pub fn collection_row(c: &Collection) -> Result<Vec<Value>> {
             if column.is_generated {
                 json["generated"] = json!(true);
             }
-            if let Some(collation) = &column.collation { json["collation"] = json!(collation); }
-if column.is_hidden {
+            if let Some(collation) = &column.collation {
+                json["collation"] = json!(collation);
+            }
+            if column.is_hidden {
                 json["hidden"] = json!(true);
             }
             json
@@ -435,7 +437,10 @@ pub fn read_collection(row: &[Value]) -> Result<Collection> {
                 },
                 is_generated: column.get("generated") == Some(&Json::Bool(true)),
                 is_hidden: column.get("hidden") == Some(&Json::Bool(true)),
-                collation: column.get("collation").and_then(Json::as_str).map(str::to_owned),
+                collation: column
+                    .get("collation")
+                    .and_then(Json::as_str)
+                    .map(str::to_owned),
             })
         })
         .collect::<Result<Vec<_>>>()?;

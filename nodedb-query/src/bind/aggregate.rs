@@ -307,8 +307,11 @@ impl Binder<'_> {
             return self.call(name, bound.arguments, span);
         }
         let (id, returns) = (self.column_id(), bound.returns);
-self.inherit_collation(id, &bound.arguments);
-let is_key = bound.arguments.first().is_some_and(super::collation::is_key);
+        self.inherit_collation(id, &bound.arguments);
+        let is_key = bound
+            .arguments
+            .first()
+            .is_some_and(super::collation::is_key);
         if let (AggregateKind::ArrayAgg, [value]) = (&bound.kind, &bound.arguments[..])
             && self.shown_as(value) == Some(CatalogType::Oid)
         {
@@ -342,9 +345,17 @@ let is_key = bound.arguments.first().is_some_and(super::collation::is_key);
                 id
             }
         };
-        let value = Expr::Column { id, data_type: returns, outer };
-Ok(if is_key { super::collation::text_of_key(value) } else { value })
-}
+        let value = Expr::Column {
+            id,
+            data_type: returns,
+            outer,
+        };
+        Ok(if is_key {
+            super::collation::text_of_key(value)
+        } else {
+            value
+        })
+    }
 
     /// An aggregate's arguments and result; `grouping` is off meanwhile, so that one inside
     /// another is refused.
@@ -425,7 +436,9 @@ Ok(if is_key { super::collation::text_of_key(value) } else { value })
             ));
         }
         self.collate_keys(&mut order)?;
-        if matches!(kind, AggregateKind::Min | AggregateKind::Max) && self.apply_collation(&mut arguments)? {
+        if matches!(kind, AggregateKind::Min | AggregateKind::Max)
+            && self.apply_collation(&mut arguments)?
+        {
             returns = DataType::Bytea;
         }
         let filter = match &call.filter {

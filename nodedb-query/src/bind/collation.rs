@@ -9,7 +9,9 @@ use sqlparser::ast;
 
 use super::Binder;
 use super::record::call;
-use crate::collation::{COLLATE, DEFAULT, KEY, TEXT_OF_KEY, checked_collation, is_by_code_point, is_collatable};
+use crate::collation::{
+    COLLATE, DEFAULT, KEY, TEXT_OF_KEY, checked_collation, is_by_code_point, is_collatable,
+};
 use crate::expr::{ColumnId, Expr};
 use crate::rel::SortKey;
 
@@ -36,8 +38,17 @@ impl Collation {
     }
 }
 
-fn with_name(function: &'static crate::function::Function, e: Expr, name: &str, returns: DataType) -> Expr {
-    call(function, vec![e, Expr::Constant(Value::from(name), DataType::Text(None))], returns)
+fn with_name(
+    function: &'static crate::function::Function,
+    e: Expr,
+    name: &str,
+    returns: DataType,
+) -> Expr {
+    call(
+        function,
+        vec![e, Expr::Constant(Value::from(name), DataType::Text(None))],
+        returns,
+    )
 }
 
 /// Whether an expression is a collation key.
@@ -67,12 +78,18 @@ impl Binder<'_> {
     pub(super) fn declare_collation(&mut self, id: ColumnId, name: Option<&String>) {
         if let Some(name) = name {
             self.rows.has_collations = true;
-            self.rows.collations.insert(id, Collation::Implicit(name.clone()));
+            self.rows
+                .collations
+                .insert(id, Collation::Implicit(name.clone()));
         }
     }
 
     /// Notes that a new column holds the values of expressions. Outside of their query its collation is implicit.
-    pub(super) fn inherit_collation<'e>(&mut self, id: ColumnId, from: impl IntoIterator<Item = &'e Expr>) {
+    pub(super) fn inherit_collation<'e>(
+        &mut self,
+        id: ColumnId,
+        from: impl IntoIterator<Item = &'e Expr>,
+    ) {
         let found = match self.common_collation(from) {
             Some(Collation::Explicit(name)) if name == DEFAULT => None,
             Some(Collation::Explicit(name)) => Some(Collation::Implicit(name)),
@@ -86,19 +103,34 @@ impl Binder<'_> {
         self.inherit_collation(id, &from.map(|id| Expr::column(id, DataType::Text(None))));
     }
 
-    pub(super) fn common_collation<'e>(&self, all: impl IntoIterator<Item = &'e Expr>) -> Option<Collation> {
+    pub(super) fn common_collation<'e>(
+        &self,
+        all: impl IntoIterator<Item = &'e Expr>,
+    ) -> Option<Collation> {
         let all = all.into_iter().take_while(|_| self.rows.has_collations);
-        all.filter_map(|e| self.collation_of(e)).reduce(Collation::with)
+        all.filter_map(|e| self.collation_of(e))
+            .reduce(Collation::with)
     }
 
     fn collation_of(&self, e: &Expr) -> Option<Collation> {
         match e {
-            Expr::Call { function, arguments, .. } if [COLLATE.name, KEY.name].contains(&function.name)
-                && let Some(Value::Text(name)) = arguments[1].constant() => match function.name == KEY.name {
-                true => self.collation_of(&arguments[0]),
-                false => Some(Collation::Explicit(name.clone())),
-            },
-            Expr::Call { function, arguments, .. } if function.name == TEXT_OF_KEY.name => match &arguments[0] {
+            Expr::Call {
+                function,
+                arguments,
+                ..
+            } if [COLLATE.name, KEY.name].contains(&function.name)
+                && let Some(Value::Text(name)) = arguments[1].constant() =>
+            {
+                match function.name == KEY.name {
+                    true => self.collation_of(&arguments[0]),
+                    false => Some(Collation::Explicit(name.clone())),
+                }
+            }
+            Expr::Call {
+                function,
+                arguments,
+                ..
+            } if function.name == TEXT_OF_KEY.name => match &arguments[0] {
                 Expr::Column { id, .. } => self.rows.collations.get(id).cloned(),
                 computed => self.common_collation(computed.children()),
             },
@@ -117,29 +149,47 @@ impl Binder<'_> {
         };
         let hint = "Use a COLLATE clause to choose one.";
         let name = match found {
-            Collation::Implicit(name) | Collation::Explicit(name) if is_by_code_point(&name) => return Ok(false),
+            Collation::Implicit(name) | Collation::Explicit(name) if is_by_code_point(&name) => {
+                return Ok(false);
+            }
             Collation::Implicit(name) | Collation::Explicit(name) => name,
             Collation::Indeterminate => {
                 let message = "could not determine which collation to use for string comparison";
                 return Err(Failure::new(SqlState::IndeterminateCollation, message).with_hint(hint));
             }
             Collation::Conflict => {
-                return Err(Failure::new(SqlState::CollationMismatch, "collation mismatch between explicit collations"));
+                return Err(Failure::new(
+                    SqlState::CollationMismatch,
+                    "collation mismatch between explicit collations",
+                ));
             }
         };
         for e in operands {
             if !matches!(e.data_type(), DataType::Text(_) | DataType::Char(_)) {
                 let of = e.data_type().plain_name();
-                return Err(Failure::unsupported(format!("ordering type {of} by collation \"{name}\"")));
+                return Err(Failure::unsupported(format!(
+                    "ordering type {of} by collation \"{name}\""
+                )));
             }
-            *e = with_name(&KEY, std::mem::replace(e, Expr::bool(true)), &name, DataType::Bytea);
+            *e = with_name(
+                &KEY,
+                std::mem::replace(e, Expr::bool(true)),
+                &name,
+                DataType::Bytea,
+            );
         }
         Ok(true)
     }
 
     /// Makes sort keys follow the collations of their expressions.
-    pub(super) fn collate_keys<'k>(&self, keys: impl IntoIterator<Item = &'k mut SortKey>) -> Result<()> {
+    pub(super) fn collate_keys<'k>(
+        &self,
+        keys: impl IntoIterator<Item = &'k mut SortKey>,
+    ) -> Result<()> {
         let mut keys = keys.into_iter();
-        keys.try_for_each(|key| self.apply_collation(std::slice::from_mut(&mut key.expr)).map(drop))
+        keys.try_for_each(|key| {
+            self.apply_collation(std::slice::from_mut(&mut key.expr))
+                .map(drop)
+        })
     }
 }

@@ -537,20 +537,22 @@ impl Binder<'_> {
             .iter()
             .zip(names)
             .zip(start.columns.iter().zip(&step.columns))
-            .map(|(((id, data_type), (name, _)), ((of_first, first), (of_later, later)))| {
-self.unite_collations(*id, [*of_first, *of_later]);
-                let shown_as = first
-                    .shown_as
-                    .filter(|shown| later.shown_as == Some(*shown));
-                self.catalog_types
-                    .extend(shown_as.map(|shown| (*id, shown)));
-                let column = ResultColumn {
-                    name,
-                    data_type: *data_type,
-                    shown_as,
-                };
-                (*id, column)
-            })
+            .map(
+                |(((id, data_type), (name, _)), ((of_first, first), (of_later, later)))| {
+                    self.unite_collations(*id, [*of_first, *of_later]);
+                    let shown_as = first
+                        .shown_as
+                        .filter(|shown| later.shown_as == Some(*shown));
+                    self.catalog_types
+                        .extend(shown_as.map(|shown| (*id, shown)));
+                    let column = ResultColumn {
+                        name,
+                        data_type: *data_type,
+                        shown_as,
+                    };
+                    (*id, column)
+                },
+            )
             .collect();
         Ok(Query {
             rel: Rel::Recursive {

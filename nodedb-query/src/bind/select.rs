@@ -193,8 +193,10 @@ impl Binder<'_> {
         self.cast_output(&mut right, &types)?;
         let columns: Vec<(ColumnId, DataType)> =
             types.iter().map(|t| (self.column_id(), *t)).collect();
-        for ((id, _), ((of_left, l), (of_right, r))) in columns.iter().zip(left.columns.iter().zip(&right.columns)) {
-self.unite_collations(*id, [*of_left, *of_right]);
+        for ((id, _), ((of_left, l), (of_right, r))) in
+            columns.iter().zip(left.columns.iter().zip(&right.columns))
+        {
+            self.unite_collations(*id, [*of_left, *of_right]);
             if let Some(shown) = l.shown_as.filter(|shown| r.shown_as == Some(*shown)) {
                 self.catalog_types.insert(*id, shown);
             }
@@ -316,7 +318,7 @@ self.unite_collations(*id, [*of_left, *of_right]);
             let data_type = common_type_of("VALUES", rows.iter().map(|r: &Vec<Expr>| &r[i]))?;
             let id = self.column_id();
             self.inherit_collation(id, rows.iter().map(|row| &row[i]));
-let shown = self.shown_in_common(&mut rows.iter().map(|row| &row[i]));
+            let shown = self.shown_in_common(&mut rows.iter().map(|row| &row[i]));
             self.catalog_types.extend(shown.map(|shown| (id, shown)));
             columns.push((id, data_type));
         }
@@ -682,7 +684,12 @@ let shown = self.shown_in_common(&mut rows.iter().map(|row| &row[i]));
                 )
                 .with_hint("Use the name or the position of an output column."));
             }
-            keys.push(sort_key(expr, item)?); } self.collate_keys(&mut keys)?; Ok(keys) } }
+            keys.push(sort_key(expr, item)?);
+        }
+        self.collate_keys(&mut keys)?;
+        Ok(keys)
+    }
+}
 
 /// The query with exactly the columns it shows, in their order, each of its own.
 pub(super) fn exact(query: Query) -> Query {

@@ -92,7 +92,7 @@ impl Binder<'_> {
         let returns = bound.returns;
         let id = self.column_id();
         self.inherit_collation(id, &bound.arguments);
-self.sets.get_or_insert_with(Vec::new).push((id, bound));
+        self.sets.get_or_insert_with(Vec::new).push((id, bound));
         let value = Expr::column(id, returns);
         match name {
             "unnest" => self.convert(value, element, true),

@@ -88,7 +88,10 @@ impl Binder<'_> {
             })
         };
         // A field of a document is compared by rules of its own, which look at its form.
-        match (nodes(&e) > COPIED_NODES_MAX || is_costly()) && !self.is_field(&e) && (e.is_volatile() || self.common_collation([&e]).is_none()) {
+        match (nodes(&e) > COPIED_NODES_MAX || is_costly())
+            && !self.is_field(&e)
+            && (e.is_volatile() || self.common_collation([&e]).is_none())
+        {
             true => (Expr::Shared(e.data_type()), Some(e)),
             false => (e, None),
         }

@@ -507,10 +507,22 @@ impl Binder<'_> {
         let items = self.exprs(arguments)?;
         let (mut arguments, returns) = self.unified(&name.to_uppercase(), items)?;
         require_comparison(returns, "a comparison function")?;
-        let function = if name == "greatest" { &GREATEST } else { &LEAST };
+        let function = if name == "greatest" {
+            &GREATEST
+        } else {
+            &LEAST
+        };
         Ok(match self.apply_collation(&mut arguments)? {
-            true => super::collation::text_of_key(Expr::Call { function, arguments, returns: DataType::Bytea }),
-            false => Expr::Call { function, arguments, returns },
+            true => super::collation::text_of_key(Expr::Call {
+                function,
+                arguments,
+                returns: DataType::Bytea,
+            }),
+            false => Expr::Call {
+                function,
+                arguments,
+                returns,
+            },
         })
     }
 

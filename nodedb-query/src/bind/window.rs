@@ -140,10 +140,17 @@ impl Binder<'_> {
         let returns = bound.returns;
         let id = self.column_id();
         self.inherit_collation(id, &bound.arguments);
-        let is_key = bound.arguments.first().is_some_and(super::collation::is_key);
+        let is_key = bound
+            .arguments
+            .first()
+            .is_some_and(super::collation::is_key);
         self.windows.get_or_insert_with(Vec::new).push((id, bound));
         let value = Expr::column(id, returns);
-        Ok(if is_key { super::collation::text_of_key(value) } else { value })
+        Ok(if is_key {
+            super::collation::text_of_key(value)
+        } else {
+            value
+        })
     }
 
     fn window_parts(&mut self, name: &str, call: &ast::Function) -> Result<WindowCall> {
@@ -197,7 +204,7 @@ impl Binder<'_> {
             order.push(sort_key(e, item)?);
         }
         self.collate_keys(&mut order)?;
-let exclude = exclusion(&spec);
+        let exclude = exclusion(&spec);
         let frame = match &spec.window_frame {
             Some(frame) => Some(self.frame(frame, exclude, &mut order)?),
             None => None,

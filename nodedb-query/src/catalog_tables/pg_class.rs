@@ -333,7 +333,9 @@ fn attributes(snapshot: &Snapshot) -> Vec<Row> {
             });
             row[GENERATED] = text(if column.is_generated { "s" } else { "" });
             row[COLUMN_ACL] = roles.part_acl(&collection.access, Part::Column(i));
-if let Some(name) = &column.collation { row[COLUMN_ACL - 1] = oid(crate::collation::oid(name)); }
+            if let Some(name) = &column.collation {
+                row[COLUMN_ACL - 1] = oid(crate::collation::oid(name));
+            }
             rows.push(row);
         }
         let mut indexed = |relation: i64, columns: &[usize]| {

@@ -484,7 +484,9 @@ fn collations(snapshot: &Snapshot) -> Vec<Row> {
     let tables = snapshot.catalog.collections();
     let columns = tables.iter().flat_map(|table| &table.columns);
     let used = columns.filter_map(|column| column.collation.as_deref());
-    let names: std::collections::BTreeSet<&str> = used.chain(collation::BY_CODE_POINT.map(|(_, name)| name)).collect();
+    let names: std::collections::BTreeSet<&str> = used
+        .chain(collation::BY_CODE_POINT.map(|(_, name)| name))
+        .collect();
     let row = |name: &str| {
         let locale = collation::locale(name).map(|locale| locale.to_string());
         let plain = locale.is_none().then_some("C");

@@ -394,10 +394,12 @@ fn float_to_char(number: f64, digits_max: usize, template: &str) -> Result<Value
     super::template::check_template(template)?;
     let mut t = parse(template)?;
     if !number.is_finite() {
-// The letters of "Infinity" and "NaN" count as digits.
-let letters = if number.is_nan() { 3 } else { 8 };
-if !t.exponent { t.behind = t.behind.min(digits_max.saturating_sub(letters)); }
-return print(Numeric::from_f64(number)?, &t);
+        // The letters of "Infinity" and "NaN" count as digits.
+        let letters = if number.is_nan() { 3 } else { 8 };
+        if !t.exponent {
+            t.behind = t.behind.min(digits_max.saturating_sub(letters));
+        }
+        return print(Numeric::from_f64(number)?, &t);
     }
     if t.exponent {
         return print(

@@ -218,10 +218,10 @@ fn integer_power(base: &Numeric, exponent: i32) -> Result<Numeric> {
         return Numeric::ZERO.round(scale);
     }
     if let (0, Ok(exponent)) = (base.scale(), u32::try_from(exponent)) {
-budget::spend((weight as usize / 32).pow(2));
-return Numeric::from_big(&base.to_big().pow(exponent), 0)?.round(scale);
-}
-let one = ten_to(scale + weight.max(0.0) as i32 + GUARD_DIGITS);
+        budget::spend((weight as usize / 32).pow(2));
+        return Numeric::from_big(&base.to_big().pow(exponent), 0)?.round(scale);
+    }
+    let one = ten_to(scale + weight.max(0.0) as i32 + GUARD_DIGITS);
     let (digits, unit) = (base.to_big(), ten_to(base.scale()));
     let factor = match exponent {
         0.. => product(&digits, &one) / unit,
@@ -317,5 +317,5 @@ pub(super) static FUNCTIONS: &[Function] = &[
     binary!("log", logarithm, "logarithm to a base"),
     unary!("ln", ln, "natural logarithm"),
     unary!("exp", exp, "e to a power"),
-unary!("numeric_inc", |x: &Numeric| x.checked_add(&ONE), "one more"),
+    unary!("numeric_inc", |x: &Numeric| x.checked_add(&ONE), "one more"),
 ];

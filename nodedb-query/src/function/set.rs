@@ -102,8 +102,11 @@ static FUNCTIONS: &[SetFunction] = &[
         is_strict: false,
         ..set("string_to_table", &[T, T], T, string_to_table)
     },
-    SetFunction { is_strict: false, ..set("string_to_table", &[T, T, T], T, string_to_table) },
-// The binder tells the type of the elements.
+    SetFunction {
+        is_strict: false,
+        ..set("string_to_table", &[T, T, T], T, string_to_table)
+    },
+    // The binder tells the type of the elements.
     set(
         "unnest",
         &[super::array::TEXTS],

@@ -121,7 +121,11 @@ pub struct Polymorphic {
 pub enum Shape {
     Element,
     Array,
-    NonArray, Enum, Range, Multirange, }
+    NonArray,
+    Enum,
+    Range,
+    Multirange,
+}
 
 /// Name, OID, whether it is compatible, and shape.
 const POLYMORPHIC: [(&str, u32, bool, Shape); 11] = [
@@ -129,14 +133,19 @@ const POLYMORPHIC: [(&str, u32, bool, Shape); 11] = [
     ("anyarray", 2277, false, Shape::Array),
     ("anynonarray", 2776, false, Shape::NonArray),
     ("anyenum", 3500, false, Shape::Enum),
-    ("anyrange", 3831, false, Shape::Range),("anymultirange", 4537, false, Shape::Multirange),("anycompatiblerange", 5080, true, Shape::Range),("anycompatiblemultirange", 4538, true, Shape::Multirange),
-("anycompatible", 5077, true, Shape::Element),
+    ("anyrange", 3831, false, Shape::Range),
+    ("anymultirange", 4537, false, Shape::Multirange),
+    ("anycompatiblerange", 5080, true, Shape::Range),
+    ("anycompatiblemultirange", 4538, true, Shape::Multirange),
+    ("anycompatible", 5077, true, Shape::Element),
     ("anycompatiblearray", 5078, true, Shape::Array),
     ("anycompatiblenonarray", 5079, true, Shape::NonArray),
 ];
 
 impl Shape {
-pub fn is_of_ranges(self) -> bool { matches!(self, Shape::Range | Shape::Multirange) }
+    pub fn is_of_ranges(self) -> bool {
+        matches!(self, Shape::Range | Shape::Multirange)
+    }
 }
 
 impl Polymorphic {

@@ -145,9 +145,9 @@ fn function_row(function: &Function) -> [String; 3] {
         Argument::Any => "any".to_owned(),
         Argument::Same | Argument::Element => "T".to_owned(),
         Argument::Array => "T[]".to_owned(),
-Argument::Range => "range of T".to_owned(),
-Argument::Multirange => "multirange of T".to_owned(),
-Argument::Bound => "T".to_owned(),
+        Argument::Range => "range of T".to_owned(),
+        Argument::Multirange => "multirange of T".to_owned(),
+        Argument::Bound => "T".to_owned(),
     };
     let arguments: Vec<String> = function.arguments.iter().map(argument).collect();
     let (name, more) = (function.name, if function.variadic { ", …" } else { "" });

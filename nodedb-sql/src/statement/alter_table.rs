@@ -84,7 +84,7 @@ pub enum ColumnChange {
         if_exists: bool,
     },
     SetType {
-collation: Option<ObjectName>,
+        collation: Option<ObjectName>,
         to: ast::DataType,
         using: Option<Expr>,
     },
@@ -270,7 +270,9 @@ fn column_change(parser: &mut Parser) -> ParseResult<ColumnChange> {
         parser.eat("set data");
         parser.need("type")?;
         let to = table::data_type(parser)?;
-        ColumnChange::SetType { to, collation: parser.after("collate", Grammar::qualified_name)?,
+        ColumnChange::SetType {
+            to,
+            collation: parser.after("collate", Grammar::qualified_name)?,
             using: parser.after("using", Grammar::expr)?,
         }
     })
@@ -353,7 +355,16 @@ impl Print for ColumnChange {
             ColumnChange::DropExpression { if_exists } => {
                 out.put(("DROP EXPRESSION", when(*if_exists, " IF EXISTS")));
             }
-            ColumnChange::SetType { to, collation, using } => out.put(("TYPE ", to, clause(" COLLATE ", collation),  clause(" USING ", using))),
+            ColumnChange::SetType {
+                to,
+                collation,
+                using,
+            } => out.put((
+                "TYPE ",
+                to,
+                clause(" COLLATE ", collation),
+                clause(" USING ", using),
+            )),
         }
     }
 }

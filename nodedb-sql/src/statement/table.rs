@@ -66,7 +66,7 @@ pub struct ColumnDefinition {
 #[derive(Debug, Clone, PartialEq)]
 pub enum ColumnClause {
     Null,
-Collate(ObjectName),
+    Collate(ObjectName),
     NotNull,
     Default(Expr),
     /// `GENERATED ALWAYS AS (…) STORED`.
@@ -274,14 +274,13 @@ pub(super) fn column(parser: &mut Parser) -> ParseResult<ColumnDefinition> {
     let data_type = data_type(parser)?;
     let mut clauses = Vec::new();
     loop {
-        parser.refuse(
-            &["compression", "storage", "options"],
-            " for a column",
-        )?;
+        parser.refuse(&["compression", "storage", "options"], " for a column")?;
         let label = parser.after("constraint", Grammar::name)?;
         let clause = if parser.eat("null") {
             ColumnClause::Null
-        } else if parser.eat("collate") { ColumnClause::Collate(parser.qualified_name()?) } else if parser.eat("not null") {
+        } else if parser.eat("collate") {
+            ColumnClause::Collate(parser.qualified_name()?)
+        } else if parser.eat("not null") {
             ColumnClause::NotNull
         } else if parser.eat("default") {
             match parser.expr()? {
@@ -312,7 +311,13 @@ pub(super) fn column(parser: &mut Parser) -> ParseResult<ColumnDefinition> {
             check_clauses(&name, &clauses)?;
             return Ok(ColumnDefinition {
                 name,
-                data_type, clauses, }); }; clauses.push(clause); } }
+                data_type,
+                clauses,
+            });
+        };
+        clauses.push(clause);
+    }
+}
 
 /// Refuses clauses of a column that contradict each other.
 fn check_clauses(column: &Ident, clauses: &[ColumnClause]) -> ParseResult<()> {
@@ -493,7 +498,7 @@ impl Print for ColumnClause {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
             ColumnClause::Null => out.put("NULL"),
-ColumnClause::Collate(name) => out.put(("COLLATE ", name)),
+            ColumnClause::Collate(name) => out.put(("COLLATE ", name)),
             ColumnClause::NotNull => out.put("NOT NULL"),
             ColumnClause::Default(value) => out.put(("DEFAULT ", value)),
             ColumnClause::Generated(value) => out.put(("GENERATED ALWAYS AS (", value, ") STORED")),

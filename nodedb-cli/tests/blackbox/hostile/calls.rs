@@ -183,9 +183,11 @@ fn values(arguments: &[Argument], random: &mut Random) -> Vec<String> {
         Argument::Same => value(same, random),
         Argument::Array => value(texts, random),
         Argument::Element => value(text, random),
-Argument::Range => "numrange(0, #)".to_owned(),
-Argument::Multirange => "(SELECT range_agg(numrange(i, i + 0.5)) FROM generate_series(1, # / 64) i)".to_owned(),
-Argument::Bound => value(DataType::Numeric(None), random),
+        Argument::Range => "numrange(0, #)".to_owned(),
+        Argument::Multirange => {
+            "(SELECT range_agg(numrange(i, i + 0.5)) FROM generate_series(1, # / 64) i)".to_owned()
+        }
+        Argument::Bound => value(DataType::Numeric(None), random),
     };
     arguments.iter().map(one).collect()
 }

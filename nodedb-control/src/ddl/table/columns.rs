@@ -21,7 +21,7 @@ use nodedb_types::schema::{Check, DOCUMENT};
 use nodedb_types::{
     Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value, row,
 };
-use sqlparser::ast::{DataType as SqlType, ObjectName, Expr, Value as SqlValue};
+use sqlparser::ast::{DataType as SqlType, Expr, ObjectName, Value as SqlValue};
 
 use super::alter::{change_key, enforce, foreign_keys_to, holds, refers};
 use super::rewrite::{self, Values};
@@ -401,7 +401,12 @@ pub async fn alter(
             return Err(is_identity());
         }
         ColumnChange::DropNotNull => column.not_null = false,
-        ColumnChange::SetType { to, collation, using } => { return set_type(ddl, collection, at, (&to, collation), using, stop).await;
+        ColumnChange::SetType {
+            to,
+            collation,
+            using,
+        } => {
+            return set_type(ddl, collection, at, (&to, collation), using, stop).await;
         }
     }
     ddl.check_definitions(&changed)?;
@@ -510,7 +515,9 @@ async fn set_type(
     ddl: &DdlContext,
     collection: &Arc<Collection>,
     at: usize,
-    (to, collation): (&SqlType, Option<ObjectName>), using: Option<Expr>, stop: &mut Stop,
+    (to, collation): (&SqlType, Option<ObjectName>),
+    using: Option<Expr>,
+    stop: &mut Stop,
 ) -> Result<Outcome> {
     crate::ddl::trigger::refuse_new_type(collection, at)?;
     let declared = create::declared(to, &ddl.catalog())?;
@@ -520,8 +527,9 @@ async fn set_type(
     let (name, from) = (column.name.clone(), column.data_type);
     nodedb_query::check_column_type(&name, to)?;
     (column.data_type, column.domain) = (to, declared.domain);
-    column.collation = collation.map_or(Ok(None), |name| nodedb_query::checked_collation(&name, to))?;
-pin_default_type(column, from)?;
+    column.collation =
+        collation.map_or(Ok(None), |name| nodedb_query::checked_collation(&name, to))?;
+    pin_default_type(column, from)?;
     create::check_key_types(&changed)?;
     sequence::retype_identity(ddl, collection.id, at, to, stop).await?;
     let is_computed = compute_again(ddl, collection, &mut changed, at)?;

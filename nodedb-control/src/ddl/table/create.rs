@@ -219,7 +219,9 @@ pub(super) fn column(
     for clause in &definition.clauses {
         match clause {
             ColumnClause::NotNull => column.not_null = true,
-ColumnClause::Collate(name) => column.collation = nodedb_query::checked_collation(name, column.data_type)?,
+            ColumnClause::Collate(name) => {
+                column.collation = nodedb_query::checked_collation(name, column.data_type)?
+            }
             ColumnClause::Default(_) if column.is_generated => {
                 return Err(default_and_generated(column));
             }

@@ -378,10 +378,18 @@ fn check_types(routine: &Routine) -> Result<()> {
             continue;
         };
         // Several range types can have one subtype.
-let tells = |given: Polymorphic| given.is_compatible == wanted.is_compatible && (given.shape.is_of_ranges() || !wanted.shape.is_of_ranges());
-let decides = |p: &Parameter| matches!(p.declared, Declared::Polymorphic(given) if tells(given));
+        let tells = |given: Polymorphic| {
+            given.is_compatible == wanted.is_compatible
+                && (given.shape.is_of_ranges() || !wanted.shape.is_of_ranges())
+        };
+        let decides =
+            |p: &Parameter| matches!(p.declared, Declared::Polymorphic(given) if tells(given));
         if !routine.inputs().any(decides) {
-            let inputs = match wanted.is_compatible { true if wanted.shape.is_of_ranges() => "anycompatiblerange or anycompatiblemultirange", false if wanted.shape.is_of_ranges() => "anyrange or anymultirange",
+            let inputs = match wanted.is_compatible {
+                true if wanted.shape.is_of_ranges() => {
+                    "anycompatiblerange or anycompatiblemultirange"
+                }
+                false if wanted.shape.is_of_ranges() => "anyrange or anymultirange",
                 true => {
                     "anycompatible, anycompatiblearray, anycompatiblenonarray, anycompatiblerange, or anycompatiblemultirange"
                 }

@@ -147,10 +147,12 @@ impl Actual {
             let element = match (polymorphic.shape, given.map(plain)) {
                 (Shape::Array, Some(DataType::Array(element))) => Some(element.into()),
                 (Shape::Array, Some(_)) => return None,
-(shape @ (Shape::Range | Shape::Multirange), Some(given)) => {
-let kind = Kind::of_either(given).filter(|kind| (kind.range == given) == (shape == Shape::Range))?;
-subtypes.push((polymorphic, kind.subtype));
-Some(kind.subtype) }
+                (shape @ (Shape::Range | Shape::Multirange), Some(given)) => {
+                    let kind = Kind::of_either(given)
+                        .filter(|kind| (kind.range == given) == (shape == Shape::Range))?;
+                    subtypes.push((polymorphic, kind.subtype));
+                    Some(kind.subtype)
+                }
                 (_, given) => given,
             };
             match element {
@@ -168,8 +170,9 @@ Some(kind.subtype) }
             _ => true,
         };
         // A range is not converted to one of another subtype.
-let is_kept = |(of, subtype): &(Polymorphic, DataType)| actual.element_of(*of) == Some(*subtype);
-(shapes.iter().all(has_shape) && subtypes.iter().all(is_kept)).then_some(actual)
+        let is_kept =
+            |(of, subtype): &(Polymorphic, DataType)| actual.element_of(*of) == Some(*subtype);
+        (shapes.iter().all(has_shape) && subtypes.iter().all(is_kept)).then_some(actual)
     }
 
     fn element_of(self, polymorphic: Polymorphic) -> Option<DataType> {
@@ -192,8 +195,17 @@ let is_kept = |(of, subtype): &(Polymorphic, DataType)| actual.element_of(*of) =
                 Err(Failure::new(SqlState::UndefinedObject, message))
             }
             (Some(element), Shape::Array) => array::of(element),
-            (Some(element), shape @ (Shape::Range | Shape::Multirange)) if let Some(kind) = KINDS.iter().find(|kind| kind.subtype == element) => Ok(if shape == Shape::Range { kind.range } else { kind.multirange }),
-(Some(element), shape) if !shape.is_of_ranges() => Ok(element), _ => Err(Failure::new(
+            (Some(element), shape @ (Shape::Range | Shape::Multirange))
+                if let Some(kind) = KINDS.iter().find(|kind| kind.subtype == element) =>
+            {
+                Ok(if shape == Shape::Range {
+                    kind.range
+                } else {
+                    kind.multirange
+                })
+            }
+            (Some(element), shape) if !shape.is_of_ranges() => Ok(element),
+            _ => Err(Failure::new(
                 SqlState::DatatypeMismatch,
                 "could not determine polymorphic type because input has type unknown",
             )),

@@ -74,8 +74,10 @@ fn strong_name(e: &ast::Expr) -> Option<String> {
 
 fn type_label(declared: &ast::DataType) -> String {
     match crate::bind::special::data_type(declared) {
-        Ok(data_type) if matches!(declared, ast::DataType::Array(_)) => data_type.element_or_self().catalog_name().into_owned(),
-Ok(data_type) => data_type.catalog_name().into_owned(),
+        Ok(data_type) if matches!(declared, ast::DataType::Array(_)) => {
+            data_type.element_or_self().catalog_name().into_owned()
+        }
+        Ok(data_type) => data_type.catalog_name().into_owned(),
         Err(_) if matches!(declared, ast::DataType::Interval { .. }) => "interval".to_owned(),
         Err(_) => match declared {
             ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {

@@ -87,7 +87,11 @@ impl Binder<'_> {
             if let Some(on) = &on {
                 self.collate_keys(order.iter_mut().filter(|key| !on.contains(&key.expr)))?;
             }
-            rel = Rel::Distinct { input: Box::new(rel), on, order };
+            rel = Rel::Distinct {
+                input: Box::new(rel),
+                on,
+                order,
+            };
         }
         self.collate_keys(&mut keys)?;
         if !keys.is_empty() {
@@ -124,8 +128,8 @@ impl Binder<'_> {
             return *id;
         }
         let id = self.column_id();
-self.inherit_collation(id, [&e]);
-expressions.push((id, e));
+        self.inherit_collation(id, [&e]);
+        expressions.push((id, e));
         id
     }
 }

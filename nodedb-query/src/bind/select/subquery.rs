@@ -40,7 +40,7 @@ impl Binder<'_> {
             returns,
         };
         let result = self.column_id();
-self.inherit_collation(result, &call.arguments);
+        self.inherit_collation(result, &call.arguments);
         let column = ResultColumn {
             name: "array".to_owned(),
             data_type: returns,
@@ -117,8 +117,14 @@ self.inherit_collation(result, &call.arguments);
                 .unify_operands(op, operand, inner)
                 .map_err(|f| self.at(f, span))?,
         };
-        if !matches!(op, crate::expr::CompareOp::Eq | crate::expr::CompareOp::NotEq) && self.apply_collation(&mut [operand.clone(), inner.clone()])? {
-            return Err(Failure::unsupported("ANY or ALL over a subquery with the order of a collation"));
+        if !matches!(
+            op,
+            crate::expr::CompareOp::Eq | crate::expr::CompareOp::NotEq
+        ) && self.apply_collation(&mut [operand.clone(), inner.clone()])?
+        {
+            return Err(Failure::unsupported(
+                "ANY or ALL over a subquery with the order of a collation",
+            ));
         }
         let to = inner.data_type();
         self.cast_output(&mut query, &[to])?;

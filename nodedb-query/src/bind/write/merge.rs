@@ -150,6 +150,11 @@ impl Binder<'_> {
     ) -> Result<Action> {
         let (columns, overriding) = extension::insert_columns(columns);
         self.overriding = overriding;
+        if columns.iter().any(|name| name.0.len() > 1) {
+            return Err(Failure::unsupported(
+                "a field or an element in the columns of MERGE",
+            ));
+        }
         let names = columns
             .iter()
             .map(schema_and_name)
