@@ -331,7 +331,10 @@ fn quantified(parser: &mut Parser, left: &Expr) -> Option<Result<Expr, ParserErr
     parser.advance_token();
     parser.advance_token();
     let (left, compare_op) = (Box::new(left.clone()), BinaryOperator::Custom(symbol));
-    let right = parser.in_parentheses(Grammar::expr).map(Box::new);
+    parser.advance_token();
+    let right = parser
+        .parse_expr()
+        .and_then(|right| parser.expect_token(&Token::RParen).map(|_| Box::new(right)));
     Some(right.map(|right| match is_all {
         true => Expr::AllOp {
             left,

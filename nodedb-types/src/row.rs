@@ -574,10 +574,11 @@ pub(crate) mod tests {
             (128, 2),
             (-128, 1),
             (-129, 2),
-            (i128::MAX, 16),
-            (i128::MIN, 16),
+            (10i128.pow(38) - 1, 16),
+            (1 - 10i128.pow(38), 16),
         ] {
-            assert_eq!(significant(value), bytes, "{value}");
+            let stored = crate::numeric::Numeric::new(value, 0).unwrap().to_bytes();
+            assert_eq!(stored.len(), 1 + bytes, "{value}");
         }
     }
 }
