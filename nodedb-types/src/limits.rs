@@ -368,3 +368,9 @@ pub const ARRAY_DIMENSIONS_MAX: usize = 6;
 
 /// Elements of an array value, as in PostgreSQL. The memory limit usually applies first.
 pub const ARRAY_ELEMENTS_MAX: usize = (1 << 27) - 1;
+
+/// Databases of a node. Each background job visits all of them every second.
+pub const DATABASES_MAX: usize = 1000;
+
+/// How long a statement that needs a database for itself waits for other clients to leave, as in PostgreSQL.
+pub const DATABASE_LEAVE_WAIT_MS: u64 = 5000;

@@ -661,6 +661,7 @@ pub(super) fn named(
         scalar: false,
         document: None,
         renamed: Default::default(),
+        system: Vec::new(),
     })
 }
 

@@ -51,6 +51,7 @@ mod shared;
 mod special;
 mod start;
 mod stored;
+mod system_column;
 mod time;
 mod trial;
 mod type_name;
@@ -80,7 +81,7 @@ use nodedb_types::{
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
-use crate::catalog::{Catalog, CatalogType, Registry, ResultColumn, SessionInfo, VirtualTable};
+use crate::catalog::{Catalog, CatalogType, ResultColumn, SessionInfo, VirtualTable};
 use crate::expr::fold::{Given, Preparation};
 use crate::expr::simple::SimpleExpression;
 use crate::expr::types::plain;
@@ -111,7 +112,7 @@ pub use routine::body::{check_body, result_of};
 pub use routine::callers::CallSite;
 pub use routine::define::{declared_type, routine_of};
 pub use routine::is_built_in;
-pub use special::data_type;
+pub use special::{catalog_type, data_type};
 pub use stored::{Place, rebound};
 pub use trial::Trial;
 pub use type_name::{check_column_type, resolve_type};
@@ -473,9 +474,7 @@ impl<'a> Binder<'a> {
                 self.shown_in_common(&mut values.chain([&**otherwise]))
             }
             Expr::Coalesce(values, _) => self.shown_in_common(&mut values.iter()),
-            Expr::Call { function, .. } => {
-                Registry::named(function.name).map(CatalogType::Registered)
-            }
+            Expr::Call { function, .. } => CatalogType::named(function.name),
             _ => None,
         }
     }

@@ -19,6 +19,7 @@ pub mod pseudo;
 pub mod range;
 pub mod refcursor;
 pub mod sparsevec;
+pub mod tid;
 pub mod time;
 pub mod timetz;
 
@@ -49,6 +50,7 @@ pub static TYPES: &[&TypeDefinition] = &[
     &GEOGRAPHY,
     &box2d::DEFINITION,
     &h3index::DEFINITION,
+    &tid::DEFINITION,
     &BPCHAR,
     &VARCHAR,
     &time::DEFINITION,
