@@ -59,7 +59,7 @@ pub fn index(
         .as_ref()
         .map_or(Ok("btree".to_owned()), fold)?;
     let method = match &*method {
-        "gist" if is_over_ranges(create, collection, typed) => {
+        "gist" | "spgist" if is_over_ranges(create, collection, typed) => {
             properties.method = Some(method);
             "btree".to_owned()
         }
