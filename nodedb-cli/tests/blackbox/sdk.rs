@@ -182,6 +182,7 @@ async fn a_client_of_version_3_is_served() {
     let folder = Folder::new("sdk-old");
     let (server, _client) = start(&folder, DOCS).await;
     let hello = Hello {
+        database: None,
         version: 3,
         agent: String::new(),
     };

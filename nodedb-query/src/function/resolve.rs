@@ -90,6 +90,14 @@ fn element_type(function: &Function, types: &[Option<DataType>]) -> Result<Optio
     }
 }
 
+/// An unknown operand beside a range or a multirange has the same type.
+fn takes_two_of_a_kind(function: &Function) -> bool {
+    matches!(
+        function.arguments,
+        [Argument::Range, Argument::Range] | [Argument::Multirange, Argument::Multirange]
+    )
+}
+
 fn takes_ranges(function: &Function) -> bool {
     function
         .arguments
@@ -142,13 +150,7 @@ fn best(
     if let [one] = fits[..] {
         return Ok(one);
     }
-    let is_symmetric = |f: &&&Function| {
-        matches!(
-            f.arguments,
-            [Argument::Range, Argument::Range] | [Argument::Multirange, Argument::Multirange]
-        )
-    };
-    if let Some(function) = fits.iter().find(is_symmetric) {
+    if let Some(function) = fits.iter().find(|f| takes_two_of_a_kind(f)) {
         return Ok(function);
     }
     if let [Some(known), None] | [None, Some(known)] = types

@@ -54,17 +54,11 @@ pub fn index(
     }
     let create = &*create;
     let collection = catalog.require(&catalog.relation(&create.table)?)?;
-    let method = create
-        .method
-        .as_ref()
-        .map_or(Ok("btree".to_owned()), fold)?;
-    let method = match &*method {
-        "gist" | "spgist" if is_over_ranges(create, collection, typed) => {
-            properties.method = Some(method);
-            "btree".to_owned()
-        }
-        _ => method,
-    };
+    let written = create.method.as_ref();
+    let mut method = written.map_or(Ok("btree".to_owned()), fold)?;
+    if matches!(&*method, "gist" | "spgist") && is_over_ranges(create, collection, typed) {
+        properties.method = Some(std::mem::replace(&mut method, "btree".to_owned()));
+    }
     let contract = op::contract(&method).ok_or_else(|| {
         let failure = Failure::new(
             SqlState::UndefinedObject,

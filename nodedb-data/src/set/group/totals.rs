@@ -223,17 +223,7 @@ impl Totals {
                 rows.best(best, greatest, |row| values[row]);
             }
             (State::Open(all, bytes), Some(values)) => {
-                rows.fold(values, all, |own, value, is_first| {
-                    let new = match self.measure {
-                        _ if is_first => value,
-                        Measure::Sum => own.checked_add(&value)?,
-                        _ if value == *own || (value > *own) != greatest => return Ok(()),
-                        _ => value,
-                    };
-                    *bytes = *bytes + new.heap_bytes() - own.heap_bytes();
-                    *own = new;
-                    Ok(())
-                })?
+                rows.open(values, all, bytes, self.measure)?
             }
             (State::Texts(best, bytes), Some(values)) => {
                 let values = values.as_string::<i32>();
@@ -382,6 +372,29 @@ impl Rows<'_> {
                 best[group] = select_unpredictable(is_better | is_first, value, best[group]);
             },
         );
+    }
+
+    /// Adds open numerics to sums or extremes. `bytes`: what those have on the heap.
+    fn open(
+        self,
+        values: &ArrayRef,
+        all: &mut [Numeric],
+        bytes: &mut usize,
+        measure: Measure,
+    ) -> Result<()> {
+        self.fold(values, all, |own, value, is_first| {
+            let new = match measure {
+                _ if is_first => value,
+                Measure::Sum => own.checked_add(&value)?,
+                _ if value == *own || (value > *own) != (measure == Measure::Greatest) => {
+                    return Ok(());
+                }
+                _ => value,
+            };
+            *bytes = *bytes + new.heap_bytes() - own.heap_bytes();
+            *own = new;
+            Ok(())
+        })
     }
 
     /// Of open numerics. `add` is told whether a value is the first of its group.
