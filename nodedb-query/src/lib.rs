@@ -12,7 +12,8 @@
 
 pub mod array;
 pub mod catalog;
-pub mod equivalence;
+pub mod collation;
+mod equivalence;
 pub mod live;
 pub mod plan;
 pub mod property_graph;
@@ -40,8 +41,7 @@ mod tests;
 pub use bind::{
     BindContext, Bound, NewRow, Reads, RowMaker, Trial, bind, catalog_type, check_definitions,
     check_policy, check_transform, data_type, denied, is_default_volatile, literal_types,
-    numeric_digits, policy_condition, reads_of, rows_seen, stream_filter, type_over, view_of,
-    view_types,
+    policy_condition, reads_of, rows_seen, stream_filter, type_over, view_of, view_types,
 };
 pub use bind::{Bucket, Incremental};
 pub use bind::{CallSite, check_body, declared_type, is_built_in, result_of, routine_of};
@@ -55,6 +55,7 @@ pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutio
 pub use bind::{async_trigger, trigger_condition, truncate_triggers};
 pub use bind::{graph_of, is_policy_shadowed, is_view_shadowed};
 pub use catalog_tables::table_oid;
+pub use collation::checked_collation;
 pub use executor::{
     Executor, ExecutorConfig, Outline, RelationalPlan, Reports, RowStream, RunContext, ScanItem,
     ScanRun, ScanStream, Scans, TemporaryFiles, TemporaryFilesConfig, run_inline,
@@ -62,6 +63,7 @@ pub use executor::{
 pub use explain::{Analyzed, explain};
 pub use expr::simple::{Inputs, SimpleExpression, assigned, is_same_type, value_bytes};
 pub use expr::types::casts_on_assignment;
+pub use function::subscript::{with_element, with_slice};
 pub use function::{Argument, Function, Returns, Volatility, add_in, reference};
 
 /// What can be called, for the reference documentation and for tests.

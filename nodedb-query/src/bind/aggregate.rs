@@ -307,6 +307,11 @@ impl Binder<'_> {
             return self.call(name, bound.arguments, span);
         }
         let (id, returns) = (self.column_id(), bound.returns);
+        self.inherit_collation(id, &bound.arguments);
+        let is_key = bound
+            .arguments
+            .first()
+            .is_some_and(super::collation::is_key);
         if let (AggregateKind::ArrayAgg, [value]) = (&bound.kind, &bound.arguments[..])
             && self.shown_as(value) == Some(CatalogType::Oid)
         {
@@ -340,10 +345,15 @@ impl Binder<'_> {
                 id
             }
         };
-        Ok(Expr::Column {
+        let value = Expr::Column {
             id,
             data_type: returns,
             outer,
+        };
+        Ok(if is_key {
+            super::collation::text_of_key(value)
+        } else {
+            value
         })
     }
 
@@ -405,7 +415,7 @@ impl Binder<'_> {
             return Err(Failure::unsupported(format!("DISTINCT in {name}()")));
         }
         let mut distinct = distinct && aggregate.distinct == Distinct::Applied;
-        let (arguments, returns) = self.aggregate_types(name, aggregate, arguments)?;
+        let (mut arguments, mut returns) = self.aggregate_types(name, aggregate, arguments)?;
         if returns == DataType::Interval {
             distinct &= !matches!(kind, AggregateKind::Min | AggregateKind::Max);
             if distinct {
@@ -424,6 +434,12 @@ impl Binder<'_> {
                 SqlState::InvalidColumnReference,
                 "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list",
             ));
+        }
+        self.collate_keys(&mut order)?;
+        if matches!(kind, AggregateKind::Min | AggregateKind::Max)
+            && self.apply_collation(&mut arguments)?
+        {
+            returns = DataType::Bytea;
         }
         let filter = match &call.filter {
             Some(e) => Some(self.aggregate_filter(e)?),

@@ -314,6 +314,7 @@ impl Binder<'_> {
             let id = self.column_id();
             self.catalog_types
                 .extend(c.shown_as.map(|shown| (id, shown)));
+            self.declare_collation(id, c.collation.as_ref());
             NamedColumn {
                 name: c.name.clone(),
                 id,

@@ -223,7 +223,7 @@ fn classes(snapshot: &Snapshot) -> Vec<Row> {
 
 /// The OID of a column's collation; 0 for a type that has none.
 pub(super) fn collation_of(column: &Column) -> i64 {
-    super::pg_type::collation(column.shown_as, column.data_type)
+    column.collation.as_deref().map_or_else(|| super::pg_type::collation(column.shown_as, column.data_type), crate::collation::oid)
 }
 
 /// The row of the column at a position of a relation.

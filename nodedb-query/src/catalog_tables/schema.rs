@@ -105,7 +105,7 @@ fn description(column: &Column) -> Row {
             number(
                 packed.map(|packed| packed >> 16),
                 10,
-                packed.map(|packed| packed & 0xFFFF),
+                packed.map(|packed| packed & 0x7FF),
             )
         }
         DataType::Rounded(_, digits) => row! { datetime_precision: i32::from(digits) },
@@ -229,7 +229,7 @@ fn column_row(
             .iter()
             .flat_map(|domain| snapshot.domain_identity(&domain.name)),
     );
-    row.extend(snapshot.type_identity(column));
+    row.extend(column.collation.iter().flat_map(|name| row! { collation_catalog: snapshot.database(), collation_schema: PG_CATALOG, collation_name: &**name })); row.extend(snapshot.type_identity(column));
     row.extend(row! {
         dtd_identifier: (at + 1).to_string(),
         is_self_referencing: "NO",

@@ -154,7 +154,9 @@ fn value(data_type: DataType, random: &mut Random) -> String {
         DataType::Uuid => &["md5(#::text)"],
         DataType::Date | DataType::Timestamp | DataType::TimestampTz => MOMENTS,
         DataType::Interval => INTERVALS,
-        DataType::Rounded(of, _) => return value(of.data_type(), random),
+        DataType::Rounded(..) | DataType::WideNumeric(..) => {
+            return value(data_type.unrounded(), random);
+        }
         DataType::Jsonb => DOCUMENTS,
         DataType::Logical(_) if data_type.is_json() => DOCUMENTS,
         halfvec::HALFVEC => &["('[' || repeat('1,', least(#, 15999)) || '1]')"],
@@ -181,6 +183,11 @@ fn values(arguments: &[Argument], random: &mut Random) -> Vec<String> {
         Argument::Same => value(same, random),
         Argument::Array => value(texts, random),
         Argument::Element => value(text, random),
+        Argument::Range => "numrange(0, #)".to_owned(),
+        Argument::Multirange => {
+            "(SELECT range_agg(numrange(i, i + 0.5)) FROM generate_series(1, # / 64) i)".to_owned()
+        }
+        Argument::Bound => value(DataType::Numeric(None), random),
     };
     arguments.iter().map(one).collect()
 }

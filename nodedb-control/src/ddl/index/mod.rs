@@ -13,6 +13,8 @@ use super::table::create::{check_width, refuse};
 use nodedb_bridge::op;
 use nodedb_sql::print::stored_expression;
 use nodedb_sql::statement::index::CreateIndex;
+use nodedb_types::datatype::table::network::{CIDR, INET};
+use nodedb_types::datatype::table::range::Kind;
 use nodedb_types::properties::Exclusion;
 use nodedb_types::schema::{ColumnOrder, IndexState, Unique};
 use nodedb_types::{
@@ -52,10 +54,11 @@ pub fn index(
     }
     let create = &*create;
     let collection = catalog.require(&catalog.relation(&create.table)?)?;
-    let method = create
-        .method
-        .as_ref()
-        .map_or(Ok("btree".to_owned()), fold)?;
+    let written = create.method.as_ref();
+    let mut method = written.map_or(Ok("btree".to_owned()), fold)?;
+    if matches!(&*method, "gist" | "spgist") && is_over_ranges(create, collection, typed) {
+        properties.method = Some(std::mem::replace(&mut method, "btree".to_owned()));
+    }
     let contract = op::contract(&method).ok_or_else(|| {
         let failure = Failure::new(
             SqlState::UndefinedObject,
@@ -131,6 +134,15 @@ pub fn index(
         index,
         collection: is_changed.then_some(changed),
     })
+}
+
+/// Whether an index has a range or a network address among its elements. It becomes an ordered index then, which answers
+/// comparisons. The other operators of these types are evaluated row by row.
+fn is_over_ranges(create: &CreateIndex, collection: &Collection, typed: Typed<'_>) -> bool {
+    let elements = create.elements.iter();
+    let mut types = elements
+        .filter_map(|element| typed(collection, &stored_expression(&element.value).ok()?).ok());
+    !create.is_unique && types.any(|of| Kind::of_either(of).is_some() || matches!(of, INET | CIDR))
 }
 
 /// Whether the statement asks for pgvector's `ivfflat`, which gives an `hnsw` index.

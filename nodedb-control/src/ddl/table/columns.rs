@@ -22,7 +22,7 @@ use nodedb_types::schema::{Check, DOCUMENT};
 use nodedb_types::{
     Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value, row,
 };
-use sqlparser::ast::{DataType as SqlType, Expr, Value as SqlValue};
+use sqlparser::ast::{DataType as SqlType, Expr, ObjectName, Value as SqlValue};
 
 use super::alter::{change_key, enforce, foreign_keys_to, holds, refers};
 use super::rewrite::{self, Values};
@@ -412,8 +412,12 @@ pub async fn alter(
         | ColumnChange::DropIdentity { .. } => {
             return Box::pin(super::identity::alter(ddl, collection, at, operation, stop)).await;
         }
-        ColumnChange::SetType { to, using } => {
-            return set_type(ddl, collection, at, &to, using, stop).await;
+        ColumnChange::SetType {
+            to,
+            collation,
+            using,
+        } => {
+            return set_type(ddl, collection, at, (&to, collation), using, stop).await;
         }
     }
     ddl.check_definitions(&changed)?;
@@ -522,7 +526,7 @@ async fn set_type(
     ddl: &DdlContext,
     collection: &Arc<Collection>,
     at: usize,
-    to: &SqlType,
+    (to, collation): (&SqlType, Option<ObjectName>),
     using: Option<Expr>,
     stop: &mut Stop,
 ) -> Result<Outcome> {
@@ -534,6 +538,8 @@ async fn set_type(
     let (name, from) = (column.name.clone(), column.data_type);
     nodedb_query::check_column_type(&name, to)?;
     (column.data_type, column.domain, column.shown_as) = (to, declared.domain, shown_as);
+    column.collation =
+        collation.map_or(Ok(None), |name| nodedb_query::checked_collation(&name, to))?;
     pin_default_type(column, from)?;
     create::check_key_types(&changed)?;
     sequence::retype_identity(ddl, collection.id, at, to, stop).await?;

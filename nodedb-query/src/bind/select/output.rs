@@ -83,12 +83,18 @@ impl Binder<'_> {
             expressions,
         };
         if is_distinct {
+            // Any order brings equal values together.
+            let mut order = keys.clone();
+            if let Some(on) = &on {
+                self.collate_keys(order.iter_mut().filter(|key| !on.contains(&key.expr)))?;
+            }
             rel = Rel::Distinct {
                 input: Box::new(rel),
                 on,
-                order: keys.clone(),
+                order,
             };
         }
+        self.collate_keys(&mut keys)?;
         if !keys.is_empty() {
             rel = Rel::Sort {
                 input: Box::new(rel),
@@ -123,6 +129,7 @@ impl Binder<'_> {
             return *id;
         }
         let id = self.column_id();
+        self.inherit_collation(id, [&e]);
         expressions.push((id, e));
         id
     }
