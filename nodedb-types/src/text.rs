@@ -7,6 +7,7 @@
 
 mod array;
 mod bytes;
+pub mod encoding;
 mod float;
 mod record;
 
