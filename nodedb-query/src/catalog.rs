@@ -112,7 +112,11 @@ pub trait Catalog: Send + Sync {
 
     /// A routine by its id.
     fn routine(&self, id: CollectionId) -> Option<Arc<Routine>> {
-        self.routines().into_iter().find(|routine| routine.id == id)
+        let built_in = crate::routine::library().cloned();
+        self.routines()
+            .into_iter()
+            .chain(built_in)
+            .find(|routine| routine.id == id)
     }
 
     /// The installed extensions.
@@ -436,6 +440,7 @@ pub struct SessionInfo {
     /// As the cancel key names the session.
     pub process_id: i32,
     pub time_zone: TimeZone,
+    pub text: crate::TextSettings,
     /// Where names without a schema are looked up.
     pub path: Arc<SearchPath>,
     /// Row policies leave rows out; if not, a statement fails where they would.

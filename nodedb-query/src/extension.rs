@@ -1,6 +1,6 @@
 //! The extensions that `CREATE EXTENSION` accepts. Their code is part of the server.
 //!
-//! The functions of `pgcrypto` and `uuid-ossp` can be called only while their extension is installed, so that their names
+//! The functions that a package lists can be called only while its extension is installed, so that their names
 //! are otherwise free for routines. Vectors, spatial types and PL/pgSQL work without their extensions.
 
 use nodedb_types::access::Access;
@@ -39,7 +39,37 @@ pub static PLPGSQL: Package = Package {
 };
 
 /// By name.
-pub static PACKAGES: [&Package; 5] = [
+pub static PACKAGES: [&Package; 10] = [
+    &Package {
+        summary: "support for indexing common datatypes in GIN",
+        ..package(11, "btree_gin", "1.3")
+    },
+    &Package {
+        summary: "support for indexing common datatypes in GiST",
+        ..package(12, "btree_gist", "1.7")
+    },
+    &Package {
+        summary: "determine similarities and distance between strings",
+        functions: &[
+            "difference",
+            "levenshtein",
+            "levenshtein_less_equal",
+            "soundex",
+            "text_soundex",
+        ],
+        ..package(13, "fuzzystrmatch", "1.1")
+    },
+    &Package {
+        summary: "text similarity measurement and index searching based on trigrams",
+        functions: &[
+            "show_limit",
+            "show_trgm",
+            "similarity",
+            "strict_word_similarity",
+            "word_similarity",
+        ],
+        ..package(14, "pg_trgm", "1.6")
+    },
     &Package {
         summary: "cryptographic functions",
         functions: &["digest", "gen_random_bytes", "hmac"],
@@ -50,6 +80,11 @@ pub static PACKAGES: [&Package; 5] = [
         summary: "spatial types and functions",
         types: &[oid::GEOMETRY, oid::GEOGRAPHY],
         ..package(3, "postgis", "3.3.2")
+    },
+    &Package {
+        summary: "text search dictionary that removes accents",
+        functions: &["unaccent"],
+        ..package(15, "unaccent", "1.1")
     },
     &Package {
         summary: "generate universally unique identifiers (UUIDs)",

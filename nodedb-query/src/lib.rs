@@ -33,6 +33,7 @@ mod rel;
 mod rules;
 mod sketch;
 mod spatial;
+mod text_search;
 
 #[cfg(test)]
 mod tests;
@@ -62,9 +63,11 @@ pub use explain::{Analyzed, explain};
 pub use expr::simple::{Inputs, SimpleExpression, assigned, is_same_type, value_bytes};
 pub use expr::types::casts_on_assignment;
 pub use function::{Argument, Function, Returns, Volatility, add_in, reference};
+pub use text_search::TextSettings;
 
 /// What can be called, for the reference documentation and for tests.
 pub mod functions {
+    pub use crate::aggregate::ordered_set::ORDERED_SETS;
     pub use crate::aggregate::{AGGREGATES, Aggregate, aggregates};
     pub use crate::function::set::set_functions;
     pub use crate::function::{Argument, reference};

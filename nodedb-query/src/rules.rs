@@ -14,6 +14,7 @@ pub mod expression_index;
 mod extreme;
 pub(crate) mod grouped;
 pub(crate) mod hints;
+mod joined_query;
 mod key_read;
 pub(crate) mod lookup;
 pub mod scan;
@@ -45,6 +46,7 @@ pub(crate) use source::Sources;
 /// The plan of a query, parameters filled in.
 pub(crate) fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
     fill_in(&mut query, given)?;
+    joined_query::inline(&mut query.rel);
     if let Some(chain) = chain_of(&query.rel)
         && let Some(plan) = short_path(&query, chain, given)?
     {
@@ -550,6 +552,7 @@ pub(crate) fn bare_column(e: &Expr) -> Option<ColumnId> {
                             | DataType::Numeric(_)
                             | DataType::Vector(_)
                             | DataType::Logical(_)
+                            | DataType::Array(_)
                             | DataType::Geometry(_)
                             | DataType::Geography(_)
                     );

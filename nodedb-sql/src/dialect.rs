@@ -219,6 +219,10 @@ impl Dialect for NodeDialect {
                 parser.advance_token();
                 return Some(parser.parse_expr().map(extension::as_variadic));
             }
+            token if is(token, "substring") => return similar_substring(parser),
+            token if is(token, "grouping") && parser.sees("grouping sets (") => {
+                return Some(nested_sets(parser));
+            }
             token if is(token, "trim") => return trim_blanks(parser),
             Token::Word(word) if matches!(word.keyword, Keyword::NoKeyword | Keyword::NAME) => {
                 return typed_literal(parser);
@@ -397,6 +401,56 @@ fn trim_blanks(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
             trim_characters: None,
         })
     }))
+}
+
+/// `SUBSTRING(text SIMILAR pattern ESCAPE escape)`, which means the same with `FROM` and `FOR`.
+fn similar_substring(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+    let tokens = (parser.index() + 1..).map(|at| &parser.token_at(at).token);
+    let (mut tokens, mut depth) = (
+        tokens.filter(|token| !matches!(token, Token::Whitespace(_))),
+        0isize,
+    );
+    let end = tokens.find(|token| {
+        nodedb_types::budget::tick();
+        depth += isize::from(**token == Token::LParen) - isize::from(**token == Token::RParen);
+        depth <= 0 || **token == Token::EOF || depth == 1 && is(token, "similar")
+    });
+    if !is(end?, "similar") || is(tokens.next()?, "to") || !parser.eat("substring (") {
+        return None;
+    }
+    let mut parse = || {
+        let expr = Box::new(parser.parse_subexpr(POSTGRES.prec_value(Precedence::Between))?);
+        parser.expect_keyword_is(Keyword::SIMILAR)?;
+        let substring_from = Some(Box::new(parser.parse_expr()?));
+        parser.expect_keyword_is(Keyword::ESCAPE)?;
+        let substring_for = Some(Box::new(parser.parse_expr()?));
+        parser.expect_token(&Token::RParen)?;
+        Ok(Expr::Substring {
+            expr,
+            substring_from,
+            substring_for,
+            special: false,
+            shorthand: false,
+        })
+    };
+    Some(parse())
+}
+
+/// `GROUPING SETS` within another one. sqlparser reads only the outermost.
+fn nested_sets(parser: &mut Parser) -> Result<Expr, ParserError> {
+    parser.eat("grouping sets (");
+    let sets = parser.parse_comma_separated(|parser| {
+        Ok(match parser.eat("( )") {
+            true => Vec::new(),
+            false => match parser.parse_expr()? {
+                Expr::Tuple(keys) => keys,
+                Expr::Nested(key) => vec![*key],
+                key => vec![key],
+            },
+        })
+    })?;
+    parser.expect_token(&Token::RParen)?;
+    Ok(Expr::GroupingSets(sets))
 }
 
 /// `type 'text'` for a type that is no keyword of sqlparser.

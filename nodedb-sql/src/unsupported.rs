@@ -17,7 +17,6 @@ const CONSTRUCTS: &[(&str, &str)] = &[
     ("_ . * ::", "a cast of a whole row"),
     (") as ( _ _", "a column definition list"),
     ("collation for (", "COLLATION FOR"),
-    ("similar ' escape", "SUBSTRING with SIMILAR"),
     ("uescape '", "UESCAPE"),
     ("u & _", "a name with Unicode escapes"),
     ("group by all _ (", "GROUP BY ALL"),

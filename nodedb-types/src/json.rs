@@ -14,6 +14,7 @@ mod path;
 mod reader;
 
 pub use path::{Path, with_member};
+pub use reader::decimal;
 
 use std::fmt::Write;
 
@@ -95,6 +96,15 @@ impl Json {
 /// PostgreSQL's order of keys: shorter first, then by bytes.
 pub fn key_order(a: &str, b: &str) -> std::cmp::Ordering {
     a.len().cmp(&b.len()).then_with(|| a.cmp(b))
+}
+
+/// The canonical text of a number with the opposite sign.
+pub fn negated(number: &str) -> String {
+    match number.strip_prefix('-') {
+        Some(positive) => positive.to_owned(),
+        None if number.bytes().all(|b| matches!(b, b'0' | b'.')) => number.to_owned(),
+        None => format!("-{number}"),
+    }
 }
 
 /// Checks JSON text and gives its canonical form; errors as [`Json::parse`].

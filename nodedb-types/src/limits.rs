@@ -59,6 +59,24 @@ pub const VECTOR_WALK_VISITS_MAX: u64 = 100_000;
 pub const VECTOR_RECALL_KINDS_MAX: usize = 1024;
 /// Deepest nesting of geometry collections: readers recurse.
 pub const GEOMETRY_DEPTH_MAX: usize = 64;
+/// Longest lexeme of text search, bytes. This and the next three are PostgreSQL's figures.
+pub const LEXEME_BYTES_MAX: usize = 2046;
+/// Most bytes of all lexemes of a `tsvector` or a `tsquery`.
+pub const LEXEMES_BYTES_MAX: usize = (1 << 20) - 1;
+/// The last position in a `tsvector`. All later words have it too.
+pub const LEXEME_POSITION_MAX: u16 = (1 << 14) - 1;
+/// Most positions of one lexeme. Later ones are dropped.
+pub const LEXEME_POSITIONS_MAX: usize = 256;
+/// Deepest tree of a `tsquery`: readers recurse. A chain of `&` has one level for each word.
+pub const TSQUERY_DEPTH_MAX: usize = 4096;
+/// Deepest tree of a `jsonpath`, in which each step is a level: readers recurse.
+pub const JSONPATH_DEPTH_MAX: usize = 1024;
+/// Most lexemes of a value, and most bytes of a text, a document or an array, that a `gin` index takes apart in one
+/// turn. A row with more is a candidate of every search.
+pub const INVERTED_LEXEMES_MAX: usize = 2048;
+pub const INVERTED_BYTES_MAX: usize = 8 << 10;
+/// Most keys that one condition looks up in a `gin` index. Further keys are left to the test of the row.
+pub const INVERTED_LOOKUPS_MAX: usize = 128;
 /// Most columns of a collection: PostgreSQL's figure.
 pub const COLUMNS_MAX: usize = 1600;
 /// Most entries of a select list: PostgreSQL's figure. `*` can double them in each subquery.

@@ -476,7 +476,7 @@ pub struct Index {
     pub columns: Vec<usize>,
     /// How each column was declared to be sorted; empty when all are ascending with NULLs last.
     pub orders: Vec<ColumnOrder>,
-    /// The operator class given, such as `vector_cosine_ops`.
+    /// The operator class given, such as `vector_cosine_ops`. Those of several columns are separated by commas.
     pub operator_class: Option<String>,
     /// `WITH (name = value)`, in the order given.
     pub options: Vec<(String, String)>,
@@ -504,6 +504,12 @@ pub struct Unique {
 }
 
 impl Index {
+    /// The operator class that was given for the column at a position of `columns`.
+    pub fn operator_class_at(&self, at: usize) -> Option<&str> {
+        let class = self.operator_class.as_deref()?.split(',').nth(at);
+        class.filter(|class| !class.is_empty())
+    }
+
     /// Columns whose values are in an entry of a unique index.
     pub fn entry_columns(&self) -> Vec<usize> {
         let guard = self.unique.and_then(|unique| unique.guard);

@@ -54,6 +54,15 @@ states! {
     IntervalFieldOverflow = "22015", "an interval is out of range";
     InvalidNthValueArgument = "22016", "nth_value counts from 1";
     InvalidUseOfEscape = "2200C", "an escape character where it means nothing";
+    ZeroLengthCharacterString = "2200F", "an empty string where a lexeme is needed";
+    InvalidJsonDatetimeArgument = "22031", "a JSON item is not a date or time";
+    InvalidJsonSubscript = "22033", "a subscript of a JSON path is not a position in the array";
+    NonNumericJsonItem = "22036", "a numeric method of a JSON path met another value";
+    SingletonJsonItemRequired = "22038", "a JSON path must yield exactly one item";
+    JsonArrayNotFound = "22039", "a step of a JSON path needs an array";
+    JsonMemberNotFound = "2203A", "a JSON object does not have the key";
+    JsonNumberNotFound = "2203B", "a sign in a JSON path needs a number";
+    JsonObjectNotFound = "2203C", "a step of a JSON path needs an object";
     InvalidEscape = "22025", "an invalid escape sequence";
     CharacterNotInRepertoire = "22021", "bytes that are not UTF-8, or a NUL in text";
     InvalidParameterValue = "22023", "an option or argument is unknown or out of range";

@@ -4,7 +4,7 @@
 //! the contracts as a [`Call`], and uses the op that comes back. A comparison is a call that is
 //! named by its operator.
 
-pub mod elements;
+pub mod inverted;
 pub mod ordered;
 pub mod spatial;
 pub mod text;
@@ -19,7 +19,7 @@ pub enum IndexOp {
     Ordered(ordered::Op),
     Text(text::Op),
     Spatial(spatial::Op),
-    Elements(elements::Op),
+    Inverted(inverted::Op),
 }
 
 impl IndexOp {
@@ -29,7 +29,7 @@ impl IndexOp {
             IndexOp::Ordered(op) => op.show(columns),
             IndexOp::Text(op) => op.show(columns),
             IndexOp::Spatial(op) => op.show(columns),
-            IndexOp::Elements(op) => op.show(columns),
+            IndexOp::Inverted(op) => op.show(columns),
         }
     }
 }
@@ -121,7 +121,8 @@ pub static CONTRACTS: &[&Contract] = &[
     &text::CONTRACT,
     &spatial::CONTRACT,
     &vector::CONTRACT,
-    &elements::CONTRACT,
+    &inverted::GIN,
+    &inverted::GIST,
 ];
 
 /// The contract behind an index method's name.

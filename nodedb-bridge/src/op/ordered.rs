@@ -212,19 +212,14 @@ fn check_index(collection: &Collection, index: &Index) -> Result<IndexOptions> {
             .with_hint("Specify USING hnsw for vectors or USING rtree for spatial data."));
         }
     }
-    let of_columns = |class: &str| {
-        let mut types = index
-            .columns
-            .iter()
-            .map(|c| collection.columns[*c].data_type);
-        types.all(|data_type| is_own_class(class, data_type))
-    };
-    if let Some(class) = &index.operator_class
-        && !of_columns(class)
-    {
-        return Err(Failure::unsupported(format!(
-            "operator class \"{class}\" of an ordered index"
-        )));
+    for (at, column) in index.columns.iter().enumerate() {
+        if let Some(class) = index.operator_class_at(at)
+            && !is_own_class(class, collection.columns[*column].data_type)
+        {
+            return Err(Failure::unsupported(format!(
+                "operator class \"{class}\" of an ordered index"
+            )));
+        }
     }
     if let Some((name, _)) = index.options.first() {
         return Err(Failure::new(

@@ -45,7 +45,7 @@ pub struct Rank {
 
 pub static CONTRACT: Contract = Contract {
     method: "rtree",
-    aliases: &["gist"],
+    aliases: &[],
     sorts: false,
     check_index,
     predicate,

@@ -39,7 +39,10 @@ impl Snapshot {
     }
 
     pub fn routine_by_id(&self, id: CollectionId) -> Option<&Arc<Routine>> {
-        self.all_routines().find(|routine| routine.id == id)
+        let built_in = || nodedb_query::routine::library().find(|routine| routine.id == id);
+        self.all_routines()
+            .find(|routine| routine.id == id)
+            .or_else(built_in)
     }
 
     pub fn all_routines(&self) -> impl Iterator<Item = &Arc<Routine>> {
@@ -131,6 +134,7 @@ pub(super) fn callers(catalog: &Snapshot, id: CollectionId, names: &[&str]) -> V
         server_version: String::new(),
         process_id: 0,
         time_zone: TimeZone::of_offset(0),
+        text: Default::default(),
         path: Arc::default(),
         row_security: true,
     };

@@ -22,13 +22,6 @@ use crate::catalog::trigger::{names_column, renamed_condition};
 use crate::catalog::type_use;
 use crate::persist::boot;
 
-/// PostgreSQL's own trigger functions.
-const BUILT_IN_FUNCTIONS: [&str; 3] = [
-    "suppress_redundant_updates_trigger",
-    "tsvector_update_trigger",
-    "tsvector_update_trigger_column",
-];
-
 /// A locked table or view.
 struct Subject {
     /// For a view, [`View::as_table`].
@@ -288,15 +281,19 @@ async fn lock_function(
         );
         Failure::new(SqlState::UndefinedFunction, message)
     };
+    let mut built_in = nodedb_query::routine::library().filter(|own| own.is_trigger());
+    let is_named = |own: &RelationName| {
+        **own == *name && schema.as_ref().is_none_or(|given| given == own.schema())
+    };
+    if let Some(routine) = built_in.find(|own| is_named(&own.name)) {
+        return Ok(routine.id);
+    }
     let overloads = ddl.catalog().routines_called(schema.as_deref(), &name)?;
     let Some(found) = overloads
         .iter()
         .find(|routine| routine.inputs().next().is_none())
     else {
-        return Err(match BUILT_IN_FUNCTIONS.contains(&&*name) {
-            true => Failure::unsupported(format!("the trigger function {name}()")),
-            false => missing(),
-        });
+        return Err(missing());
     };
     if !found
         .access

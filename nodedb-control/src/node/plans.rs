@@ -352,6 +352,7 @@ mod tests {
             server_version: String::new(),
             process_id: 1,
             time_zone: TimeZone::default(),
+            text: Default::default(),
             path: Arc::default(),
             row_security: true,
         };

@@ -206,6 +206,7 @@ impl Session {
             server_version: settings::SERVER_VERSION.to_owned(),
             process_id: place.id.0 as i32,
             time_zone: settings.time_zone().clone(),
+            text: settings.text().clone(),
             path: settings.path().clone(),
             row_security: true,
         };
@@ -265,6 +266,9 @@ impl Session {
         }
         if self.info.time_zone != *self.settings.time_zone() {
             Arc::make_mut(&mut self.info).time_zone = self.settings.time_zone().clone();
+        }
+        if self.info.text != *self.settings.text() {
+            Arc::make_mut(&mut self.info).text = self.settings.text().clone();
         }
         if self.info.path.schemas != self.settings.path().schemas {
             self.look_up_in(self.info.path.temporary.clone());

@@ -8,7 +8,9 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use nodedb_query::TextSettings;
 use nodedb_query::catalog::{Setting, names_in, similar};
+use nodedb_types::datatype::table::regconfig::{Dictionary, REGCONFIG};
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::limits::SETTINGS_BYTES_MAX;
 use nodedb_types::name::SearchPath;
@@ -76,6 +78,7 @@ const TABLE: &[Definition] = &[
     setting("deadlock_timeout", "100ms", false, Some(duration), "Wait for a lock after which a deadlock is looked for."),
     setting("default_table_access_method", "heap", false, Some(|v| only(v, &["heap"], &[])), "Storage of tables, as PostgreSQL names its own."),
     setting("default_tablespace", "", false, Some(|v| only(v, &[""], &[])), "There is one place for data."),
+    setting(TextSettings::CONFIGURATION, "pg_catalog.english", false, Some(text_configuration), "Configuration of text search where a call names none."),
     setting("default_transaction_isolation", "read committed", false, Some(isolation), "Isolation of new transactions."),
     setting("default_transaction_read_only", "off", true, Some(on_or_off), "Whether new transactions are read-only."),
     setting("enable_seqscan", "on", false, Some(on_or_off), "Has no effect: an index is used wherever it helps."),
@@ -94,6 +97,9 @@ const TABLE: &[Definition] = &[
     setting("lock_timeout", "0", false, Some(duration), "Longest wait for a lock."),
     setting("max_identifier_length", "63", false, None, "Longest name, bytes."),
     setting("password_encryption", "scram-sha-256", false, Some(|v| only(v, &["scram-sha-256"], &["md5"])), "How passwords are kept."),
+    setting(TextSettings::THRESHOLDS[0], "0.3", false, Some(|v| number_in(v, 0.0..=1.0)), "Least similarity for the operator % of pg_trgm."),
+    setting(TextSettings::THRESHOLDS[2], "0.5", false, Some(|v| number_in(v, 0.0..=1.0)), "Least strict_word_similarity for the operator <<% of pg_trgm."),
+    setting(TextSettings::THRESHOLDS[1], "0.6", false, Some(|v| number_in(v, 0.0..=1.0)), "Least word_similarity for the operator <% of pg_trgm."),
     setting("role", "none", false, Some(any), "The role that SET ROLE has named."),
     setting("row_security", "on", false, Some(on_or_off), "Whether row policies leave rows out; if not, statements fail where they would."),
     setting("search_path", "\"$user\", public", false, Some(search_path), "Schemas in which names are looked up."),
@@ -158,6 +164,7 @@ pub struct Settings {
     /// Of `idle_in_transaction_session_timeout`.
     idle_ns: Option<u64>,
     time_zone: TimeZone,
+    text: TextSettings,
     path: Arc<SearchPath>,
     patience: LockTimeouts,
     accuracy: Accuracy,
@@ -184,6 +191,7 @@ impl Settings {
             timeout_ns: None,
             idle_ns: None,
             time_zone: TimeZone::default(),
+            text: TextSettings::default(),
             path: Arc::default(),
             patience: LockTimeouts::default(),
             accuracy: Accuracy::Recall(1.0),
@@ -353,6 +361,7 @@ impl Settings {
         if definition.reported && self.value(definition) != value {
             self.reported.push((definition.name, value.clone()));
         }
+        self.text.note(definition.name, &value);
         Arc::make_mut(&mut self.values).insert(definition.name.to_ascii_lowercase(), value);
         if definition.name == "TimeZone"
             && let Some(zone) = TimeZone::named(&self.value(definition))
@@ -429,6 +438,10 @@ impl Settings {
     /// `idle_in_transaction_session_timeout`, nanoseconds.
     pub fn idle_ns(&self) -> Option<u64> {
         self.idle_ns
+    }
+
+    pub fn text(&self) -> &TextSettings {
+        &self.text
     }
 
     pub fn time_zone(&self) -> &TimeZone {
@@ -692,6 +705,15 @@ fn float_digits(value: &str) -> Checked {
 fn number_in<T: FromStr + PartialOrd + ToString>(value: &str, range: RangeInclusive<T>) -> Checked {
     let number = value.trim().parse().ok().filter(|n| range.contains(n));
     number.map(|n: T| n.to_string()).ok_or(Refusal::Invalid)
+}
+
+fn text_configuration(value: &str) -> Checked {
+    let found = nodedb_types::text::parse(value, &REGCONFIG).and_then(|own| Dictionary::of(&own));
+    match found {
+        Ok(Dictionary::Stem(language)) => Ok(format!("pg_catalog.{language}")),
+        Ok(_) => Ok("pg_catalog.simple".to_owned()),
+        Err(_) => Err(Refusal::Invalid),
+    }
 }
 
 fn ef_search(value: &str) -> Checked {

@@ -71,7 +71,7 @@ fn make(index: &Index, collection: &Collection, pages: Pages) -> Result<SharedIn
             erased::share(ordered::Ordered::open(index, collection, pages)?)
         }
         "btree" => erased::share(ordered::Composite::open(index, collection, pages)),
-        "gin" => erased::share(ordered::Elements::open(index, collection, pages)?),
+        "gin" | "gist" => erased::share(ordered::Inverted::open(index, collection, pages)?),
         "fulltext" => erased::share(text::FullText::open(index, collection, pages)?),
         "hnsw" => erased::share(vector::Vectors::open(index, collection, pages)?),
         "rtree" => erased::share(spatial::SpatialIndex::open(index, collection, pages)?),

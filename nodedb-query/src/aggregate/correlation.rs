@@ -1,4 +1,4 @@
-//! `corr(y, x)`: the Pearson correlation coefficient.
+//! Statistics of pairs `(y, x)`: correlation, covariance and linear regression.
 //!
 //! The state has the count, both means, and the sums of the squares and of the products of the
 //! deviations from the means. States are combined by the pairwise update of Chan, Golub and LeVeque,
@@ -9,24 +9,51 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use super::{Fold, Given, Signature};
 use crate::expr::types::is_number;
 
-pub(super) static CORRELATION: Fold = Fold {
-    name: "corr",
-    initial: &[const { Value::Float8(0.0) }; 6],
-    transition: |state, arguments| {
-        let [y, x] = floats(arguments)?;
-        // The deviation of an infinite value from its own mean is NaN.
-        let zero = y * 0.0 + x * 0.0;
-        add(state, [1.0, y, x, zero, zero, zero])
-    },
-    combine: |state, later| add(state, floats(later)?),
-    finish: |state| {
-        let [_, _, _, yy, xx, xy] = floats(state)?;
-        Ok(match yy == 0.0 || xx == 0.0 {
-            true => Value::Null,
-            false => Value::Float8(xy / (xx * yy).sqrt()),
-        })
-    },
-};
+/// Defines a fold by its result for a state of at least one pair.
+macro_rules! statistics {
+    ($($fold:ident, $name:literal, $result:expr;)*) => {$(
+        pub(super) static $fold: Fold = Fold {
+            name: $name,
+            initial: &[const { Value::Float8(0.0) }; 6],
+            transition,
+            combine: |state, later| add(state, floats(later)?),
+            finish: |state| finish(state, $result),
+        };
+    )*};
+}
+
+statistics! {
+    CORRELATION, "corr", |[_, _, _, yy, xx, xy]| (yy != 0.0 && xx != 0.0).then(|| xy / (xx * yy).sqrt());
+    COVARIANCE, "covar_pop", |[n, .., xy]| Some(xy / n);
+    SAMPLE_COVARIANCE, "covar_samp", |[n, .., xy]| (n > 1.0).then(|| xy / (n - 1.0));
+    MEAN_X, "regr_avgx", |[_, _, x, ..]| Some(x);
+    MEAN_Y, "regr_avgy", |[_, y, ..]| Some(y);
+    INTERCEPT, "regr_intercept", |[_, y, x, _, xx, xy]| (xx != 0.0).then(|| y - x * xy / xx);
+    DETERMINATION, "regr_r2", |[.., yy, xx, xy]| (xx != 0.0).then(|| if yy == 0.0 { 1.0 } else { xy * xy / (xx * yy) });
+    SLOPE, "regr_slope", |[.., xx, xy]| (xx != 0.0).then(|| xy / xx);
+    SQUARES_X, "regr_sxx", |[.., xx, _]| Some(xx);
+    PRODUCTS, "regr_sxy", |[.., xy]| Some(xy);
+    SQUARES_Y, "regr_syy", |[.., yy, _, _]| Some(yy);
+}
+
+fn transition(state: &mut [Value], arguments: &[Value]) -> Result<()> {
+    let [y, x] = floats(arguments)?;
+    // The deviation of an infinite value from its own mean is NaN.
+    let [dy, dx] = [y, x].map(|own| if own.is_finite() { 0.0 } else { f64::NAN });
+    add(state, [1.0, y, x, dy, dx, dy + dx])
+}
+
+fn finish(state: &[Value], result: fn([f64; 6]) -> Option<f64>) -> Result<Value> {
+    Ok(Some(floats::<6>(state)?)
+        .filter(|[n, ..]| *n > 0.0)
+        .and_then(result)
+        .into())
+}
+
+/// `regr_count`. The binder makes it a `count` of one value.
+pub(super) fn count(given: &Given) -> Result<Signature> {
+    signature(given).map(|(arguments, _)| (arguments, DataType::Int8))
+}
 
 pub(super) fn signature(given: &Given) -> Result<Signature> {
     match given.exactly::<2>()?.into_iter().flatten().all(is_number) {
@@ -39,7 +66,9 @@ fn floats<const N: usize>(values: &[Value]) -> Result<[f64; N]> {
     let mut floats = [0.0; N];
     for (float, value) in floats.iter_mut().zip(values) {
         let Value::Float8(value) = value else {
-            return Err(Failure::internal("corr expects double precision values"));
+            return Err(Failure::internal(
+                "a pair of other than double precision values",
+            ));
         };
         *float = *value;
     }
@@ -57,8 +86,16 @@ fn add(state: &mut [Value], other: [f64; 6]) -> Result<()> {
             let weight = n * n2 / count;
             [
                 count,
-                y + dy * n2 / count,
-                x + dx * n2 / count,
+                if dy.is_finite() {
+                    y + dy * n2 / count
+                } else {
+                    y + y2
+                },
+                if dx.is_finite() {
+                    x + dx * n2 / count
+                } else {
+                    x + x2
+                },
                 yy + yy2 + dy * dy * weight,
                 xx + xx2 + dx * dx * weight,
                 xy + xy2 + dy * dx * weight,

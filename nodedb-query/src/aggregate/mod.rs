@@ -8,6 +8,7 @@
 mod correlation;
 mod fold;
 mod interval;
+pub(crate) mod ordered_set;
 mod signature;
 mod spatial;
 
@@ -98,13 +99,25 @@ pub static AGGREGATES: &[Aggregate] = &[
     )
     .fields(NUMBERS)
     .summary("the population variance"),
-    Aggregate::new(
-        "corr",
-        AggregateKind::Fold(&correlation::CORRELATION),
-        correlation::signature,
-    )
-    .fields(NUMBERS)
-    .summary("the correlation coefficient of two numbers"),
+    Aggregate::of_pairs(&correlation::CORRELATION)
+        .summary("the correlation coefficient of two numbers"),
+    Aggregate::of_pairs(&correlation::COVARIANCE).summary("the population covariance"),
+    Aggregate::of_pairs(&correlation::SAMPLE_COVARIANCE).summary("the sample covariance"),
+    Aggregate::of_pairs(&correlation::MEAN_X).summary("the mean of the second number"),
+    Aggregate::of_pairs(&correlation::MEAN_Y).summary("the mean of the first number"),
+    Aggregate::of_pairs(&correlation::INTERCEPT).summary("the intercept of the least-squares line"),
+    Aggregate::of_pairs(&correlation::DETERMINATION)
+        .summary("the square of the correlation coefficient"),
+    Aggregate::of_pairs(&correlation::SLOPE).summary("the slope of the least-squares line"),
+    Aggregate::of_pairs(&correlation::SQUARES_X)
+        .summary("the sum of squared deviations of the second number"),
+    Aggregate::of_pairs(&correlation::PRODUCTS).summary("the sum of products of the deviations"),
+    Aggregate::of_pairs(&correlation::SQUARES_Y)
+        .summary("the sum of squared deviations of the first number"),
+    Aggregate::new("regr_count", AggregateKind::Count, correlation::count)
+        .distinct(Distinct::Refused)
+        .fields(NUMBERS)
+        .summary("the number of pairs without a NULL"),
     Aggregate::new(
         "st_collect",
         AggregateKind::Shapes(Combination::Collect),
@@ -276,6 +289,10 @@ impl Aggregate {
                 _ => Distinct::Applied,
             },
         }
+    }
+
+    const fn of_pairs(fold: &'static Fold) -> Aggregate {
+        Aggregate::new(fold.name, AggregateKind::Fold(fold), correlation::signature).fields(NUMBERS)
     }
 
     const fn aliases(self, aliases: &'static [&'static str]) -> Aggregate {

@@ -6,6 +6,7 @@
 
 mod key;
 mod level;
+mod within_group;
 
 use std::convert::Infallible;
 
@@ -163,6 +164,14 @@ fn cube<'e>(parts: &[Vec<&'e ast::Expr>]) -> Result<Vec<Vec<&'e ast::Expr>>> {
 
 /// An element of GROUPING SETS: a set, or a ROLLUP or CUBE, which the parser takes for a call.
 fn nested_sets(set: &[ast::Expr]) -> Result<Vec<Vec<&ast::Expr>>> {
+    if let [ast::Expr::GroupingSets(list)] = set {
+        let mut all = Vec::new();
+        for set in list {
+            all.extend(nested_sets(set)?);
+            check_sets(all.len())?;
+        }
+        return Ok(all);
+    }
     if let [ast::Expr::Function(call)] = set
         && let ast::FunctionArguments::List(list) = &call.args
         && let Ok((None, name, _)) = schema_and_name(&call.name)
@@ -183,7 +192,18 @@ fn nested_sets(set: &[ast::Expr]) -> Result<Vec<Vec<&ast::Expr>>> {
             _ => cube(&parts),
         };
     }
-    Ok(vec![set.iter().collect()])
+    // Parentheses within a set only group its keys.
+    let (mut keys, mut pending) = (Vec::new(), Vec::from_iter(set.iter().rev()));
+    while let Some(key) = pending.pop() {
+        match key {
+            ast::Expr::Tuple(inner) => pending.extend(inner.iter().rev()),
+            ast::Expr::Nested(inner) if matches!(**inner, ast::Expr::Tuple(_)) => {
+                pending.push(inner)
+            }
+            key => keys.push(key),
+        }
+    }
+    Ok(vec![keys])
 }
 
 impl Binder<'_> {
@@ -288,11 +308,22 @@ impl Binder<'_> {
     }
 
     pub(super) fn aggregate_call(&mut self, name: &str, call: &ast::Function) -> Result<Expr> {
-        let span = call.name.span();
+        self.aggregate_of(name, call.name.span(), |binder| {
+            binder.aggregate_parts(name, call)
+        })
+    }
+
+    /// The column of the aggregate that `bind` gives, in the query that it belongs to.
+    fn aggregate_of(
+        &mut self,
+        name: &str,
+        span: Span,
+        bind: impl FnOnce(&mut Self) -> Result<AggregateCall>,
+    ) -> Result<Expr> {
         let grouping = self.grouping.take();
         let windows = self.windows.take();
         let around = std::mem::replace(&mut self.clause, Clause::Aggregate);
-        let bound = self.aggregate_parts(name, call);
+        let bound = bind(self);
         self.clause = around;
         self.windows = windows;
         self.grouping = grouping;
@@ -354,11 +385,10 @@ impl Binder<'_> {
         name: &str,
         call: &ast::Function,
     ) -> Result<AggregateCall> {
-        let mut kind = Aggregate::named(name)
-            .ok_or_else(|| undefined(name, &[]))?
-            .kind;
-        if !call.within_group.is_empty() || call.null_treatment.is_some() {
-            return Err(Failure::unsupported("WITHIN GROUP and NULL treatment"));
+        let named = Aggregate::named(name).ok_or_else(|| undefined(name, &[]))?;
+        let mut kind = named.kind;
+        if call.null_treatment.is_some() {
+            return Err(Failure::unsupported("NULL treatment"));
         }
         let list = match &call.args {
             ast::FunctionArguments::List(list) => list,
@@ -377,9 +407,7 @@ impl Binder<'_> {
         let mut arguments = Vec::new();
         for argument in &list.args {
             match argument {
-                ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Wildcard)
-                    if kind == AggregateKind::Count =>
-                {
+                ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Wildcard) if name == "count" => {
                     kind = AggregateKind::CountStar;
                 }
                 ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e)) => {
@@ -400,7 +428,11 @@ impl Binder<'_> {
                 "DISTINCT specified for count(*)",
             ));
         }
-        let aggregate = kind.definition();
+        let aggregate = if kind == named.kind {
+            named
+        } else {
+            kind.definition()
+        };
         if distinct && aggregate.distinct == Distinct::Refused {
             return Err(Failure::unsupported(format!("DISTINCT in {name}()")));
         }
@@ -474,7 +506,19 @@ impl Binder<'_> {
             AggregateKind::Count => self.of_any_type(e),
             _ => self.coerce(e, to),
         });
-        Ok((arguments.collect::<Result<_>>()?, returns))
+        let mut arguments = arguments.collect::<Result<Vec<_>>>()?;
+        if kind == AggregateKind::Count && arguments.len() == 2 {
+            let both = arguments
+                .drain(..)
+                .map(|e| Expr::IsNull(Box::new(e)).negate());
+            let pair = Expr::Case {
+                branches: vec![(Expr::And(both.collect()), Expr::bool(true))],
+                otherwise: Box::new(Expr::Constant(Value::Null, DataType::Bool)),
+                data_type: DataType::Bool,
+            };
+            arguments.push(pair);
+        }
+        Ok((arguments, returns))
     }
 
     /// Puts the grouping above `input` and rewrites the expressions above it.

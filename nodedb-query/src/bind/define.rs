@@ -309,8 +309,8 @@ pub(super) fn check_lasts(text: &str, data_type: DataType) -> Result<()> {
         data_type,
         DataType::Date | DataType::Timestamp | DataType::TimestampTz | TIME | TIMETZ
     );
-    let named = ["now", "today", "tomorrow", "yesterday"];
-    if is_moment && named.contains(&text.trim().to_lowercase().as_str()) {
+    let lower = text.trim().to_lowercase();
+    if is_moment && (lower == "now" || super::time::named_day(&lower).is_some()) {
         return Err(
             Failure::unsupported(format!("'{text}' in the definition of a table"))
                 .with_hint("Use now() or current_date, which are computed for each row."),

@@ -332,6 +332,7 @@ impl Binder<'_> {
                 self.function_of("-", &[e], e.start())
             }
             UnaryOperator::BitwiseNot => self.function_of("~", &[e], e.start()),
+            UnaryOperator::PGPrefixFactorial => self.function_of("!!", &[e], e.start()),
             UnaryOperator::PGAbs => self.function_of("abs", &[e], e.start()),
             UnaryOperator::PGSquareRoot => {
                 let float = self.cast(e, &ast::DataType::Float8)?;

@@ -151,6 +151,9 @@ impl Binder<'_> {
         }
         let symbol = symbol(op)?;
         let (l, r) = (self.expr(left)?, self.expr(right)?);
+        if let Some(function) = self.trigram_operator(&symbol, [&l, &r]) {
+            return self.trigram_call(function, [l, r]);
+        }
         let (symbol, negated) = match symbol.as_str() {
             "!~" => ("~", true),
             "!~*" => ("~*", true),
@@ -200,6 +203,9 @@ impl Binder<'_> {
             .zip(&resolved.arguments)
             .map(|(e, to)| self.coerce(e, *to))
             .collect::<Result<Vec<_>>>()?;
+        if let Some(call) = self.call_with_setting(resolved.function, &mut arguments)? {
+            return Ok(call);
+        }
         if let Some(call) = self.call_in_zone(resolved.function, &mut arguments)? {
             return Ok(call);
         }
@@ -295,10 +301,7 @@ impl Binder<'_> {
         let mut arguments = vec![self.expr(e)?, self.expr(pattern)?];
         if let Some(escape) = escape {
             let text = super::expression::string_value(&escape.value)?;
-            arguments.push(Expr::Constant(
-                nodedb_types::Value::Text(text),
-                DataType::Text(None),
-            ));
+            arguments.push(Expr::Unknown(Unknown::Text(text, 0)));
         }
         let call = self.call(name, arguments, span)?;
         Ok(if negated { call.negate() } else { call })

@@ -1,6 +1,7 @@
 //! Set-returning functions in FROM and in a select list.
 
 use nodedb_types::datatype::RowType;
+use nodedb_types::datatype::table::tsvector::TSVECTOR;
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
@@ -16,13 +17,26 @@ use crate::catalog_tables::PG_CATALOG;
 use crate::expr::{CompareOp, Expr};
 use crate::function::notification::CHANNELS;
 use crate::function::resolve::undefined;
-use crate::function::set::{LISTENING_CHANNELS, is_set_function, numbered, record, set_function};
+use crate::function::set::{LISTENING_CHANNELS, is_set_function, record, set_function};
+use crate::function::text_search::rows::UNNEST;
 use crate::rel::{ColumnId, JoinKind, Rel, SetCall, SetCallKind};
 
 /// The rows of a relation, once for each value of these calls.
 pub(super) fn expanded(rel: Rel, mut calls: Vec<(ColumnId, SetCall)>) -> Rel {
     if calls.is_empty() {
         return rel;
+    }
+    // A call that takes the values of another is expanded after it. Inner calls come first in the list.
+    let ids: Vec<ColumnId> = calls.iter().map(|(id, _)| *id).collect();
+    let is_outer = |(_, call): &mut (ColumnId, SetCall)| {
+        call.arguments
+            .iter()
+            .flat_map(Expr::columns)
+            .any(|(id, _)| ids.contains(&id))
+    };
+    let outer: Vec<_> = calls.extract_if(.., is_outer).collect();
+    if !outer.is_empty() {
+        return expanded(expanded(rel, calls), outer);
     }
     let is_fixed = |e: &Expr| {
         let varies = |e: &Expr| matches!(e, Expr::Column { .. } | Expr::Routine { .. });
@@ -63,30 +77,33 @@ impl Binder<'_> {
     /// A call in an expression: a column of what the select list is computed from.
     pub(super) fn set_call(&mut self, name: &str, call: &ast::Function) -> Result<Expr> {
         let span = call.name.span();
-        let Some(calls) = self.sets.take() else {
+        if self.sets.is_none() {
             let failure = Failure::unsupported("a set-returning function here")
                 .with_hint("Call it in FROM or in the select list.");
             return Err(self.at(failure, span));
-        };
-        // One inside another is refused.
+        }
         let mut element = DataType::Text(None);
         let bound = self.plain_arguments(call).and_then(|list| {
             if let ("unnest", [array]) = (name, &list[..]) {
                 let bound = self.expr(array)?;
+                if type_of(&bound) == Some(TSVECTOR) {
+                    return Ok(None);
+                }
                 let (call, of) = self.unnested(bound)?;
                 element = of;
-                return Ok(call);
+                return Ok(Some(call));
             }
             let arguments = list.into_iter().map(|e| self.expr(e));
             let arguments = arguments.collect::<Result<_>>()?;
             if let Some(function) = Populate::named(name) {
                 let rows = self.populate(function, arguments, None)?;
-                return Ok(self.unnested(rows)?.0);
+                return Ok(Some(self.unnested(rows)?.0));
             }
-            self.set_parts(name, arguments)
+            self.set_parts(name, arguments).map(Some)
         });
-        self.sets = Some(calls);
-        let bound = bound.map_err(|f| self.at(f, span))?;
+        let Some(bound) = bound.map_err(|f| self.at(f, span))? else {
+            return self.record_call(name, UNNEST, call);
+        };
         let returns = bound.returns;
         let id = self.column_id();
         self.sets.get_or_insert_with(Vec::new).push((id, bound));
@@ -156,6 +173,7 @@ impl Binder<'_> {
                 returns: function.returns,
             });
         }
+        let arguments = self.set_arguments(name, arguments)?;
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
         if let ("generate_subscripts", [Some(DataType::Array(_)), _]) = (name, &types[..]) {
             let first = Value::Int4(i32::from(!self.starts_at_zero(&arguments[0])));
@@ -204,9 +222,9 @@ impl Binder<'_> {
             let relation = self.algorithm_relation(found, name, arguments, alias);
             return relation.map_err(|f| self.at(f, span));
         }
-        let numbered = numbered(&function).filter(|_| with_ordinality);
-        // The one that psql asks has no rows to count.
-        if with_ordinality && numbered.is_none() && function != "pg_partition_ancestors" {
+        if with_ordinality
+            && (function == super::cells::ARRAY_CELLS || Populate::named(&function).is_some())
+        {
             let what = format!("{function}(…) WITH ORDINALITY");
             return Err(self.at(Failure::unsupported(what), span));
         }
@@ -215,7 +233,10 @@ impl Binder<'_> {
             return self.array_cells(arguments, alias);
         }
         let mut bound = Vec::new();
-        for argument in arguments {
+        for argument in super::named::positional(&function, arguments)?
+            .as_deref()
+            .unwrap_or(arguments)
+        {
             let ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e)) = argument else {
                 return Err(Failure::unsupported("named arguments in FROM"));
             };
@@ -225,29 +246,37 @@ impl Binder<'_> {
             let relation = self.populate_relation(function, bound, alias);
             return relation.map_err(|f| self.at(f, span));
         }
-        if let Some(parts) = numbered.as_deref().or(record(&function)) {
+        if let Some(parts) = record(&function) {
             return self
-                .record_function(&function, parts, bound, alias)
+                .record_function(&function, parts, bound, with_ordinality, alias)
                 .map_err(|f| self.at(f, span));
         }
         let column = self.column_id();
+        let ordinality = with_ordinality.then(|| self.ordinality());
         let (rel, data_type) = if is_set_function(&function) {
             let call = self
                 .set_parts(&function, bound)
                 .map_err(|f| self.at(f, span))?;
-            (relation_of(column, call), None)
+            let data_type = call.returns;
+            (relation_of(column, call, ordinality.as_ref()), data_type)
         } else {
             let call = self.call(&function, bound, span)?;
             let data_type = call.data_type();
-            let rel = Rel::Values {
-                columns: vec![(column, data_type)],
-                rows: vec![vec![call]],
-            };
-            (rel, Some(data_type))
+            let one = ordinality.iter().map(|own| {
+                (
+                    (own.id, own.data_type),
+                    Expr::Constant(Value::Int8(1), own.data_type),
+                )
+            });
+            let (columns, row) = [((column, data_type), call)].into_iter().chain(one).unzip();
+            (
+                Rel::Values {
+                    columns,
+                    rows: vec![row],
+                },
+                data_type,
+            )
         };
-        let data_type = data_type
-            .or_else(|| rel.columns().first().map(|(_, t)| *t))
-            .ok_or_else(|| Failure::internal("a function without a result"))?;
         // An alias of the relation names its only column too; jsonb's elements are values.
         let own = match function.as_str() {
             "jsonb_array_elements"
@@ -265,23 +294,19 @@ impl Binder<'_> {
             id: column,
             data_type,
         }];
-        let mut rel = rel;
-        if with_ordinality {
-            let id = self.column_id();
-            let counted = Expr::Constant(Value::Null, DataType::Int8);
-            rel = Rel::Project {
-                input: Box::new(rel),
-                expressions: vec![(column, Expr::column(column, data_type)), (id, counted)],
-            };
-            columns.push(NamedColumn {
-                name: "ordinality".to_owned(),
-                id,
-                data_type: DataType::Int8,
-            });
-        }
+        columns.extend(ordinality);
         let mut relation = named(function, columns, alias)?;
         relation.scalar = !with_ordinality;
         Ok((rel, relation))
+    }
+
+    /// The column of `WITH ORDINALITY`.
+    fn ordinality(&mut self) -> NamedColumn {
+        NamedColumn {
+            name: "ordinality".to_owned(),
+            id: self.column_id(),
+            data_type: DataType::Int8,
+        }
     }
 
     /// `unnest(…)` in FROM: the elements of arrays side by side, a column for each, and one that counts
@@ -298,6 +323,9 @@ impl Binder<'_> {
         let mut lengths = Vec::with_capacity(arrays.len());
         for array in arrays {
             let bound = self.beside(array)?;
+            if type_of(&bound) == Some(TSVECTOR) && arrays.len() == 1 {
+                return self.record_function("unnest", UNNEST, vec![bound], with_ordinality, alias);
+            }
             let (call, element) = self.unnested(bound)?;
             lengths.push(self.length_of(&call)?);
             let (text, id) = (self.column_id(), self.column_id());
@@ -379,6 +407,7 @@ impl Binder<'_> {
         function: &str,
         parts: &[(&str, &str)],
         arguments: Vec<Expr>,
+        with_ordinality: bool,
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
         let mut calls = Vec::with_capacity(parts.len());
@@ -398,6 +427,11 @@ impl Binder<'_> {
                 data_type: call.returns,
             });
             calls.push((id, call));
+        }
+        if with_ordinality {
+            let column = self.ordinality();
+            calls.push((column.id, SetCall::ordinality()));
+            columns.push(column);
         }
         let rel = Rel::Expand {
             input: Box::new(no_columns()),
@@ -484,16 +518,17 @@ pub(super) fn no_columns() -> Rel {
 }
 
 /// A call in FROM.
-fn relation_of(column: ColumnId, call: SetCall) -> Rel {
+fn relation_of(column: ColumnId, call: SetCall, ordinality: Option<&NamedColumn>) -> Rel {
+    let counted = ordinality.map(|own| (own.id, SetCall::ordinality()));
     match call.kind {
-        SetCallKind::Series => Rel::Series {
+        SetCallKind::Series if counted.is_none() => Rel::Series {
             column,
             data_type: call.returns,
             arguments: call.arguments,
         },
         _ => Rel::Expand {
             input: Box::new(no_columns()),
-            calls: vec![(column, call)],
+            calls: [(column, call)].into_iter().chain(counted).collect(),
         },
     }
 }

@@ -3,7 +3,7 @@
 
 use nodedb_bridge::op::text::{self, TextFunction};
 use nodedb_types::datatype::PRECISION_MAX;
-use nodedb_types::datatype::table::{bit, json, time, timetz};
+use nodedb_types::datatype::table::{bit, json, time, timetz, tsquery, tsvector};
 use nodedb_types::geo::{Kind, SRID_MAX, SRID_WGS84, Subtype};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, limits};
 use sqlparser::ast::{self, Spanned};
@@ -71,6 +71,8 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
         } => with_precision(DataType::Interval, *precision),
         T::JSON => json::JSON,
         T::JSONB => DataType::Jsonb,
+        T::TsVector => tsvector::TSVECTOR,
+        T::TsQuery => tsquery::TSQUERY,
         T::Trigger => nodedb_types::datatype::table::pseudo::TRIGGER,
         T::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
             super::array::of(match data_type(element)? {
@@ -152,11 +154,9 @@ fn custom(name: &ast::ObjectName, modifiers: &[String]) -> Result<DataType> {
             with_precision(of, Some(digits))
         }
         ("name" | "varchar" | "char", []) => DataType::Text(None),
-        (
-            "money" | "xml" | "inet" | "cidr" | "macaddr" | "point" | "tsvector" | "tsquery"
-            | "hstore" | "citext",
-            _,
-        ) => return Err(Failure::unsupported(format!("the type {name}"))),
+        ("money" | "xml" | "inet" | "cidr" | "macaddr" | "point" | "hstore" | "citext", _) => {
+            return Err(Failure::unsupported(format!("the type {name}")));
+        }
         (name, modifiers) => match DataType::from_spelling(name) {
             Some(data_type) if modifiers.is_empty() => data_type,
             _ => {
@@ -351,6 +351,12 @@ impl Binder<'_> {
         if absent::is_absent(&name) {
             return Err(self.at(Failure::unsupported(format!("{name}()")), span));
         }
+        if let Some(call) = super::named::positional_call(&name, function)? {
+            return self.function(&call);
+        }
+        if let Some(call) = self.without_sets(|binder| binder.within_group(&name, function))? {
+            return Ok(call);
+        }
         if let Some(call) = self.search_call(&name, function)? {
             return Ok(call);
         }
@@ -378,9 +384,6 @@ impl Binder<'_> {
             return Ok(call);
         }
         if super::window::kind(&name).is_some() {
-            if !function.within_group.is_empty() {
-                return Err(self.at(Failure::unsupported("WITHIN GROUP"), span));
-            }
             return Err(self.at(
                 Failure::new(
                     SqlState::WrongObjectType,
@@ -389,7 +392,7 @@ impl Binder<'_> {
                 span,
             ));
         }
-        if function.filter.is_some() || !function.within_group.is_empty() {
+        if function.filter.is_some() {
             return Err(Failure::new(
                 SqlState::WrongObjectType,
                 format!("{name} is not an aggregate function"),
@@ -422,6 +425,18 @@ impl Binder<'_> {
                 let arguments = self.exprs(&arguments)?;
                 self.enum_call(&name, arguments)
                     .map_err(|f| self.at(f, span))
+            }
+            ("timestamp" | "timestamptz", [_, _]) => {
+                let (bound, to) = (
+                    self.exprs(&arguments)?,
+                    cast_called(&name).unwrap_or(DataType::Timestamp),
+                );
+                let types: Vec<_> = bound.iter().map(type_of).collect();
+                let [Some(DataType::Date), Some(time::TIME | timetz::TIMETZ)] = types[..] else {
+                    return Err(self.at(undefined(&name, &types), span));
+                };
+                let sum = self.call("+", bound, span)?;
+                self.convert(sum, to, true)
             }
             ("nullif", [a, b]) => self.nullif(a, b),
             // The form is a word of the grammar.

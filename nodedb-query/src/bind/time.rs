@@ -72,26 +72,48 @@ impl Binder<'_> {
             _ => return Ok(None),
         };
         let span = Span::empty();
-        let days = match text.trim().to_lowercase().as_str() {
+        let lower = text.trim().to_lowercase();
+        if let Some((days, time)) = named_day(&lower).filter(|_| has_date) {
+            return self.on_day(days, time, to).map(Some);
+        }
+        match lower.as_str() {
             "now" => {
                 let now = self.call("now", Vec::new(), span)?;
-                return self.convert(now, to, true).map(Some);
+                self.convert(now, to, true).map(Some)
             }
-            "today" if has_date => 0,
-            "tomorrow" if has_date => 1,
-            "yesterday" if has_date => -1,
             _ if to == TIMETZ
                 && self.zone().is_some()
                 && parse_time("", text).is_ok_and(|time| time.offset.is_none()) =>
             {
                 let text = Expr::Constant(text.into(), DataType::Text(None));
-                return self.convert(text, to, true).map(Some);
+                self.convert(text, to, true).map(Some)
             }
-            _ => return Ok(None),
-        };
+            _ => Ok(None),
+        }
+    }
+
+    /// So many days from today. `time`: the rest of the literal, such as a time of day and a zone.
+    fn on_day(&mut self, days: i32, time: String, to: DataType) -> Result<Expr> {
+        let (span, text) = (Span::empty(), DataType::Text(None));
         let today = self.call("current_date", Vec::new(), span)?;
         let days = Expr::Constant(Value::Int4(days), DataType::Int4);
-        let day = self.call("+", vec![today, days], span)?;
-        self.convert(day, to, true).map(Some)
+        let mut day = self.call("+", vec![today, days], span)?;
+        if !time.is_empty() {
+            let date = self.call(
+                "to_char",
+                vec![day, Expr::Constant("YYYY-MM-DD ".into(), text)],
+                span,
+            )?;
+            day = self.call("||", vec![date, Expr::Constant(time.into(), text)], span)?;
+        }
+        self.convert(day, to, true)
     }
+}
+
+/// The days from today that a word of a literal in lower case stands for, and its other words.
+pub(super) fn named_day(literal: &str) -> Option<(i32, String)> {
+    let mut names = (-1..).zip(["yesterday", "today", "tomorrow"]);
+    let (days, name) =
+        names.find(|(_, name)| literal.split_whitespace().any(|word| word == *name))?;
+    Some((days, literal.replacen(name, "", 1).trim().to_owned()))
 }

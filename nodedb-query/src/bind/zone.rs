@@ -168,8 +168,11 @@ impl Binder<'_> {
                 let local = self.call_session("session_local", std::mem::take(arguments))?;
                 self.call("date", vec![local], Span::empty()).map(Some)
             }
-            // They read a local time, as if it were that of UTC.
-            ("to_timestamp", 2) | ("make_timestamptz", 6) => {
+            ("to_timestamp", 2) => self
+                .call_session("session_template", std::mem::take(arguments))
+                .map(Some),
+            // It reads a local time, as if it were that of UTC.
+            ("make_timestamptz", 6) => {
                 let read = Expr::Call {
                     function,
                     arguments: std::mem::take(arguments),

@@ -242,7 +242,7 @@ pub fn index_definition(collection: &Collection, index: &Index) -> String {
                 true => shown_expression(collection, &column.name),
                 false => quoted(&column.name),
             };
-            if let Some(class) = &index.operator_class {
+            if let Some(class) = index.operator_class_at(at) {
                 shown = format!("{shown} {class}");
             }
             let order = index.declared_order(at);

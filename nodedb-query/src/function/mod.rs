@@ -12,17 +12,21 @@ pub(crate) mod array;
 pub(crate) mod bit;
 mod bytes;
 pub(crate) mod compare;
+mod convert;
 mod crypto;
 pub(crate) mod datetime;
 pub(crate) mod decimal;
 pub(crate) mod document;
 pub(crate) mod extreme;
+mod fuzzy;
 mod hash;
 pub(crate) mod highlight;
 mod interval;
 mod json;
 mod json_edit;
+pub(crate) mod json_part;
 pub(crate) mod json_text;
+mod jsonpath;
 mod math;
 mod normal;
 pub(crate) mod notification;
@@ -49,10 +53,12 @@ mod spatial;
 mod string;
 mod system;
 mod template;
+pub(crate) mod text_search;
 pub(crate) mod tile;
 mod time;
 pub(crate) mod time_bucket;
 mod trigonometry;
+pub(crate) mod trigram;
 pub(crate) mod user_type;
 mod uuid;
 pub(crate) mod vector;
@@ -364,6 +370,12 @@ static TABLES: &[&[Function]] = &[
     document::FUNCTIONS,
     patch::FUNCTIONS,
     json_edit::FUNCTIONS,
+    jsonpath::FUNCTIONS,
+    text_search::FUNCTIONS,
+    trigram::FUNCTIONS,
+    fuzzy::FUNCTIONS,
+    convert::FUNCTIONS,
+    number_template::input::FUNCTIONS,
     null::FUNCTIONS,
     notification::FUNCTIONS,
     bit::FUNCTIONS,
@@ -406,5 +418,8 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
 
 /// The whole table, for the reference documentation.
 pub fn reference() -> impl Iterator<Item = &'static Function> {
-    TABLES.iter().flat_map(|t| t.iter())
+    TABLES
+        .iter()
+        .flat_map(|t| t.iter())
+        .chain(trigram::OPERATORS)
 }

@@ -2,6 +2,8 @@
 //! `G`), signs (`S` `MI` `PL` `SG` `PR`), `V`, `EEEE`, `RN`, `TH`, `L`, `FM`, quoted text. The locale is
 //! "C": no currency symbol, a comma between groups.
 
+pub(super) mod input;
+
 use nodedb_types::budget;
 use nodedb_types::numeric::{DIGITS_MAX, Numeric};
 use nodedb_types::{Failure, Result, SqlState, Value};

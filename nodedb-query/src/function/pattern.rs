@@ -10,7 +10,7 @@ use nodedb_types::budget;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::posix::{Options, Pattern};
-use super::{Function, TEXT, arguments, row};
+use super::{BYTEA, Function, TEXT, arguments, row};
 use crate::expr::eval::Evaluated;
 
 /// Patterns that a thread keeps compiled.
@@ -135,6 +135,22 @@ fn like(values: &[Value], fold: bool) -> Result<Value> {
     Ok(Value::Bool(matches))
 }
 
+/// Each byte is matched as the character that has its number. NUL stands for "no escape", so it gets another one.
+fn like_bytes(values: &[Value]) -> Result<Value> {
+    let character = |byte: &u8| {
+        if *byte == 0 {
+            '\u{100}'
+        } else {
+            char::from(*byte)
+        }
+    };
+    let text = |value: &Value| match value {
+        Value::Bytea(bytes) => Value::Text(bytes.iter().map(character).collect()),
+        _ => Value::Null,
+    };
+    like(&values.iter().map(text).collect::<Vec<_>>(), false)
+}
+
 /// LIKE with one pattern for all rows.
 fn like_all(arguments: &[Evaluated], fold: bool) -> Option<ArrayRef> {
     let [texts, pattern @ Evaluated { scalar: true, .. }] = arguments else {
@@ -168,6 +184,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
         B,
         |v| like(v, false),
         "LIKE with an escape character",
+    ),
+    row("~~", &[BYTEA, BYTEA], B, like_bytes, "LIKE"),
+    row(
+        "~~",
+        &[BYTEA, BYTEA, BYTEA],
+        B,
+        like_bytes,
+        "LIKE with an escape byte",
     ),
     row("~~*", &[TEXT, TEXT], B, |v| like(v, true), "ILIKE")
         .with_fast_path(|a, _| like_all(a, true)),

@@ -54,7 +54,8 @@ impl Size {
             })
         };
         match node {
-            Node::Char(_) | Node::Assertion(_) => sum(&[], 0),
+            Node::Char(_) | Node::Assertion(_) | Node::Reference(_) => sum(&[], 0),
+            Node::Look { tree, .. } => Size::of(&tree.root),
             Node::Class(class) => sum(&[], 1 + class.len() / 64),
             Node::Capture(_, inner) => Size::of(inner),
             Node::Sequence(items) => sum(items, 0),
@@ -88,7 +89,7 @@ impl Pattern {
     pub(super) fn new(source: &str, options: Options) -> Result<Pattern> {
         let tree = syntax::parse(source, options)?;
         let size = Size::of(&tree.root);
-        let search = size.is_within(COMPILED_MAX).then(|| {
+        let search = (tree.is_regular && size.is_within(COMPILED_MAX)).then(|| {
             budget::spend(64 * size.atoms + 4096 * size.choices);
             let mut printed = String::new();
             tree.root.print(&mut printed);
@@ -149,6 +150,7 @@ impl Pattern {
         let mut matcher = self.automaton()?.over(text);
         let starts = match self.search(text) {
             Some(search) => Starts::Searched(search),
+            None if !self.tree.referenced.is_empty() => Starts::Tried(None),
             None => Starts::Marked(matcher.all_starts()),
         };
         Ok(Matches {
@@ -172,6 +174,8 @@ enum Starts<'a> {
     Searched(&'a Regex),
     /// For each byte of the text, and for its end.
     Marked(Vec<bool>),
+    /// With back references each position is tried. That gives the groups of the last match too.
+    Tried(Option<Groups>),
 }
 
 /// Matches that do not overlap, from left to right. An empty one may follow another directly.
@@ -187,14 +191,21 @@ impl Matches<'_> {
         if self.from > self.text.len() {
             return Ok(None);
         }
-        let start = match &self.starts {
+        let mut known_end = None;
+        let start = match &mut self.starts {
             Starts::Searched(search) => search.find_at(self.text, self.from).map(|m| m.start()),
             Starts::Marked(marks) => (self.from..marks.len()).find(|at| marks[*at]),
+            Starts::Tried(groups) => {
+                *groups = self.matcher.search(self.from, false);
+                let found = groups.as_ref().and_then(|groups| groups[0].clone());
+                known_end = found.as_ref().map(|found| found.end);
+                found.map(|found| found.start)
+            }
         };
         let Some(start) = start else {
             return Ok(None);
         };
-        let end = self.matcher.end(start)?;
+        let end = known_end.map_or_else(|| self.matcher.end(start), Ok)?;
         self.from = end;
         if start == end {
             self.from += self.text[end..].chars().next().map_or(1, char::len_utf8);
@@ -203,6 +214,9 @@ impl Matches<'_> {
     }
 
     pub(super) fn groups(&mut self, found: Range<usize>) -> Result<Groups> {
-        self.matcher.groups(found)
+        match &self.starts {
+            Starts::Tried(Some(groups)) => Ok(groups.clone()),
+            _ => self.matcher.groups(found),
+        }
     }
 }

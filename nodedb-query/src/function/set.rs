@@ -10,7 +10,7 @@ use super::json::{json, plain};
 use super::spatial::{access::dump, cell};
 use super::{TEXT_TYPE, arguments, json_text};
 use nodedb_types::datatype::table::h3index::H3INDEX;
-use nodedb_types::datatype::table::json::{Fragment, JSON};
+use nodedb_types::datatype::table::json::JSON;
 use nodedb_types::json::Json;
 use nodedb_types::value::Element;
 
@@ -76,8 +76,6 @@ static FUNCTIONS: &[SetFunction] = &[
     set(JSON_TEXT, &[JSON], T, |v| {
         json_text::each(v, |(_, value)| value.to_text())
     }),
-    set(JSON_POSITION, &[JSON], DataType::Int8, positions),
-    set(JSONB_POSITION, &[J], DataType::Int8, positions),
     // The columns of jsonb_fields.
     set(FIELD_PATH, &[J], T, |v| {
         let fields = super::document::fields(v)?.into_iter();
@@ -134,16 +132,16 @@ const EACH_TEXT: &str = "jsonb_each_text.value";
 const JSON_KEY: &str = "json_each.key";
 const JSON_VALUE: &str = "json_each.value";
 const JSON_TEXT: &str = "json_each_text.value";
-const JSON_POSITION: &str = "json_each.ordinality";
-const JSONB_POSITION: &str = "jsonb_each.ordinality";
 const FIELD_PATH: &str = "jsonb_fields.path";
 const FIELD_TYPE: &str = "jsonb_fields.type";
 const DUMP_PATH: &str = "st_dump.path";
 const DUMP_SHAPE: &str = "st_dump.geom";
 
+pub(crate) type Columns = &'static [(&'static str, &'static str)];
+
 /// A function that gives rows of several columns: the name of each column, and the function of one
 /// value that gives it. They give equally many values.
-pub(crate) fn record(name: &str) -> Option<&'static [(&'static str, &'static str)]> {
+pub(crate) fn record(name: &str) -> Option<Columns> {
     match name {
         "jsonb_each" => Some(&[("key", EACH_KEY), ("value", EACH_VALUE)]),
         "jsonb_each_text" => Some(&[("key", EACH_KEY), ("value", EACH_TEXT)]),
@@ -151,36 +149,19 @@ pub(crate) fn record(name: &str) -> Option<&'static [(&'static str, &'static str
         "json_each_text" => Some(&[("key", JSON_KEY), ("value", JSON_TEXT)]),
         "jsonb_fields" => Some(&[("path", FIELD_PATH), ("type", FIELD_TYPE)]),
         "st_dump" => Some(&[("path", DUMP_PATH), ("geom", DUMP_SHAPE)]),
-        _ => None,
+        _ => super::text_search::rows::record(name),
     }
 }
 
-/// The same for a function over the elements or members of a JSON value, `WITH ORDINALITY`.
-pub(crate) fn numbered(name: &str) -> Option<Vec<(&str, &str)>> {
-    let (position, function) = match name.split_once('_')? {
-        ("json", function) => (JSON_POSITION, function),
-        ("jsonb", function) => (JSONB_POSITION, function),
-        _ => return None,
-    };
-    let mut columns = match function {
-        "array_elements" | "array_elements_text" => vec![("value", name)],
-        "object_keys" => vec![(name, name)],
-        "each" | "each_text" => record(name)?.to_vec(),
-        _ => return None,
-    };
-    columns.push(("ordinality", position));
-    Some(columns)
+fn all() -> impl Iterator<Item = &'static SetFunction> {
+    let others = [
+        super::jsonpath::SET_FUNCTIONS,
+        super::text_search::rows::FUNCTIONS,
+    ];
+    FUNCTIONS.iter().chain(others.into_iter().flatten())
 }
 
-/// Counts the elements or members of a JSON value.
-fn positions(values: &[Value]) -> Result<Vec<Value>> {
-    let json = arguments!(values, value => value.clone().coerce(&JSON))?;
-    let json = Fragment::of(&json)?;
-    let count = json.elements().len() + json.members().len();
-    Ok((1..=count as i64).map(Value::Int8).collect())
-}
-
-const fn set(
+pub(super) const fn set(
     name: &'static str,
     arguments: &'static [DataType],
     returns: DataType,
@@ -197,18 +178,16 @@ const fn set(
 
 /// Names and argument types of all of them. The columns of one function have its name before a dot.
 pub fn set_functions() -> impl Iterator<Item = (&'static str, &'static [DataType])> {
-    FUNCTIONS.iter().map(|f| (f.name, f.arguments))
+    all().map(|f| (f.name, f.arguments))
 }
 
 /// Whether a name is one of a function that gives rows.
 pub(crate) fn is_set_function(name: &str) -> bool {
-    name == "generate_series" || FUNCTIONS.iter().any(|f| f.name == name)
+    name == "generate_series" || all().any(|f| f.name == name)
 }
 
 pub(crate) fn set_function(name: &str, arguments: usize) -> Option<&'static SetFunction> {
-    FUNCTIONS
-        .iter()
-        .find(|f| f.name == name && f.arguments.len() == arguments)
+    all().find(|f| f.name == name && f.arguments.len() == arguments)
 }
 
 fn elements(values: &[Value], as_text: bool) -> Result<Vec<Value>> {

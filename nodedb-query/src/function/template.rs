@@ -5,7 +5,7 @@
 //! stand for themselves; text in double quotes does so always. `FM` before a keyword takes its padding
 //! away, `TH` behind it adds an English ordinal.
 
-mod input;
+pub(super) mod input;
 
 use nodedb_types::budget;
 use nodedb_types::datetime::{
@@ -466,7 +466,7 @@ fn print_timestamp(micros: i64, template: &str) -> Result<Value> {
 }
 
 fn to_date(text: &str, template: &str) -> Result<Value> {
-    let micros = read(text, template)?;
+    let micros = read(text, template)?.local;
     i32::try_from(micros.div_euclid(DAY_US))
         .map(Value::Date)
         .map_err(|_| Failure::new(SqlState::DatetimeOverflow, "date out of range"))
@@ -508,8 +508,28 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "to_timestamp",
         INPUT,
         DataType::TimestampTz,
-        |v| arguments!(v, Value::Text(s), Value::Text(p) => read(s, p).map(Value::TimestampTz)),
+        |v| arguments!(v, Value::Text(s), Value::Text(p) => read(s, p)?.moment(&TimeZone::default())),
         "a moment read by a template",
+    ),
+    row(
+        "session_template",
+        &[TEXT, TEXT, TEXT],
+        DataType::TimestampTz,
+        |v| arguments!(v, Value::Text(s), Value::Text(p), Value::Text(zone) => read(s, p)?.moment(&super::zone::session(zone)?)),
+        "`to_timestamp` in the session's time zone",
+    ),
+    Function::new(
+        "timeofday",
+        &[],
+        super::Returns::Is(T),
+        super::Kernel::PerRow(|_, node| {
+            print_in(
+                &TimeZone::default(),
+                node.now_us(),
+                "Dy Mon DD HH24:MI:SS.US YYYY TZ",
+            )
+        }),
+        "the time of the call in UTC, as text",
     ),
 ];
 
@@ -562,7 +582,7 @@ mod tests {
     fn templates_read_what_they_print() {
         let read = |text: &str, template: &str| {
             let mut out = String::new();
-            nodedb_types::datetime::format_timestamp(read(text, template).unwrap(), &mut out);
+            nodedb_types::datetime::format_timestamp(read(text, template).unwrap().local, &mut out);
             out
         };
         assert_eq!(read("2024-02-09", "YYYY-MM-DD"), "2024-02-09 00:00:00");

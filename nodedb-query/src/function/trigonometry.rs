@@ -62,6 +62,19 @@ fn tangent_of_degrees(x: f64) -> f64 {
     }
 }
 
+/// Radians as degrees. Multiples of 15 degrees are exact, although their radians are not.
+fn in_degrees(radians: f64) -> f64 {
+    let (degrees, round) = (
+        radians.to_degrees(),
+        (radians.to_degrees() / 15.0).round() * 15.0,
+    );
+    if (degrees - round).abs() <= round.abs() * f64::EPSILON {
+        round
+    } else {
+        degrees
+    }
+}
+
 macro_rules! inside {
     ($name:literal, $within:expr, $f:expr, $summary:literal) => {
         row(
@@ -99,6 +112,31 @@ pub(super) static FUNCTIONS: &[Function] = &[
     inside!("asin", up_to_one, f64::asin, "inverse sine"),
     inside!("acos", up_to_one, f64::acos, "inverse cosine"),
     float!("atan", f64::atan, "inverse tangent"),
+    inside!(
+        "asind",
+        up_to_one,
+        |x| in_degrees(x.asin()),
+        "inverse sine in degrees"
+    ),
+    inside!(
+        "acosd",
+        up_to_one,
+        |x| in_degrees(x.acos()),
+        "inverse cosine in degrees"
+    ),
+    inside!(
+        "atand",
+        |_| true,
+        |x| in_degrees(x.atan()),
+        "inverse tangent in degrees"
+    ),
+    row(
+        "atan2d",
+        &[FLOAT8, FLOAT8],
+        F8,
+        |v| arguments!(v, Value::Float8(y), Value::Float8(x) => Ok(Value::Float8(in_degrees(y.atan2(*x))))),
+        "angle of a point in degrees",
+    ),
     float!("sinh", f64::sinh, "hyperbolic sine"),
     float!("cosh", f64::cosh, "hyperbolic cosine"),
     float!("tanh", f64::tanh, "hyperbolic tangent"),

@@ -53,7 +53,7 @@ const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 10] = [
          status text, sqlstate text, result text"),
 ];
 
-fn parameters(list: &str, mode: Mode) -> impl Iterator<Item = Parameter> {
+pub(super) fn parameters(list: &str, mode: Mode) -> impl Iterator<Item = Parameter> {
     let pairs = list.split(", ").filter_map(|pair| pair.split_once(' '));
     pairs.map(move |(name, spelling)| Parameter {
         name: Some(name.to_owned()),

@@ -59,6 +59,9 @@ static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {
 });
 
 pub(crate) fn internal_routines(name: &str) -> impl Iterator<Item = Arc<Routine>> {
-    let all = ROUTINES.iter().chain(super::event::routines());
+    let all = ROUTINES
+        .iter()
+        .chain(super::event::routines())
+        .chain(super::library());
     all.filter(move |r| *r.name == *name).cloned()
 }

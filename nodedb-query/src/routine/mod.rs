@@ -6,6 +6,7 @@
 
 mod event;
 mod internal;
+mod library;
 pub mod plpgsql;
 mod text;
 
@@ -26,6 +27,7 @@ pub use event::EventFunction;
 pub(crate) use event::is_listing;
 pub use internal::Internal;
 pub(crate) use internal::internal_routines;
+pub use library::library;
 pub use nodedb_sql::statement::routine::{Mode, Parallel, RoutineKind};
 
 /// A function or a procedure.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nodedb_bridge::op::{contract, ordered, spatial};
+use nodedb_bridge::op::{contract, inverted, ordered, spatial};
 use nodedb_bridge::plan::{KeyList, SetExpr, Source};
 use nodedb_types::{DataType, Failure, Index, Result, Value};
 
@@ -127,19 +127,20 @@ impl<'a> Sources<'a> {
             Expr::Constant(Value::Bool(false), _) => Ok(SetExpr::Nothing),
             Expr::And(terms) => self.junction(terms, true, unknown),
             Expr::Or(terms) => self.junction(terms, false, unknown),
-            Expr::Not(inner) if self.asks_index(&inner)? => {
+            Expr::Not(inner) if self.asks_index(&inner, Unknown::Matters)? => {
                 let inner = self.set_of(*inner, Unknown::Matters)?;
                 Ok(SetExpr::Not(Box::new(inner)))
             }
             Expr::IsNull(inner)
-                if inner.data_type() == DataType::Bool && self.asks_index(&inner)? =>
+                if inner.data_type() == DataType::Bool
+                    && self.asks_index(&inner, Unknown::Matters)? =>
             {
                 let inner = self.set_of(*inner, Unknown::Matters)?;
                 Ok(SetExpr::IsUnknown(Box::new(inner)))
             }
             e => match self.index_source(&e)? {
                 Some(source) => Ok(SetExpr::Source(self.add(source, vec![e]))),
-                None => match self.candidates(&e) {
+                None => match self.candidates(&e, unknown) {
                     Some(source) => {
                         let near = self.add_candidates(source, &e);
                         Ok(SetExpr::And(vec![near, self.expression(e, unknown)?]))
@@ -150,22 +151,25 @@ impl<'a> Sources<'a> {
         }
     }
 
-    /// The rows to which a spatial index narrows a condition that it cannot answer.
-    fn candidates(&self, e: &Expr) -> Option<Source> {
-        let is_spatial = |index: &&Arc<Index>| {
+    /// The rows to which an index narrows a condition that it cannot answer.
+    fn candidates(&self, e: &Expr, unknown: Unknown) -> Option<Source> {
+        let is_spatial = |index: &Index| {
             contract(&index.method).is_some_and(|of| of.method == spatial::CONTRACT.method)
         };
-        self.scan
-            .indexes
-            .iter()
-            .filter(is_spatial)
-            .find_map(|index| {
-                let op = spatial::candidates(index, &call_of(self.scan, e)?)?;
-                Some(Source::Index {
-                    index: index.id,
-                    op,
-                })
+        let narrows = |index: &&Arc<Index>| {
+            is_spatial(index) || unknown == Unknown::IsFalse && inverted::is_its(index)
+        };
+        self.scan.indexes.iter().filter(narrows).find_map(|index| {
+            let call = call_of(self.scan, e)?;
+            let op = match is_spatial(index) {
+                true => spatial::candidates(index, &call)?,
+                false => inverted::candidates(&self.scan.collection, index, &call)?,
+            };
+            Some(Source::Index {
+                index: index.id,
+                op,
             })
+        })
     }
 
     fn add_candidates(&mut self, source: Source, e: &Expr) -> SetExpr {
@@ -216,12 +220,12 @@ impl<'a> Sources<'a> {
         for (term, source) in terms {
             // A spatial test stays behind the expressions that are written before it.
             let is_guarded = !plain.is_empty() && source.as_ref().is_none_or(|s| self.may_fail(s));
-            if is_guarded && let Some(near) = self.candidates(&term) {
+            if is_guarded && let Some(near) = self.candidates(&term, unknown) {
                 sets.extend(and.then(|| self.add_candidates(near, &term)));
                 plain.push(term);
             } else if let Some(source) = source {
                 sets.push(SetExpr::Source(self.add(source, vec![term])));
-            } else if term.constant().is_some() || self.asks_index(&term)? {
+            } else if term.constant().is_some() || self.asks_index(&term, unknown)? {
                 sets.push(self.set_of(term, unknown)?);
             } else {
                 plain.push(term);
@@ -304,21 +308,23 @@ impl<'a> Sources<'a> {
     }
 
     /// Whether any part of a condition is answered by an index.
-    fn asks_index(&self, e: &Expr) -> Result<bool> {
-        if self.index_source(e)?.is_some() || self.candidates(e).is_some() {
+    fn asks_index(&self, e: &Expr, unknown: Unknown) -> Result<bool> {
+        if self.index_source(e)?.is_some() || self.candidates(e, unknown).is_some() {
             return Ok(true);
         }
         match e {
             Expr::And(terms) | Expr::Or(terms) => {
                 for term in terms {
-                    if self.asks_index(term)? {
+                    if self.asks_index(term, unknown)? {
                         return Ok(true);
                     }
                 }
                 Ok(false)
             }
-            Expr::Not(inner) => self.asks_index(inner),
-            Expr::IsNull(inner) if inner.data_type() == DataType::Bool => self.asks_index(inner),
+            Expr::Not(inner) => self.asks_index(inner, Unknown::Matters),
+            Expr::IsNull(inner) if inner.data_type() == DataType::Bool => {
+                self.asks_index(inner, Unknown::Matters)
+            }
             _ => Ok(false),
         }
     }

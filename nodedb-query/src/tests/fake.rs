@@ -229,6 +229,7 @@ impl Db {
             rows: Arc::default(),
             session: Arc::new(SessionInfo {
                 time_zone: Default::default(),
+                text: Default::default(),
                 path: Default::default(),
                 user: "ada".to_owned(),
                 role: RoleId::OWNER,

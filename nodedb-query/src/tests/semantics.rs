@@ -115,7 +115,7 @@ fn failures_have_their_code() {
             "22023",
         ),
         (
-            "SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY id) FROM packages",
+            "SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY id) OVER () FROM packages",
             "0A000",
         ),
         ("SELECT 1 WHERE generate_series(1, 3) = 2", "0A000"),

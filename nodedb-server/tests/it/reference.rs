@@ -118,6 +118,14 @@ fn functions_page() -> Page {
             aggregate.summary.to_owned(),
         ]
     });
+    let ordered_sets = functions::ORDERED_SETS.map(|(name, summary)| {
+        [
+            format!("`{name}` with `WITHIN GROUP`"),
+            yes_or_no(false),
+            summary.to_owned(),
+        ]
+    });
+    let aggregates = aggregates.chain(ordered_sets);
     Page::new("Functions and operators")
         .text(
             "Overloads are resolved as in PostgreSQL. All arguments marked `T` have one common type. \

@@ -300,7 +300,10 @@ fn quantified(right: &Expr, out: &mut Printer<'_>) {
 }
 
 fn grouping(kind: &str, sets: &[Vec<Expr>], encloses_single: bool, out: &mut Printer<'_>) {
-    let enclosed = |set: &'_ Vec<Expr>| encloses_single || set.len() != 1;
+    let enclosed = |set: &'_ Vec<Expr>| match set[..] {
+        [Expr::GroupingSets(_)] => false,
+        _ => encloses_single || set.len() != 1,
+    };
     let sets = sets
         .iter()
         .map(|set| (when(enclosed(set), "("), set, when(enclosed(set), ")")));

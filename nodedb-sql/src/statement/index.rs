@@ -7,7 +7,7 @@ use sqlparser::tokenizer::Token;
 use super::Statement;
 use super::schema::SchemaStatement;
 use super::table::{Options, options, put_options};
-use crate::grammar::{Grammar, ParseResult, invalid, is_any, unsupported};
+use crate::grammar::{Grammar, ParseResult, invalid, is_any};
 use crate::print::{Print, Printer, clause, items, when};
 
 #[derive(Debug, Clone, PartialEq)]
@@ -28,6 +28,8 @@ pub struct CreateIndex {
 pub struct Element {
     pub value: Expr,
     pub operator_class: Option<ObjectName>,
+    /// The parameters of the operator class.
+    pub class_options: Options,
     pub is_descending: Option<bool>,
     pub are_nulls_first: Option<bool>,
 }
@@ -72,12 +74,13 @@ pub(super) fn element(parser: &mut Parser) -> ParseResult<Element> {
     let has_class =
         matches!(parser.ahead(0), Token::Word(_)) && !is_any(parser.ahead(0), "asc desc nulls");
     let operator_class = has_class.then(|| parser.qualified_name()).transpose()?;
-    if has_class && parser.sees("(") {
-        return unsupported("a parameter of an operator class");
-    }
+    let class_options = (has_class && parser.sees("("))
+        .then(|| options(parser))
+        .transpose()?;
     Ok(Element {
         value,
         operator_class,
+        class_options: class_options.unwrap_or_default(),
         is_descending: parser.choose(&[("desc", true), ("asc", false)]),
         are_nulls_first: parser.choose(&[("nulls first", true), ("nulls last", false)]),
     })
@@ -137,6 +140,8 @@ impl Print for Element {
         let nulls = self
             .are_nulls_first
             .map(|are| if are { " NULLS FIRST" } else { " NULLS LAST" });
-        out.put((&self.value, clause(" ", &self.operator_class), order, nulls));
+        out.put((&self.value, clause(" ", &self.operator_class)));
+        put_options(" (", &self.class_options, out);
+        out.put((order, nulls));
     }
 }

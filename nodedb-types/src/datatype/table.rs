@@ -12,11 +12,15 @@ pub mod box2d;
 pub mod h3index;
 pub mod halfvec;
 pub mod json;
+pub mod jsonpath;
 pub mod pseudo;
 pub mod refcursor;
+pub mod regconfig;
 pub mod sparsevec;
 pub mod time;
 pub mod timetz;
+pub mod tsquery;
+pub mod tsvector;
 
 use super::{DataType, Methods, oid};
 use crate::failure::{Failure, Result};
@@ -50,6 +54,11 @@ pub static TYPES: &[&TypeDefinition] = &[
     &time::DEFINITION,
     &timetz::DEFINITION,
     &json::DEFINITION,
+    &jsonpath::DEFINITION,
+    &tsvector::DEFINITION,
+    &tsquery::DEFINITION,
+    &regconfig::CONFIGURATION_DEFINITION,
+    &regconfig::DICTIONARY_DEFINITION,
     &bit::BIT_DEFINITION,
     &bit::VARBIT_DEFINITION,
     &halfvec::DEFINITION,

@@ -1,4 +1,4 @@
-//! Abbreviations of time zones whose offset has never changed, as PostgreSQL's default set has them.
+//! Abbreviations of time zones, as PostgreSQL's default set has them.
 
 /// Minutes east of UTC, and the abbreviations of that offset.
 const OFFSETS: &[(i16, &str)] = &[
@@ -47,4 +47,49 @@ pub(super) fn minutes(word: &str) -> Option<i16> {
         .iter()
         .find(|(_, all)| is_one_of(all))
         .map(|(minutes, _)| *minutes)
+}
+
+/// Abbreviations that stand for the time of a place, whatever its offset was.
+const PLACES: &[(&str, &str)] = &[
+    ("America/Asuncion", "PYT"),
+    ("America/Caracas", "VET"),
+    ("America/Guyana", "GYT"),
+    ("America/Santiago", "CLT"),
+    ("Antarctica/Davis", "DAVT"),
+    ("Antarctica/Mawson", "MAWT"),
+    ("Asia/Anadyr", "ANAST ANAT"),
+    ("Asia/Ashgabat", "TMT"),
+    ("Asia/Baku", "AZST AZT"),
+    ("Asia/Bishkek", "KGT"),
+    ("Asia/Colombo", "LKT"),
+    ("Asia/Irkutsk", "IRKST IRKT"),
+    ("Asia/Kamchatka", "PETST PETT"),
+    ("Asia/Krasnoyarsk", "KRAST KRAT"),
+    ("Asia/Magadan", "MAGST MAGT"),
+    ("Asia/Novosibirsk", "NOVST NOVT"),
+    ("Asia/Omsk", "OMSST OMST"),
+    ("Asia/Singapore", "SGT"),
+    ("Asia/Tbilisi", "GEST GET"),
+    ("Asia/Ulaanbaatar", "ULAT"),
+    ("Asia/Vladivostok", "VLAST VLAT"),
+    ("Asia/Yakutsk", "YAKST YAKT"),
+    ("Asia/Yekaterinburg", "YEKT"),
+    ("Asia/Yerevan", "AMST"),
+    ("Atlantic/Stanley", "FKST FKT"),
+    ("Australia/Lord_Howe", "LHDT"),
+    ("Europe/Volgograd", "VOLT"),
+    ("Indian/Chagos", "IOT"),
+    ("Pacific/Easter", "EASST EAST"),
+    ("Pacific/Fakaofo", "TKT"),
+    ("Pacific/Kiritimati", "LINT"),
+    ("Pacific/Kosrae", "KOST"),
+    ("Pacific/Niue", "NUT"),
+    ("Pacific/Rarotonga", "CKT"),
+];
+
+/// The name of the zone that such a word stands for.
+pub(super) fn place(word: &str) -> Option<&'static str> {
+    let is_one_of = |all: &str| all.split(' ').any(|one| one.eq_ignore_ascii_case(word));
+    let found = PLACES.iter().find(|(_, all)| is_one_of(all));
+    found.map(|(name, _)| *name)
 }

@@ -287,6 +287,15 @@ impl<'a> Fields<'a> {
             };
             return self.set_date(year, i64::from(month), day.value);
         }
+        if let [b'0'..=b'9', b'0'..=b'9', b'0'..=b'9', rest @ ..] = scan.rest
+            && !rest
+                .first()
+                .is_some_and(|b| b.is_ascii_digit() || *b == separator)
+            && let day @ 1..=366 = self.digits(scan)?.value
+            && first.digits > 2
+        {
+            return self.set_days(days_from_civil(first.value, 1, 1) + day - 1);
+        }
         let second = self.digits(scan)?;
         if !scan.take(separator) {
             return Err(self.invalid());
@@ -297,6 +306,26 @@ impl<'a> Fields<'a> {
         } else {
             self.set_date(third, first.value, second.value)
         }
+    }
+
+    /// Sets the date from days since 1970.
+    fn set_days(&mut self, days: i64) -> Result<()> {
+        let (year, month, day) = super::civil_from_days(days);
+        self.before_christ = (year < 1).then_some(true);
+        let value = if year < 1 { 1 - year } else { year };
+        self.set_date(Number { value, digits: 4 }, month.into(), day.into())
+    }
+
+    /// The number after `J`. Its fraction is a time of day.
+    fn julian_day(&mut self, scan: &mut Scan) -> Result<()> {
+        let day = self.digits(scan)?;
+        self.set_days(i64::from(DATE_MIN) + day.value)?;
+        if !scan.take(b'.') {
+            return Ok(());
+        }
+        let digits = scan.take_while(|b| b.is_ascii_digit());
+        let fraction: f64 = ["0.", digits].concat().parse().unwrap_or_default();
+        self.set_time(0, 0, 0, (fraction * DAY_US as f64) as i64)
     }
 
     fn set_date(&mut self, year: Number, month: i64, day: i64) -> Result<()> {
@@ -375,6 +404,7 @@ impl<'a> Fields<'a> {
         }
         match word.as_str() {
             "t" if self.time.is_none() && matches!(scan.rest.first(), Some(b'0'..=b'9')) => Ok(()),
+            "j" | "jd" | "julian" => self.julian_day(scan),
             "am" => Fields::set(&mut self.meridiem, Meridiem::Am, failure),
             "pm" => Fields::set(&mut self.meridiem, Meridiem::Pm, failure),
             "bc" => Fields::set(&mut self.before_christ, true, failure),

@@ -146,7 +146,7 @@ fn unit_of(word: &str) -> Option<Unit> {
         "y" | "yr" | "yrs" | "year" | "years" => YEAR,
         "dec" | "decs" | "decade" | "decades" => Unit::Months(120),
         "c" | "cent" | "century" | "centuries" => Unit::Months(1_200),
-        "mil" | "mils" | "millennium" | "millennia" => Unit::Months(12_000),
+        "mil" | "mils" | "millennium" | "millenniums" | "millennia" => Unit::Months(12_000),
         _ => return None,
     })
 }
@@ -190,6 +190,17 @@ impl Sum {
                 self.micros += (value.fraction * micros as f64).round_ties_even() as i128;
             }
         }
+    }
+
+    /// Adds a number of `unit`, or one whose last four digits are the two `smaller` units, as in `103020`.
+    fn add_packed(&mut self, value: Decimal, smaller: Option<[Unit; 2]>, unit: Unit) {
+        let Some([middle, last]) = smaller else {
+            return self.add(value, unit);
+        };
+        let part = |whole, fraction| Decimal { whole, fraction };
+        self.add(part(value.whole / 10_000, 0.0), unit);
+        self.add(part(value.whole / 100 % 100, 0.0), middle);
+        self.add(part(value.whole % 100, value.fraction), last);
     }
 
     fn add_days(&mut self, days: f64) {
@@ -448,6 +459,9 @@ fn iso_8601(designators: &str, text: &str) -> Result<Sum> {
         }
         fields += 1;
         let sign = if scan.take(b'-') { -1 } else { 1 };
+        let digits = scan.rest.bytes().take_while(u8::is_ascii_digit).count();
+        let before = &designators[..designators.len() - scan.rest.len()];
+        let is_first_of_time = before.trim_end_matches('-').ends_with(['T', 't']);
         let value = decimal(&mut scan, sign, text)?;
         match (scan.peek().map(|b| b.to_ascii_uppercase()), in_time) {
             (Some(b'-'), false) if fields == 1 => {
@@ -472,6 +486,15 @@ fn iso_8601(designators: &str, text: &str) -> Result<Sum> {
             (Some(b'H'), true) => sum.add(value, HOUR),
             (Some(b'M'), true) => sum.add(value, MINUTE),
             (Some(b'S'), true) => sum.add(value, SECOND),
+            // Without a designator, a number is the whole date or the whole time.
+            (None | Some(b'T'), false) if fields == 1 => {
+                sum.add_packed(value, (digits == 8).then_some([MONTH, DAY]), YEAR);
+                continue;
+            }
+            (None, true) if is_first_of_time => {
+                sum.add_packed(value, (digits == 6).then_some([MINUTE, SECOND]), HOUR);
+                continue;
+            }
             _ => return Err(fail()),
         }
         scan.rest = &scan.rest[1..];

@@ -15,6 +15,7 @@
 
 mod abbreviation;
 pub mod calendar;
+mod daylight;
 mod input;
 mod interval;
 mod zone;

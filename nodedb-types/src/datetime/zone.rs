@@ -2,11 +2,6 @@
 //!
 //! The transitions come from `chrono-tz`, which has them compiled in up to the year 2099. The rules
 //! of a later year are those of an earlier one that has the same calendar.
-//!
-//! Where this differs from PostgreSQL:
-//! * A POSIX form with rules for daylight saving (`CET-1CEST,M3.5.0,M10.5.0`) is not known. Zones
-//!   that have such rules have a name.
-//! * An abbreviation that has changed its meaning over time, such as `MSK`, is not known.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -16,6 +11,7 @@ use chrono::{DateTime, Offset, TimeZone as _};
 use chrono_tz::{OffsetName, TZ_VARIANTS, Tz};
 
 use super::calendar::{civil_from_days, days_from_civil, days_in_month};
+use super::daylight::Rules;
 use super::{abbreviation, format_offset};
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
@@ -37,7 +33,24 @@ pub enum TimeZone {
         /// In POSIX form, whose sign is the opposite: `<+02>-02`.
         name: Arc<str>,
     },
+    /// A POSIX form with daylight saving.
+    Seasonal(Arc<Seasons>),
+    /// The abbreviation `MSK`, whose offset was another one for some years.
+    MoscowStandard,
 }
+
+/// A zone such as `CET-1CEST,M3.5.0,M10.5.0/3`. Standard time comes first in the pairs.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub struct Seasons {
+    name: String,
+    abbreviations: [String; 2],
+    /// Seconds east of UTC.
+    offsets: [i32; 2],
+    rules: Rules,
+}
+
+/// When `MSK` was four hours east of UTC and not three, from 2011 to 2014.
+const MSK_ADVANCED: std::ops::Range<i64> = 1_301_180_400..1_414_274_400;
 
 impl Default for TimeZone {
     fn default() -> TimeZone {
@@ -73,6 +86,10 @@ impl TimeZone {
         if let Some(minutes) = abbreviation::minutes(text) {
             return Ok(TimeZone::abbreviated(text, i32::from(minutes) * 60));
         }
+        if text.eq_ignore_ascii_case("MSK") {
+            return Ok(TimeZone::MoscowStandard);
+        }
+        let text = abbreviation::place(text).unwrap_or(text);
         TimeZone::named(text).ok_or_else(|| {
             Failure::new(
                 SqlState::InvalidParameterValue,
@@ -115,6 +132,8 @@ impl TimeZone {
         match self {
             TimeZone::Named(zone) => zone.name(),
             TimeZone::Fixed { name, .. } => name,
+            TimeZone::Seasonal(seasons) => &seasons.name,
+            TimeZone::MoscowStandard => "MSK",
         }
     }
 
@@ -128,6 +147,14 @@ impl TimeZone {
         let zone = match self {
             TimeZone::Named(zone) => zone,
             TimeZone::Fixed { seconds, name } => return (*seconds, abbreviation_of(name).into()),
+            TimeZone::Seasonal(own) => {
+                let at = usize::from(own.rules.is_daylight(unix_seconds, own.offsets));
+                return (own.offsets[at], own.abbreviations[at].as_str().into());
+            }
+            TimeZone::MoscowStandard => {
+                let hours = 3 + i32::from(MSK_ADVANCED.contains(&unix_seconds));
+                return (hours * 3600, "MSK".into());
+            }
         };
         let offset = |seconds: i64| {
             // Within four centuries of 1970, which chrono holds.
@@ -160,7 +187,7 @@ impl TimeZone {
         match self {
             TimeZone::Fixed { seconds, .. } => *seconds,
             TimeZone::Named(Tz::UTC | Tz::Etc__UTC) => 0,
-            TimeZone::Named(_) => self.at(unix_seconds).0,
+            _ => self.at(unix_seconds).0,
         }
     }
 
@@ -233,17 +260,41 @@ fn abbreviation_of(name: &str) -> &str {
     }
 }
 
-/// An abbreviation and an offset to the west: `hh`, `hh:mm` or `hh:mm:ss`.
+/// An abbreviation and an offset to the west. Those of daylight time and its rules may follow.
 fn posix(text: &str) -> Option<TimeZone> {
-    let rest = match text.strip_prefix('<') {
-        Some(quoted) => quoted.split_once('>')?.1,
-        None => text.trim_start_matches(|c: char| c.is_ascii_alphabetic()),
+    /// Splits off an abbreviation and the offset behind it.
+    fn part(text: &str) -> Option<(&str, &str)> {
+        let rest = match text.strip_prefix('<') {
+            Some(quoted) => quoted.split_once('>')?.1,
+            None => text.trim_start_matches(|c: char| c.is_ascii_alphabetic()),
+        };
+        let end = rest.find(|c: char| !c.is_ascii_digit() && !"+-:".contains(c));
+        Some(rest.split_at(end.unwrap_or(rest.len())))
+    }
+    let name = text.to_ascii_uppercase();
+    let (offset, daylight) = part(&name)?;
+    let seconds = -signed_seconds(offset)?;
+    if daylight.is_empty() {
+        let name = name.into();
+        return Some(TimeZone::Fixed { seconds, name });
+    }
+    let (offset, rules) = part(daylight).filter(|_| !abbreviation_of(daylight).is_empty())?;
+    let advanced = match offset {
+        "" => seconds + 3600,
+        offset => -signed_seconds(offset)?,
     };
-    let (sign, digits) = match rest.as_bytes().first()? {
-        b'-' => (1, &rest[1..]),
-        b'+' => (-1, &rest[1..]),
-        _ => (-1, rest),
-    };
+    Some(TimeZone::Seasonal(Arc::new(Seasons {
+        abbreviations: [&name, daylight].map(|part| abbreviation_of(part).to_owned()),
+        offsets: [seconds, advanced],
+        rules: Rules::parse(rules)?,
+        name,
+    })))
+}
+
+/// `hh`, `hh:mm` or `hh:mm:ss`, perhaps with a sign.
+pub(super) fn signed_seconds(text: &str) -> Option<i32> {
+    let sign = if text.starts_with('-') { -1 } else { 1 };
+    let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     let mut seconds = 0;
     for (at, part) in digits.split(':').enumerate() {
         let (unit, max) = *[(3600, OFFSET_HOURS_MAX), (60, 59), (1, 59)].get(at)?;
@@ -252,10 +303,7 @@ fn posix(text: &str) -> Option<TimeZone> {
         let number: i32 = part.parse().ok().filter(|n| is_number && *n <= max)?;
         seconds += number * unit;
     }
-    Some(TimeZone::Fixed {
-        seconds: sign * seconds,
-        name: text.to_ascii_uppercase().into(),
-    })
+    Some(sign * seconds)
 }
 
 #[cfg(test)]

@@ -311,7 +311,7 @@ fn is_number(token: &[u8]) -> bool {
 /// The number without exponent, as PostgreSQL's numeric prints it: the places after the point
 /// are kept, an exponent moves the point. None when moving it takes more than `expansion` zeros,
 /// which are counted off.
-pub(super) fn decimal(token: &str, expansion: &mut usize) -> Option<String> {
+pub fn decimal(token: &str, expansion: &mut usize) -> Option<String> {
     let (mantissa, exponent) = match token.split_once(['e', 'E']) {
         Some((mantissa, exponent)) => (mantissa, exponent.parse::<i64>().ok()?),
         None => (token, 0),

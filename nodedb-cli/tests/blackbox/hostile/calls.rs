@@ -5,7 +5,9 @@
 
 use nodedb_server::functions::{self, Argument};
 use nodedb_types::DataType;
-use nodedb_types::datatype::table::{bit, halfvec, sparsevec};
+use nodedb_types::datatype::table::{
+    bit, halfvec, jsonpath, regconfig, sparsevec, tsquery, tsvector,
+};
 use nodedb_types::value::Element;
 
 use super::Case;
@@ -126,6 +128,9 @@ pub fn tables() -> String {
     };
     SIZES.map(sized).concat()
         + "CREATE EXTENSION pgcrypto;
+           CREATE EXTENSION pg_trgm;
+           CREATE EXTENSION unaccent;
+           CREATE EXTENSION fuzzystrmatch;
            CREATE EXTENSION \"uuid-ossp\";
            CREATE TABLE points (id int PRIMARY KEY, v int);
            INSERT INTO points SELECT g, g FROM generate_series(1, 6) g;
@@ -160,6 +165,19 @@ fn value(data_type: DataType, random: &mut Random) -> String {
         halfvec::HALFVEC => &["('[' || repeat('1,', least(#, 15999)) || '1]')"],
         sparsevec::SPARSEVEC => &["array_fill(1, ARRAY[least(#, 16000)])", "('{1:1}/' || #)"],
         bit::BIT | bit::VARBIT => &["repeat('1', #)", "(repeat('0', #) || '1')"],
+        tsvector::TSVECTOR => &[
+            "to_tsvector('simple', repeat('a b ', # / 4))",
+            "repeat('a:1 ', # / 4)",
+        ],
+        tsquery::TSQUERY => &[
+            "(repeat('!', #) || 'a')",
+            "(repeat('a:* <-> ', least(#, 4000)) || 'b')",
+        ],
+        jsonpath::JSONPATH => &[
+            "('$' || repeat('.**', least(#, 1000)))",
+            "('$' || repeat('[0,0]', least(#, 1000)))",
+        ],
+        regconfig::REGCONFIG | regconfig::REGDICTIONARY => &["left('simple', #)"],
         DataType::Logical(_) => &["left('24:00:00', #)", "left('00:00:00.000001', #)"],
         DataType::Vector(_) => &["('[' || repeat('1,', least(#, 15999)) || '1]')"],
         DataType::Geometry(_) | DataType::Geography(_) => SHAPES,

@@ -6,6 +6,7 @@
 
 pub mod computed;
 pub mod entries;
+mod inverted;
 
 use super::table::create::{check_width, refuse};
 use nodedb_bridge::op;
@@ -69,6 +70,7 @@ pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Resu
         check_is_condition(typed(&changed, condition)?)?;
     }
     let (columns, operator_class) = index_columns(create, &mut changed, predicate, typed)?;
+    let contract = inverted::contract_for(contract, &changed, &columns);
     let mut guard = None;
     if let Some(condition) = predicate.filter(|_| create.is_unique) {
         let text = stored_expression(&where_true(condition, &Expr::value(Value::Boolean(true))))?;
@@ -104,6 +106,7 @@ pub fn index(create: &CreateIndex, catalog: &Snapshot, typed: Typed<'_>) -> Resu
         comments: Default::default(),
     };
     index.options = (contract.check_index)(collection, &index)?;
+    inverted::check(create, collection, &index, catalog)?;
     if create.is_unique {
         if index.method != "btree" {
             return Err(Failure::unsupported(format!(
@@ -222,7 +225,7 @@ fn index_columns(
     typed: Typed<'_>,
 ) -> Result<(Vec<usize>, Option<String>)> {
     let mut columns = Vec::new();
-    let mut class = None;
+    let mut classes = Vec::new();
     for column in &create.elements {
         let position = match bare(&column.value) {
             Expr::Identifier(ident)
@@ -249,15 +252,17 @@ fn index_columns(
             ));
         }
         columns.push(position);
-        if let Some(given) = &column.operator_class {
-            refuse(
-                create.elements.len() > 1,
-                "operator classes of several columns",
-            )?;
-            class = Some(relation(given)?.1);
-        }
+        let class = column.operator_class.as_ref().map(relation).transpose()?;
+        classes.push(class.map_or(String::new(), |(_, name)| name));
     }
-    Ok((columns, class))
+    if classes.iter().all(String::is_empty) {
+        return Ok((columns, None));
+    }
+    refuse(
+        classes.iter().any(|class| class.contains(',')),
+        "a comma in the name of an operator class",
+    )?;
+    Ok((columns, Some(classes.join(","))))
 }
 
 /// How the columns are to be sorted; empty when all are as they are without a word about it.

@@ -162,6 +162,7 @@ fn index_on(table: &RelationName, columns: Vec<Ident>) -> CreateIndex {
     let element = |column| Element {
         value: Expr::Identifier(column),
         operator_class: None,
+        class_options: Vec::new(),
         is_descending: None,
         are_nulls_first: None,
     };

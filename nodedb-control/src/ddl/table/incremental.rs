@@ -151,6 +151,7 @@ fn bind(
         server_version: String::new(),
         process_id: 0,
         time_zone: TimeZone::of_offset(zone_seconds),
+        text: Default::default(),
         path: Arc::default(),
         row_security: true,
     };

@@ -232,10 +232,8 @@ impl Copied<'_> {
                         true => self.expression(&column.name)?,
                         false => Expr::Identifier(ident(&column.name)),
                     },
-                    operator_class: index
-                        .operator_class
-                        .as_deref()
-                        .map(|class| ident(class).into()),
+                    operator_class: index.operator_class_at(at).map(|class| ident(class).into()),
+                    class_options: Vec::new(),
                     is_descending: order.descending.then_some(true),
                     are_nulls_first: Some(order.nulls_first)
                         .filter(|first| *first != order.descending),

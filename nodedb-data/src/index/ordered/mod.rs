@@ -6,8 +6,8 @@
 //! are unknown to every predicate but `IS NULL`, and sort after all values.
 
 mod composite;
-mod elements;
 mod gather;
+mod inverted;
 mod node;
 mod postings;
 mod source;
@@ -23,7 +23,7 @@ use nodedb_types::row::RowView;
 use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate, Value, key};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub use self::elements::Elements;
+pub use self::inverted::Inverted;
 
 pub use self::composite::Composite;
 pub use self::source::OrderedSource;

@@ -130,7 +130,6 @@ impl Binder<'_> {
         {
             return Ok(Some(call));
         }
-        let sets = self.sets.as_ref().map(Vec::len);
         let written = self.written_arguments(&list.args, Self::expr)?;
         let chosen = match self.choose(&call.name, &routines, written, RoutineKind::Function)? {
             Choice::Routine(chosen) => chosen,
@@ -143,7 +142,7 @@ impl Binder<'_> {
         let (id, call) = (self.column_id(), self.routine_rows(chosen));
         let value = Expr::column(id, call.returns);
         match &mut self.sets {
-            Some(calls) if Some(calls.len()) == sets => calls.push((id, call)),
+            Some(calls) => calls.push((id, call)),
             _ => {
                 let failure = Failure::unsupported("a set-returning function here")
                     .with_hint("Call it in FROM or in the select list.");
@@ -523,6 +522,9 @@ fn fields_of(data_type: DataType) -> Vec<(String, DataType)> {
 pub fn is_built_in(name: &str) -> bool {
     !overloads(name).is_empty()
         || Aggregate::named(name).is_some()
+        || crate::aggregate::ordered_set::ORDERED_SETS
+            .iter()
+            .any(|(own, _)| *own == name)
         || is_set_function(name)
         || record(name).is_some()
         || super::window::kind(name).is_some()

@@ -12,7 +12,8 @@ use crate::bind::name::fold_case;
 use crate::bind::record::call;
 use crate::bind::{Binder, type_of};
 use crate::expr::Expr;
-use crate::expr::types::casts_on_assignment;
+use crate::expr::types::{casts_implicitly, casts_on_assignment};
+use crate::function::json_part::WITH_JSON_PART;
 use crate::function::record::WITH_PART;
 use crate::rel::Scan;
 
@@ -33,14 +34,9 @@ impl Binder<'_> {
         let Some(target) = collection.column(&column).filter(|_| !steps.is_empty()) else {
             return Ok(None);
         };
-        if collection.columns[target].data_type == DataType::Jsonb {
-            return match collection.document() {
-                Some(_) => Ok(None),
-                None => Err(
-                    Failure::unsupported("assigning to a part of a jsonb column")
-                        .with_hint("Use jsonb_set."),
-                ),
-            };
+        let is_json = collection.columns[target].data_type == DataType::Jsonb;
+        if is_json && collection.document().is_some() {
+            return Ok(None);
         }
         if is_default(value) {
             return Err(Failure::unsupported(
@@ -55,6 +51,12 @@ impl Binder<'_> {
                 Expr::column(scan.columns[target], collection.columns[target].data_type)
             }
         };
+        if is_json {
+            return Ok(Some((
+                target,
+                self.with_json_part(whole, steps, value, &column)?,
+            )));
+        }
         let is_subscript = |step: &ast::ObjectNamePart| {
             step.as_ident()
                 .is_none_or(|name| number(&name.value).is_ok())
@@ -85,6 +87,45 @@ impl Binder<'_> {
             target,
             call(&WITH_PART, arguments, collection.columns[target].data_type),
         )))
+    }
+
+    fn with_json_part(
+        &mut self,
+        whole: Expr,
+        steps: &[ast::ObjectNamePart],
+        value: &ast::Expr,
+        column: &str,
+    ) -> Result<Expr> {
+        let mismatch = |message| Err(Failure::new(SqlState::DatatypeMismatch, message));
+        let value = self.expr(value)?;
+        if let Some(from) =
+            type_of(&value).filter(|from| !casts_on_assignment(*from, DataType::Jsonb))
+        {
+            let from = from.plain_name();
+            return mismatch(format!(
+                "subscripted assignment to \"{column}\" requires type jsonb but expression is of type {from}"
+            ));
+        }
+        let mut arguments = vec![whole, self.coerce(value, DataType::Jsonb)?];
+        for step in steps {
+            let subscript = match (
+                subscript_of(step),
+                step.as_ident().map(|name| number(&name.value)),
+            ) {
+                (Some(written), _) => self.typed(written)?,
+                (_, Some(Ok(constant))) => constant,
+                _ => return self.step_of(DataType::Jsonb, step, column).map(|(e, _)| e),
+            };
+            let mut fitting = [DataType::Int4, DataType::Text(None)].into_iter();
+            let Some(to) = fitting.find(|to| casts_implicitly(subscript.data_type(), *to)) else {
+                return mismatch(format!(
+                    "subscript type {} is not supported",
+                    subscript.data_type().plain_name()
+                ));
+            };
+            arguments.push(self.coerce(subscript, to)?);
+        }
+        Ok(call(&WITH_JSON_PART, arguments, DataType::Jsonb))
     }
 
     /// The position that a subscript or a field's name selects in a value of a type, and the type of what is there.

@@ -4,6 +4,8 @@
 //! away from its exit, so a part can be run alone, forwards or backwards. A match is divided among the
 //! parts from left to right: each takes the longest (or shortest) text after which the rest still matches.
 
+mod reference;
+
 use std::collections::HashMap;
 use std::ops::Range;
 
@@ -28,6 +30,12 @@ enum Label {
     Assertion(Assertion),
     /// An index into [`Automaton::classes`].
     Class(usize),
+    /// An index into [`Automaton::looks`].
+    Look(usize),
+    /// These three have the number of a group. Only a pattern with back references has them.
+    Open(usize),
+    Close(usize),
+    Reference(usize),
 }
 
 #[derive(Clone, Copy)]
@@ -76,7 +84,11 @@ impl Traits {
             nodes.iter().map(Traits::of).fold(first, Traits::then)
         };
         match node {
-            Node::Char(_) | Node::Class(_) | Node::Assertion(_) => Traits::default(),
+            Node::Char(_)
+            | Node::Class(_)
+            | Node::Assertion(_)
+            | Node::Look { .. }
+            | Node::Reference(_) => Traits::default(),
             Node::Repeat { max: Some(0), .. } => Traits::default(),
             Node::Capture(_, inner) => Traits {
                 captures: true,
@@ -113,6 +125,31 @@ pub(super) struct Automaton {
     root: Part,
     is_shortest: bool,
     groups: usize,
+    looks: Vec<Look>,
+    /// The groups that back references name.
+    referenced: Vec<usize>,
+    ignores_case: bool,
+}
+
+/// A lookaround constraint.
+struct Look {
+    automaton: Automaton,
+    is_ahead: bool,
+    is_negated: bool,
+}
+
+impl Look {
+    /// For each position of a text, whether it holds there.
+    fn over(&self, text: &str) -> Vec<bool> {
+        let mut matcher = self.automaton.over(text);
+        let mut marks = if self.is_ahead {
+            matcher.all_starts()
+        } else {
+            matcher.all_ends()
+        };
+        marks.iter_mut().for_each(|mark| *mark ^= self.is_negated);
+        marks
+    }
 }
 
 impl Automaton {
@@ -122,6 +159,9 @@ impl Automaton {
             classes: Vec::new(),
             known: HashMap::new(),
             ignores_case: tree.ignores_case,
+            looks: Vec::new(),
+            built: HashMap::new(),
+            marks_groups: !tree.referenced.is_empty(),
         };
         let entry = builder.state()?;
         let root = builder.part(&tree.root, entry)?;
@@ -131,13 +171,23 @@ impl Automaton {
             root,
             is_shortest: Traits::of(&tree.root).is_shortest(),
             groups: tree.groups,
+            looks: builder.looks,
+            referenced: tree.referenced.clone(),
+            ignores_case: tree.ignores_case,
         })
+    }
+
+    fn has(&self, class: usize, c: char) -> bool {
+        let ranges = &self.classes[class];
+        let range = ranges.get(ranges.partition_point(|(_, high)| *high < c));
+        range.is_some_and(|(low, _)| *low <= c)
     }
 
     pub(super) fn over<'a>(&'a self, text: &'a str) -> Matcher<'a> {
         budget::spend(self.edges.len() / 8);
         Matcher {
             is_unanchored: false,
+            looks: self.looks.iter().map(|look| look.over(text)).collect(),
             automaton: self,
             text,
             seen: vec![0; self.edges.len()],
@@ -153,6 +203,10 @@ struct Builder {
     classes: Vec<Vec<(char, char)>>,
     /// Classes by their source.
     known: HashMap<String, usize>,
+    looks: Vec<Look>,
+    /// Their indexes by the address of their trees. A bound repeats its body.
+    built: HashMap<*const Tree, usize>,
+    marks_groups: bool,
     ignores_case: bool,
 }
 
@@ -215,6 +269,29 @@ impl Builder {
                 let exit = self.after(entry, Label::Assertion(*assertion))?;
                 (exit, Shape::Plain)
             }
+            Node::Look {
+                tree,
+                is_ahead,
+                is_negated,
+            } => {
+                let at = *self.built.entry(&**tree).or_insert(self.looks.len());
+                if at == self.looks.len() {
+                    self.looks.push(Look {
+                        automaton: Automaton::new(tree)?,
+                        is_ahead: *is_ahead,
+                        is_negated: *is_negated,
+                    });
+                }
+                (self.after(entry, Label::Look(at))?, Shape::Plain)
+            }
+            Node::Reference(number) => {
+                (self.after(entry, Label::Reference(*number))?, Shape::Plain)
+            }
+            Node::Capture(number, inner) if self.marks_groups => {
+                let start = self.after(entry, Label::Open(*number))?;
+                let end = self.part(inner, start)?.exit;
+                (self.after(end, Label::Close(*number))?, Shape::Plain)
+            }
             Node::Capture(number, inner) => {
                 let inner = self.part(inner, entry)?;
                 (inner.exit, Shape::Capture(*number, Box::new(inner)))
@@ -233,14 +310,15 @@ impl Builder {
             }
             Node::Repeat {
                 body, min: 0, max, ..
-            } => self.optional_rounds(body, *max, entry)?,
+            } => self.optional_rounds(body, *max, entry, Traits::of(node))?,
             // The last round captures; the others take their text together.
             Node::Repeat { body, min, max, .. } => {
                 let mut at = entry;
                 for _ in 1..*min {
                     at = self.part(body, at)?.exit;
                 }
-                let (exit, _) = self.optional_rounds(body, max.map(|max| max - min), at)?;
+                let (exit, _) =
+                    self.optional_rounds(body, max.map(|max| max - min), at, Traits::of(node))?;
                 let shape = Shape::Plain;
                 let first = (Part { entry, exit, shape }, Traits::of(node).is_shortest());
                 let last = self.part(body, exit)?;
@@ -281,6 +359,7 @@ impl Builder {
         body: &Node,
         max: Option<u32>,
         entry: State,
+        whole: Traits,
     ) -> Result<(State, Shape)> {
         let exit = self.after(entry, Label::Empty)?;
         let (mut rounds, mut at) = (Vec::new(), entry);
@@ -293,6 +372,12 @@ impl Builder {
                 self.link(at, Label::Empty, start);
             }
             rounds.push(round);
+        }
+        if !whole.is_shortest() {
+            // Another round is preferred to the exit.
+            for state in rounds.iter().map(|round| round.exit).chain([entry]) {
+                self.edges[state][Direction::Forward as usize].reverse();
+            }
         }
         let is_shortest = Traits::of(body).is_shortest();
         let shape = Shape::Loop {
@@ -309,6 +394,8 @@ pub(super) struct Matcher<'a> {
     text: &'a str,
     /// A run begins anew at every position.
     is_unanchored: bool,
+    /// For each lookaround constraint and each position, whether it holds.
+    looks: Vec<Vec<bool>>,
     /// The step in which each state was last entered.
     seen: Vec<u64>,
     step: u64,
@@ -323,7 +410,38 @@ fn lost() -> Failure {
 }
 
 impl Matcher<'_> {
+    /// Whether an edge that takes no character can be taken at a position.
+    fn allows(&self, label: Label, at: usize) -> bool {
+        match label {
+            Label::Assertion(assertion) => holds(assertion, self.text, at),
+            Label::Look(look) => self.looks[look][at],
+            _ => true,
+        }
+    }
+
+    /// For a pattern with back references: the groups of the first match that begins at `from` or later.
+    pub(super) fn search(&self, from: usize, takes_any: bool) -> Option<Groups> {
+        let mut starts = (from..=self.text.len()).filter(|at| self.text.is_char_boundary(*at));
+        starts.find_map(|start| self.search_at(start, takes_any))
+    }
+
+    /// For each position of the text, whether a match ends there.
+    fn all_ends(&mut self) -> Vec<bool> {
+        budget::reserve(self.text.len());
+        let (root, mut ends) = (&self.automaton.root, vec![false; self.text.len() + 1]);
+        self.is_unanchored = true;
+        let states = [root.entry, root.exit, root.exit];
+        let ran = self.run(Direction::Forward, states, 0..self.text.len(), &mut |at| {
+            ends[at] = true;
+            true
+        });
+        ran.map(|()| ends).unwrap_or_default()
+    }
+
     pub(super) fn has_match(mut self) -> bool {
+        if !self.automaton.referenced.is_empty() {
+            return self.search(0, true).is_some();
+        }
         self.is_unanchored = true;
         let end = self.choose(&self.automaton.root, 0..self.text.len(), true, |_| true);
         matches!(end, Ok(Some(_)))
@@ -500,8 +618,8 @@ impl Matcher<'_> {
                 for (label, to) in &automaton.edges[state][direction as usize] {
                     match label {
                         Label::Class(class) => self.waiting.push((*class, *to)),
-                        Label::Assertion(assertion) if !holds(*assertion, text, at) => {}
-                        Label::Assertion(_) | Label::Empty => self.pending.push(*to),
+                        _ if self.allows(*label, at) => self.pending.push(*to),
+                        _ => {}
                     }
                 }
             }
@@ -514,9 +632,7 @@ impl Matcher<'_> {
                 self.pending.push(first);
             }
             for (class, to) in &self.waiting {
-                let ranges = &automaton.classes[*class];
-                let range = ranges.get(ranges.partition_point(|(_, high)| *high < c));
-                if range.is_some_and(|(low, _)| *low <= c) {
+                if automaton.has(*class, c) {
                     self.pending.push(*to);
                 }
             }

@@ -1,8 +1,7 @@
 //! Parses PostgreSQL's advanced regular expressions into a tree, and prints the tree in the syntax of
 //! the `regex` crate.
 //!
-//! Back references, lookaround, collating elements of several characters and the basic and extended
-//! dialects are refused with 0A000.
+//! Collating elements of several characters and the basic and extended dialects are refused with 0A000.
 
 use std::fmt::Write;
 
@@ -15,6 +14,8 @@ const COUNT_MAX: u32 = 255;
 const DEPTH_MAX: usize = 60;
 /// Most atoms of a pattern: the `regex` crate compiles no more within its size limit.
 const ATOMS_MAX: usize = 100_000;
+/// Most lookaround constraints: each has an automaton, and a flag for each byte of the text.
+const LOOKS_MAX: usize = 64;
 
 /// What the flags of a function, or those at the start of a pattern, select.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -84,6 +85,14 @@ pub(super) enum Node {
     /// One character of a class, in the syntax of the `regex` crate.
     Class(String),
     Assertion(Assertion),
+    /// Whether a pattern matches from the position on, or up to it.
+    Look {
+        tree: Box<Tree>,
+        is_ahead: bool,
+        is_negated: bool,
+    },
+    /// What the group with this number has captured.
+    Reference(usize),
     /// Numbered from 1.
     Capture(usize, Box<Node>),
     Sequence(Vec<Node>),
@@ -101,6 +110,10 @@ pub(super) enum Node {
 pub(super) struct Tree {
     pub root: Node,
     pub groups: usize,
+    /// The groups that back references name.
+    pub referenced: Vec<usize>,
+    /// Whether the `regex` crate has all its constructs.
+    pub is_regular: bool,
     pub ignores_case: bool,
 }
 
@@ -120,6 +133,9 @@ impl Node {
                 Assertion::WordBoundary => r"\b",
                 Assertion::NotWordBoundary => r"\B",
             }),
+            Node::Look { .. } | Node::Reference(_) => {
+                unreachable!("only a regular pattern is printed")
+            }
             Node::Capture(_, inner) => inner.print(out),
             Node::Sequence(items) => items.iter().for_each(|item| item.print(out)),
             Node::Alternatives(branches) => {
@@ -203,6 +219,10 @@ pub(super) fn parse(pattern: &str, options: Options) -> Result<Tree> {
         options,
         groups: 0,
         atoms: 0,
+        closed: Vec::new(),
+        referenced: Vec::new(),
+        looks: 0,
+        is_in_look: false,
     };
     parser.prefixes()?;
     let root = if parser.options.is_literal {
@@ -216,6 +236,8 @@ pub(super) fn parse(pattern: &str, options: Options) -> Result<Tree> {
     Ok(Tree {
         root,
         groups: parser.groups,
+        is_regular: parser.looks == 0 && parser.referenced.is_empty(),
+        referenced: parser.referenced,
         ignores_case: parser.options.ignores_case,
     })
 }
@@ -225,6 +247,12 @@ struct Parser<'p> {
     options: Options,
     groups: usize,
     atoms: usize,
+    /// The groups that have ended, and those of them that back references name.
+    closed: Vec<usize>,
+    referenced: Vec<usize>,
+    /// Lookaround constraints so far. Parentheses within one do not capture.
+    looks: usize,
+    is_in_look: bool,
 }
 
 impl Parser<'_> {
@@ -315,7 +343,7 @@ impl Parser<'_> {
             return Err(invalid("quantifier operand invalid"));
         }
         let atom = self.atom(depth)?;
-        if matches!(atom, Node::Assertion(_)) {
+        if matches!(atom, Node::Assertion(_) | Node::Look { .. }) {
             return Ok(atom);
         }
         self.skip_ignored();
@@ -381,20 +409,47 @@ impl Parser<'_> {
             '$' => Node::Assertion(Assertion::TextEnd),
             '.' if self.options.stops_at_newline => Node::Class(r"[^\n]".to_owned()),
             '.' => Node::Class("(?s:.)".to_owned()),
-            '(' if ["?=", "?!", "?<=", "?<!"].iter().any(|p| self.take(p)) => {
-                return Err(Failure::unsupported("lookaround in a regular expression"));
+            '(' if let Some(kind) = ["?=", "?!", "?<=", "?<!"]
+                .into_iter()
+                .find(|p| self.take(p)) =>
+            {
+                self.look(kind, depth)?
             }
-            '(' if self.take("?:") => self.alternatives(depth + 1)?,
+            '(' if self.take("?:") || self.is_in_look => self.alternatives(depth + 1)?,
             '(' => {
                 self.groups += 1;
                 let number = self.groups;
-                Node::Capture(number, Box::new(self.alternatives(depth + 1)?))
+                let inner = self.alternatives(depth + 1)?;
+                self.closed.push(number);
+                Node::Capture(number, Box::new(inner))
             }
             '[' if self.take("[:<:]]") => Node::Assertion(Assertion::WordStart),
             '[' if self.take("[:>:]]") => Node::Assertion(Assertion::WordEnd),
             '[' => self.bracket()?,
             '\\' => self.escape()?,
             c => Node::Char(c),
+        })
+    }
+
+    /// A lookaround constraint, after the characters that tell its kind.
+    fn look(&mut self, kind: &str, depth: usize) -> Result<Node> {
+        self.looks += 1;
+        if self.looks > LOOKS_MAX {
+            return Err(too_big());
+        }
+        let around = std::mem::replace(&mut self.is_in_look, true);
+        let tree = Box::new(Tree {
+            root: self.alternatives(depth + 1)?,
+            groups: 0,
+            referenced: Vec::new(),
+            is_regular: false,
+            ignores_case: self.options.ignores_case,
+        });
+        self.is_in_look = around;
+        Ok(Node::Look {
+            tree,
+            is_ahead: !kind.contains('<'),
+            is_negated: kind.contains('!'),
         })
     }
 
@@ -436,7 +491,10 @@ impl Parser<'_> {
             'x' => self.code(16, 1, usize::MAX)?,
             '0'..='9' => {
                 self.rest = from;
-                self.octal()?
+                if let Some(number) = self.reference()? {
+                    return Ok(Node::Reference(number));
+                }
+                self.code(8, 1, if self.rest < "4" { 3 } else { 2 })?
             }
             c if c.is_ascii_alphabetic() => return Err(bad_escape()),
             c => u32::from(c),
@@ -445,21 +503,21 @@ impl Parser<'_> {
     }
 
     /// Digits after a backslash are a back reference if there is one digit or such a group.
-    fn octal(&mut self) -> Result<u32> {
+    fn reference(&mut self) -> Result<Option<usize>> {
         let length = self.rest.bytes().take_while(u8::is_ascii_digit).count();
         let group = self.rest[..length].parse().unwrap_or(usize::MAX);
-        if !self.rest.starts_with('0') {
-            if group <= self.groups {
-                return Err(Failure::unsupported(
-                    "a back reference in a regular expression",
-                ));
-            }
-            if length == 1 {
-                return Err(invalid("invalid backreference number"));
-            }
+        if self.rest.starts_with('0') || length > 1 && group > self.groups {
+            return Ok(None);
         }
-        let digits_max = if self.rest < "4" { 3 } else { 2 };
-        self.code(8, 1, digits_max)
+        budget::spend(self.closed.len());
+        if self.is_in_look || !self.closed.contains(&group) {
+            return Err(invalid("invalid backreference number"));
+        }
+        if !self.referenced.contains(&group) {
+            self.referenced.push(group);
+        }
+        self.rest = &self.rest[length..];
+        Ok(Some(group))
     }
 
     fn code(&mut self, radix: u32, digits_min: usize, digits_max: usize) -> Result<u32> {

@@ -1,0 +1,287 @@
+//! Contract of the inverted index (`gin`, and `gist` over other types than shapes).
+//!
+//! The [`Class`] of a column takes a value apart into keys: the lexemes of a `tsvector`, the trigrams of a text, the
+//! elements of an array, the leaves of a JSON document. A condition becomes a formula over keys ([`Keys`]) that every
+//! matching row satisfies. So the index gives [`candidates`], and the condition is then tested on their rows. Only
+//! `document @> scalar` is answered exactly.
+//!
+//! A key is the position of its column in the index (1 byte), a [`Tag`] and a payload. Indexes store them, so another
+//! form needs a new version of their snapshots.
+
+mod json;
+mod keys;
+pub mod trigram;
+
+use nodedb_types::datatype::table::Comparison;
+use nodedb_types::datatype::table::tsquery::{Node, Operator, TSQUERY};
+use nodedb_types::datatype::table::tsvector::{Document, TSVECTOR};
+use nodedb_types::limits::{INVERTED_BYTES_MAX, INVERTED_LEXEMES_MAX, INVERTED_LOOKUPS_MAX};
+use nodedb_types::schema::{Collection, Index};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, key};
+
+use super::{Argument, Call, Contract, IndexOp, IndexOptions, ordered, shown};
+
+pub use keys::{Key, Keys};
+use keys::{Maker, Tag};
+
+/// Most columns: PostgreSQL's figure.
+const COLUMNS_MAX: usize = 32;
+
+/// The rows whose keys satisfy a formula. It is unknown for other rows in which the first column is NULL.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Op {
+    pub keys: Keys,
+    /// For people: the position of the column in the index, and the rest of the condition.
+    condition: (usize, String),
+}
+
+impl Op {
+    pub(super) fn show(&self, columns: &[&str]) -> String {
+        let (at, rest) = &self.condition;
+        format!("{} {rest}", columns.get(*at).unwrap_or(&"?"))
+    }
+}
+
+pub static GIN: Contract = Contract {
+    method: "gin",
+    aliases: &[],
+    sorts: false,
+    check_index,
+    predicate,
+    both: |_, _| None,
+    rank: |_, _, _| Ok(None),
+};
+
+pub static GIST: Contract = Contract {
+    method: "gist",
+    ..GIN
+};
+
+/// How the values of a column are taken apart.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Class {
+    Json,
+    Lexemes,
+    Trigrams,
+    Elements,
+    /// The value is its only key, as with the extensions `btree_gin` and `btree_gist`.
+    Whole,
+}
+
+impl Class {
+    /// That of each column. Fails with 42704 for an unknown operator class, and 42804 for one of another type.
+    pub fn of_columns(collection: &Collection, index: &Index) -> Result<Vec<Class>> {
+        let class = |(at, column): (usize, &usize)| {
+            let data_type = collection.columns[*column].data_type.unrounded();
+            Class::of(&index.method, data_type, index.operator_class_at(at))
+        };
+        index.columns.iter().enumerate().map(class).collect()
+    }
+
+    fn of(method: &str, data_type: DataType, named: Option<&str>) -> Result<Class> {
+        let definition = data_type.definition();
+        let is_gin = method == GIN.method;
+        let is_ordered = definition.comparison == Comparison::Order
+            && !matches!(
+                data_type.element_or_self(),
+                DataType::Record(_) | DataType::Vector(_)
+            );
+        let own = match data_type {
+            TSVECTOR => Some(Class::Lexemes),
+            DataType::Jsonb => is_gin.then_some(Class::Json),
+            DataType::Array(_) => (is_gin && is_ordered).then_some(Class::Elements),
+            _ => is_ordered.then_some(Class::Whole),
+        };
+        let undefined = |message| Failure::new(SqlState::UndefinedObject, message);
+        let type_name = data_type.plain_name();
+        let Some(name) = named else {
+            return own.ok_or_else(|| {
+                undefined(format!(
+                    "data type {type_name} has no default operator class for access method \"{method}\""
+                ))
+            });
+        };
+        let is_text = definition.category == "S" && !matches!(data_type, DataType::Array(_));
+        let of_type = name
+            .strip_suffix("_ops")
+            .map(|name| name.trim_start_matches("gist_"));
+        let class = match (name, is_gin) {
+            ("gin_trgm_ops", true) | ("gist_trgm_ops", false) => is_text.then_some(Class::Trigrams),
+            ("jsonb_ops" | "jsonb_path_ops", true) => own.filter(|own| *own == Class::Json),
+            ("array_ops", true) => own.filter(|own| *own == Class::Elements),
+            ("tsvector_ops", _) => own.filter(|own| *own == Class::Lexemes),
+            _ if of_type == Some(definition.catalog_name) => own,
+            ("text_ops", _) if is_text => own,
+            ("range_ops", false) if definition.category == "R" => own,
+            _ => {
+                return Err(undefined(format!(
+                    "operator class \"{name}\" does not exist for access method \"{method}\""
+                )));
+            }
+        };
+        class.ok_or_else(|| {
+            let message =
+                format!("operator class \"{name}\" does not accept data type {type_name}");
+            Failure::new(SqlState::DatatypeMismatch, message)
+        })
+    }
+
+    /// The extension that PostgreSQL needs for a column of this class.
+    pub fn extension(self, method: &str, data_type: DataType) -> Option<&'static str> {
+        match self {
+            Class::Trigrams => Some("pg_trgm"),
+            Class::Whole if method == GIN.method => Some("btree_gin"),
+            Class::Whole if data_type != TSQUERY && data_type.definition().category != "R" => {
+                Some("btree_gist")
+            }
+            _ => None,
+        }
+    }
+
+    /// Appends the keys of a value that is not NULL. `at`: the position of its column in the index.
+    pub fn add_keys(self, at: usize, value: &Value, keys: &mut Vec<Key>) -> Result<()> {
+        let maker = Maker::new(at);
+        match (self, value) {
+            (Class::Json, Value::Jsonb(text)) => json::add_keys(maker, text, keys)?,
+            (Class::Lexemes, _) if Document::of(value)?.count() <= INVERTED_LEXEMES_MAX => {
+                keys.extend(
+                    Document::of(value)?
+                        .lexemes()
+                        .map(|lexeme| maker.word(lexeme.word)),
+                );
+            }
+            (Class::Trigrams, _)
+                if let Some(text) = trigram::text_of(value)
+                    && text.len() <= INVERTED_BYTES_MAX =>
+            {
+                keys.extend(trigram::keys(maker, text));
+            }
+            (Class::Elements, Value::Array(array)) if array.bytes().len() <= INVERTED_BYTES_MAX => {
+                for item in array.items()?.iter().filter(|item| !item.is_null()) {
+                    keys.push(maker.whole(&key::of(item)?));
+                }
+            }
+            (Class::Whole, _) => keys.push(maker.whole(&key::of(value)?)),
+            _ => keys.push(maker.key(Tag::TooLarge, &[])),
+        }
+        Ok(())
+    }
+}
+
+fn check_index(collection: &Collection, index: &Index) -> Result<IndexOptions> {
+    if index.columns.len() > COLUMNS_MAX {
+        let message = format!("cannot use more than {COLUMNS_MAX} columns in an index");
+        return Err(Failure::new(SqlState::TooManyColumns, message));
+    }
+    Class::of_columns(collection, index)?;
+    // They tune PostgreSQL's storage, and cannot change a result.
+    let known = match index.method == GIN.method {
+        true => ["fastupdate", "gin_pending_list_limit"],
+        false => ["buffering", "fillfactor"],
+    };
+    match index
+        .options
+        .iter()
+        .find(|(name, _)| !known.contains(&&**name))
+    {
+        None => Ok(index.options.clone()),
+        Some((name, _)) => Err(Failure::new(
+            SqlState::InvalidParameterValue,
+            format!("unrecognized parameter \"{name}\""),
+        )),
+    }
+}
+
+fn predicate(_: &Collection, index: &Index, call: &Call) -> Result<Option<IndexOp>> {
+    let (
+        "@>",
+        [
+            Argument::Column(column),
+            Argument::Constant(value @ Value::Jsonb(text)),
+        ],
+    ) = (&*call.name, &call.arguments[..])
+    else {
+        return Ok(None);
+    };
+    if index.columns.first() != Some(column) || text.starts_with(['{', '[']) {
+        return Ok(None);
+    }
+    let key = json::element(Maker::new(0), text)?;
+    Ok(Maker::is_exact(&key).then(|| {
+        IndexOp::Inverted(Op {
+            keys: Keys::One(key),
+            condition: (0, format!("@> {}", shown(value))),
+        })
+    }))
+}
+
+/// Whether an index has this contract.
+pub fn is_its(index: &Index) -> bool {
+    [GIN.method, GIST.method].contains(&&*index.method)
+}
+
+/// An op that is true for at least the rows for which `call` is true, if the index has one. It says nothing about
+/// where the call is false or unknown.
+pub fn candidates(collection: &Collection, index: &Index, call: &Call) -> Option<IndexOp> {
+    use Argument::{Column, Constant};
+    let (name, column, value, rest) = match (&*call.name, &call.arguments[..]) {
+        (name, [Column(column), Constant(value), rest @ ..]) => (name, column, value, rest),
+        (name, [Constant(value), Column(column), rest @ ..]) => {
+            (commuted(name)?, column, value, rest)
+        }
+        _ => return None,
+    };
+    let at = index.columns.iter().position(|own| own == column)?;
+    let (maker, data_type) = (Maker::new(at), collection.columns[*column].data_type);
+    let whole = |value: &Value| {
+        let value = ordered::exact(value, &data_type.element_or_self())?;
+        Some(Keys::One(maker.whole(&key::of(&value).ok()?)))
+    };
+    let keys = match (Class::of_columns(collection, index).ok()?[at], name, value) {
+        (Class::Json, ..) => json::needed(maker, name, value),
+        (Class::Lexemes, "@@" | "@@@", _) => match Node::of(value).ok()? {
+            Some(query) => lexemes(maker, &query),
+            None => Keys::any([]),
+        },
+        (Class::Trigrams, _, Value::Text(text)) => trigram::needed(maker, name, text, rest),
+        (Class::Elements, "@>" | "=", Value::Array(array)) => {
+            Keys::all(array.items().ok()?.iter().map(whole))
+        }
+        (Class::Elements, "&&", Value::Array(array)) => {
+            Keys::any(array.items().ok()?.iter().map(whole))
+        }
+        (Class::Whole, "=", _) => whole(value),
+        _ => None,
+    };
+    let too_large = Keys::One(maker.key(Tag::TooLarge, &[]));
+    Some(IndexOp::Inverted(Op {
+        keys: Keys::any([keys?.within(INVERTED_LOOKUPS_MAX), Some(too_large)])?,
+        condition: (at, format!("may be {name} {}", shown(value))),
+    }))
+}
+
+/// The operator that means the same with its operands swapped.
+fn commuted(name: &str) -> Option<&str> {
+    Some(match name {
+        "@@" | "@@@" | "&&" | "%" => name,
+        "<@" => "@>",
+        "<%" => "%>",
+        "<<%" => "%>>",
+        _ => return None,
+    })
+}
+
+fn lexemes(maker: Maker, query: &Node) -> Option<Keys> {
+    match query {
+        Node::Term(term) if term.is_prefix => Some(Keys::Prefix(maker.word(&term.word))),
+        Node::Term(term) => Some(Keys::One(maker.word(&term.word))),
+        Node::Not(..) => None,
+        Node::Binary(operator, operands, _) => {
+            let both = operands.iter().map(|operand| lexemes(maker, operand));
+            match operator {
+                Operator::Or => Keys::any(both),
+                Operator::And | Operator::Phrase(_) => Keys::all(both),
+            }
+        }
+    }
+}

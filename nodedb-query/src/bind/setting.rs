@@ -1,0 +1,129 @@
+//! Calls that depend on a setting of the session. The setting becomes a further argument.
+//!
+//! That argument is a stable call, which is folded for each execution. So a cached plan follows the setting, and such a
+//! call is refused in an index.
+
+use nodedb_types::{DataType, Result, Value};
+use sqlparser::tokenizer::Span;
+
+use super::record::call;
+use super::{Binder, type_of};
+use crate::expr::Expr;
+use crate::expr::types::casts_implicitly;
+use crate::extension::Package;
+use crate::function::text_search::{self, CURRENT_CONFIGURATION};
+use crate::function::{Function, Returns, Volatility, trigram};
+
+const TEXT: DataType = DataType::Text(None);
+
+impl Binder<'_> {
+    /// The full form of a call of text search or of a JSON path. Otherwise the arguments stay.
+    pub(super) fn call_with_setting(
+        &mut self,
+        function: &Function,
+        arguments: &mut Vec<Expr>,
+    ) -> Result<Option<Expr>> {
+        let (name, span) = (function.name, Span::empty());
+        if function.volatility != Volatility::Stable || arguments.is_empty() {
+            return Ok(None);
+        }
+        let given = if name == "@@" {
+            let mut given = Vec::new();
+            for (e, convert) in std::mem::take(arguments)
+                .into_iter()
+                .zip(["to_tsvector", "plainto_tsquery"])
+            {
+                let is_text = casts_implicitly(e.data_type(), TEXT);
+                given.push(if is_text {
+                    self.call(convert, vec![e], span)?
+                } else {
+                    e
+                });
+            }
+            given
+        } else if name.starts_with("jsonb_path_") {
+            self.with_path_zone(std::mem::take(arguments))
+        } else if text_search::FUNCTIONS.iter().any(|own| own.name == name) {
+            self.with_configuration(std::mem::take(arguments))?
+        } else {
+            return Ok(None);
+        };
+        self.call(name, given, span).map(Some)
+    }
+
+    /// The same for the arguments of a set-returning function.
+    pub(super) fn set_arguments(&mut self, name: &str, arguments: Vec<Expr>) -> Result<Vec<Expr>> {
+        match (name, arguments.len()) {
+            ("jsonb_path_query_tz", 2..=4) => Ok(self.with_path_zone(arguments)),
+            (_, 1) if name.starts_with("ts_debug.") => self.with_configuration(arguments),
+            _ => Ok(arguments),
+        }
+    }
+
+    fn with_configuration(&mut self, mut arguments: Vec<Expr>) -> Result<Vec<Expr>> {
+        arguments.insert(
+            0,
+            self.call(CURRENT_CONFIGURATION, Vec::new(), Span::empty())?,
+        );
+        Ok(arguments)
+    }
+
+    /// A bound statement is valid only for one time zone, so that is a constant.
+    fn with_path_zone(&self, mut arguments: Vec<Expr>) -> Vec<Expr> {
+        let rest = [
+            Expr::Constant(Value::Jsonb("{}".to_owned()), DataType::Jsonb),
+            Expr::bool(false),
+            Expr::Constant(self.context.session.time_zone.name().into(), TEXT),
+        ];
+        arguments.extend(rest.into_iter().skip(arguments.len() - 2));
+        arguments
+    }
+
+    /// The operator of `pg_trgm` that has this symbol, if that is installed and the operands are texts.
+    pub(super) fn trigram_operator(
+        &self,
+        symbol: &str,
+        operands: [&Expr; 2],
+    ) -> Option<&'static Function> {
+        let function = trigram::OPERATORS.iter().find(|own| own.name == symbol)?;
+        let is_text = |e: &&Expr| type_of(e).is_none_or(|own| casts_implicitly(own, TEXT));
+        // A field of a document is more likely a number or a vector, unless the other operand tells.
+        let tells = |e: &&Expr| is_text(e) && (type_of(e).is_some() || symbol != "<->");
+        let fits = |e: &&Expr| is_text(e) || self.is_field(e) && operands.iter().any(tells);
+        let is_installed = || {
+            self.context
+                .catalog
+                .extensions()
+                .iter()
+                .any(|own| own.package.name == "pg_trgm")
+        };
+        (operands.iter().all(fits) && is_installed()).then_some(function)
+    }
+
+    pub(super) fn trigram_call(
+        &mut self,
+        function: &'static Function,
+        operands: [Expr; 2],
+    ) -> Result<Expr> {
+        let mut arguments = Vec::new();
+        for e in operands {
+            arguments.push(if self.is_field(&e) {
+                self.field_as(e, TEXT)?
+            } else {
+                self.coerce(e, TEXT)?
+            });
+        }
+        if function.arguments.len() > arguments.len() {
+            // `%`, `<%` and `<<%` have one threshold each.
+            let at = Expr::Constant(Value::Int4(function.name.len() as i32 - 1), DataType::Int4);
+            arguments.push(call(&trigram::THRESHOLD, vec![at], DataType::Float8));
+        }
+        if let Some(package) = Package::named("pg_trgm") {
+            self.note_called(package.id);
+        }
+        let Returns::Is(returns) = function.returns else {
+            unreachable!("these operators have one result type");
+        };
+        Ok(call(function, arguments, returns))
+    }
+}

@@ -1,0 +1,145 @@
+//! Conversions of text: other encodings, Unicode escapes, qualified names, and the binary forms of numbers.
+
+use nodedb_types::text::encoding::Encoding;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
+
+use super::{
+    BOOL, BYTEA, FLOAT4, FLOAT8, Function, INT2, INT4, INT8, TEXT, TEXT_TYPE, arguments, array,
+    row, wrong_arguments,
+};
+
+fn encoding(name: &str, role: &str) -> Result<Encoding> {
+    Encoding::from_name(name).ok_or_else(|| match Encoding::is_unsupported(name) {
+        true => Failure::unsupported(format!("the encoding \"{name}\"")),
+        false => Failure::new(
+            SqlState::InvalidParameterValue,
+            format!("invalid {role} encoding name \"{name}\""),
+        ),
+    })
+}
+
+fn convert(values: &[Value]) -> Result<Value> {
+    arguments!(values, Value::Bytea(bytes), Value::Text(from), Value::Text(to) => {
+        // Bytes of SQL_ASCII have no meaning, so they are only checked as those of the other encoding.
+        let (from, to) = match (encoding(from, "source")?, encoding(to, "destination")?) {
+            (Encoding::SqlAscii, Encoding::SqlAscii) => (Encoding::Latin1, Encoding::Latin1),
+            (Encoding::SqlAscii, other) | (other, Encoding::SqlAscii) => (other, other),
+            both => both,
+        };
+        Ok(Value::Bytea(to.encode(&from.decode(bytes)?)?.into_owned()))
+    })
+}
+
+fn unistr(text: &str) -> Result<Value> {
+    let syntax = |message| Failure::new(SqlState::SyntaxError, message);
+    let (mut units, mut rest) = (Vec::new(), text);
+    while let Some((plain, escape)) = rest.split_once('\\') {
+        budget::scan(plain.len());
+        units.extend(plain.encode_utf16());
+        let (skipped, length) = match escape.as_bytes().first() {
+            Some(b'\\') => {
+                units.push(b'\\'.into());
+                rest = &escape[1..];
+                continue;
+            }
+            Some(b'u') => (1, 4),
+            Some(b'+') => (1, 6),
+            Some(b'U') => (1, 8),
+            _ => (0, 4),
+        };
+        let digits = escape
+            .get(skipped..skipped + length)
+            .filter(|digits| !digits.starts_with('+'));
+        let code = digits
+            .and_then(|digits| u32::from_str_radix(digits, 16).ok())
+            .ok_or_else(|| {
+                syntax("invalid Unicode escape")
+                    .with_hint(r"Unicode escapes must be \XXXX, \+XXXXXX, \uXXXX, or \UXXXXXXXX.")
+            })?;
+        match (u16::try_from(code), char::from_u32(code)) {
+            (Ok(unit @ 1..), _) => units.push(unit),
+            (Err(_), Some(c)) => units.extend(c.encode_utf16(&mut [0; 2]).iter()),
+            _ => {
+                let message = format!("invalid Unicode code point: {code:04X}");
+                return Err(Failure::new(SqlState::InvalidParameterValue, message));
+            }
+        }
+        rest = &escape[skipped + length..];
+    }
+    let head = String::from_utf16(&units).map_err(|_| syntax("invalid Unicode surrogate pair"))?;
+    Ok((head + rest).into())
+}
+
+/// The name at the start of a text, and the rest.
+fn identifier(text: &str) -> Option<(String, &str)> {
+    let is_letter = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
+    let Some(mut rest) = text.strip_prefix('"') else {
+        let end = text.find(|c: char| !is_letter(c) && !c.is_ascii_digit() && c != '$');
+        let (name, rest) = text.split_at(end.unwrap_or(text.len()));
+        return name
+            .starts_with(is_letter)
+            .then(|| (name.to_ascii_lowercase(), rest));
+    };
+    let mut name = String::new();
+    loop {
+        let (part, behind) = rest.split_once('"')?;
+        name.push_str(part);
+        let Some(further) = behind.strip_prefix('"') else {
+            return (!name.is_empty()).then_some((name, behind));
+        };
+        name.push('"');
+        rest = further;
+    }
+}
+
+fn parse_ident(values: &[Value]) -> Result<Value> {
+    let [Value::Text(text), is_strict @ ..] = values else {
+        return Err(wrong_arguments(values));
+    };
+    let invalid = || {
+        Failure::new(
+            SqlState::InvalidParameterValue,
+            format!("string is not a valid identifier: \"{text}\""),
+        )
+    };
+    let (mut names, mut rest) = (Vec::new(), Some(&**text));
+    while let Some(next) = rest {
+        budget::tick();
+        let (name, behind) = identifier(next.trim_ascii_start()).ok_or_else(invalid)?;
+        names.push(name);
+        rest = behind.trim_ascii_start().strip_prefix('.');
+        if rest.is_none() && !behind.trim_ascii().is_empty() && is_strict != [Value::Bool(false)] {
+            return Err(invalid());
+        }
+    }
+    Ok(names.into())
+}
+
+fn send(values: &[Value]) -> Result<Value> {
+    Ok(Value::Bytea(match values {
+        [Value::Int2(n)] => n.to_be_bytes().into(),
+        [Value::Int4(n)] => n.to_be_bytes().into(),
+        [Value::Int8(n)] => n.to_be_bytes().into(),
+        [Value::Float4(x)] => x.to_be_bytes().into(),
+        [Value::Float8(x)] => x.to_be_bytes().into(),
+        other => return Err(wrong_arguments(other)),
+    }))
+}
+
+const BYTES: DataType = DataType::Bytea;
+const SENT: &str = "the bytes of a number, the highest first";
+
+#[rustfmt::skip]
+pub(super) static FUNCTIONS: &[Function] = &[
+    row("convert", &[BYTEA, TEXT, TEXT], BYTES, convert, "text in one encoding as text in another"),
+    row("convert_from", &[BYTEA, TEXT], TEXT_TYPE, |v| arguments!(v, Value::Bytea(bytes), Value::Text(from) => Ok(encoding(from, "source")?.decode(bytes)?.into_owned().into())), "the text that bytes are in an encoding"),
+    row("convert_to", &[TEXT, TEXT], BYTES, |v| arguments!(v, Value::Text(text), Value::Text(to) => Ok(encoding(to, "destination")?.encode(text)?.into_owned().into())), "the bytes of a text in an encoding"),
+    row("unistr", &[TEXT], TEXT_TYPE, |v| arguments!(v, Value::Text(text) => unistr(text)), "with its Unicode escapes replaced"),
+    row("parse_ident", &[TEXT], array::TEXTS, parse_ident, "the parts of a qualified name"),
+    row("parse_ident", &[TEXT, BOOL], array::TEXTS, parse_ident, "the same; if not strict, other text may follow"),
+    row("int2send", &[INT2], BYTES, send, SENT),
+    row("int4send", &[INT4], BYTES, send, SENT),
+    row("int8send", &[INT8], BYTES, send, SENT),
+    row("float4send", &[FLOAT4], BYTES, send, SENT),
+    row("float8send", &[FLOAT8], BYTES, send, SENT),
+];

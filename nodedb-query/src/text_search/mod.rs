@@ -1,0 +1,59 @@
+//! PostgreSQL's text search, as chapter 12 of its documentation describes it.
+//!
+//! The [`parser`] cuts a text into tokens, and a [`dictionary`] turns each into a lexeme. [`build`] makes documents
+//! and queries of them. The other modules work on these values. `function/text_search.rs` lists the SQL functions.
+
+pub(crate) mod build;
+pub(crate) mod dictionary;
+pub(crate) mod headline;
+pub(crate) mod json;
+pub(crate) mod matching;
+pub(crate) mod parser;
+pub(crate) mod rank;
+pub(crate) mod rewrite;
+pub(crate) mod unaccent;
+
+use nodedb_types::Value;
+use nodedb_types::datatype::table::regconfig::REGCONFIG;
+
+/// The settings of a session that text search and `pg_trgm` depend on.
+#[derive(Clone, PartialEq, Debug)]
+pub struct TextSettings {
+    /// `default_text_search_config`, a `regconfig`.
+    pub configuration: Value,
+    /// The values of [`TextSettings::THRESHOLDS`].
+    pub thresholds: [f64; 3],
+}
+
+impl TextSettings {
+    pub const CONFIGURATION: &str = "default_text_search_config";
+    pub const THRESHOLDS: [&str; 3] = [
+        "pg_trgm.similarity_threshold",
+        "pg_trgm.word_similarity_threshold",
+        "pg_trgm.strict_word_similarity_threshold",
+    ];
+
+    /// Takes note of a setting that has been checked, if it is one of these.
+    pub fn note(&mut self, name: &str, value: &str) {
+        if name == Self::CONFIGURATION {
+            self.configuration =
+                nodedb_types::text::parse(value, &REGCONFIG).unwrap_or(Value::Null);
+        } else if let Some(at) = Self::THRESHOLDS.iter().position(|own| *own == name) {
+            self.thresholds[at] = value.parse().unwrap_or_default();
+        }
+    }
+}
+
+impl Default for TextSettings {
+    fn default() -> TextSettings {
+        let mut settings = TextSettings {
+            configuration: Value::Null,
+            thresholds: [0.3, 0.6, 0.5],
+        };
+        settings.note(Self::CONFIGURATION, "english");
+        settings
+    }
+}
+
+/// No threshold is NaN.
+impl Eq for TextSettings {}

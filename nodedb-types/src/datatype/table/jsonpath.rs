@@ -1,0 +1,158 @@
+//! `jsonpath`: an expression of the SQL/JSON path language. Its stored form is its canonical text.
+
+mod lexer;
+mod parser;
+mod print;
+
+use super::{Comparison, TypeDefinition, array, bad_binary};
+use crate::datatype::{Cast, DataType, Datum, LogicalType, Methods, Storage};
+use crate::failure::Result;
+use crate::json::Json;
+use crate::text::encoding::Encoding;
+use crate::value::Value;
+
+const LOGICAL: LogicalType = LogicalType {
+    oid: 4072,
+    storage: Storage::Text,
+};
+/// The first byte of the binary form. The text follows.
+const BINARY_VERSION: u8 = 1;
+
+pub const JSONPATH: DataType = DataType::Logical(LOGICAL);
+
+pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
+    summary: "a path expression that selects parts of a JSON document",
+    array: array(4073, "jsonpath[]", "_jsonpath"),
+    comparison: Comparison::None,
+    methods: Some(&Methods {
+        input,
+        output: |datum, out| out.push_str(stored(datum)),
+        receive: |bytes| match bytes {
+            [BINARY_VERSION, text @ ..] => input(&Encoding::Utf8.decode(text)?),
+            _ => Err(bad_binary("jsonpath")),
+        },
+        send: |datum| [&[BINARY_VERSION], stored(datum).as_bytes()].concat(),
+        casts: &[],
+    }),
+    ..TypeDefinition::new(JSONPATH, LOGICAL.oid, "jsonpath")
+};
+
+fn stored<'a>(datum: Datum<&'a str, &[u8]>) -> &'a str {
+    match datum {
+        Datum::Text(text) => text,
+        _ => unreachable!("jsonpath is stored as text"),
+    }
+}
+
+fn input(text: &str) -> Result<Datum> {
+    crate::text::check_text(text)?;
+    let canonical = Path::parse(text)?.to_text();
+    // Its parentheses count towards the limit of nesting.
+    Path::parse(&canonical)?;
+    Ok(Datum::Text(canonical))
+}
+
+/// The canonical text of a value. XX000 for a value of another type.
+pub fn text_of(value: &Value) -> Result<&str> {
+    match value {
+        Value::Logical(path) if path.data_type() == JSONPATH => Ok(stored(path.datum())),
+        other => Err(Cast::wrong_value(other)),
+    }
+}
+
+/// A parsed path.
+#[derive(Debug)]
+pub struct Path {
+    /// A step that does not fit the document is an error, and arrays are not unwrapped.
+    pub is_strict: bool,
+    pub root: Expression,
+}
+
+/// It yields a sequence of JSON items.
+#[derive(Debug)]
+pub enum Expression {
+    /// A scalar.
+    Literal(Json),
+    /// `$`
+    Root,
+    /// `@`
+    Current,
+    /// `last`
+    Last,
+    Variable(String),
+    /// `+` or `-`.
+    Sign(char, Box<Expression>),
+    /// One of `+ - * / %`.
+    Arithmetic(char, Box<[Expression; 2]>),
+    /// Yields `true`, `false` or `null`.
+    Predicate(Box<Predicate>),
+    /// Applies the steps in turn to each item of an expression that is not a chain itself.
+    Chain(Box<Expression>, Vec<Step>),
+}
+
+/// It is true, false or unknown.
+#[derive(Debug)]
+pub enum Predicate {
+    And(Box<[Predicate; 2]>),
+    Or(Box<[Predicate; 2]>),
+    Not(Box<Predicate>),
+    IsUnknown(Box<Predicate>),
+    Exists(Expression),
+    /// One of `== != < <= > >=`.
+    Compare(&'static str, [Expression; 2]),
+    StartsWith([Expression; 2]),
+    LikeRegex {
+        operand: Expression,
+        pattern: String,
+        /// Letters of `ismxq`, in that order.
+        flags: String,
+    },
+}
+
+#[derive(Debug)]
+pub enum Step {
+    Key(String),
+    /// `.*`
+    Members,
+    /// `[*]`
+    Elements,
+    /// Positions, or ranges that include their ends.
+    Subscripts(Vec<(Expression, Option<Expression>)>),
+    /// `.**`, from one level to another. [`LAST_LEVEL`] is `last`.
+    Descendants(u32, u32),
+    Filter(Predicate),
+    Method(Method),
+    /// `.datetime()`, perhaps with a template.
+    Datetime(Option<String>),
+}
+
+pub const LAST_LEVEL: u32 = u32::MAX;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Method {
+    Abs,
+    Ceiling,
+    Double,
+    Floor,
+    KeyValue,
+    Size,
+    Type,
+}
+
+impl Method {
+    const ALL: [Method; 7] = [
+        Method::Abs,
+        Method::Ceiling,
+        Method::Double,
+        Method::Floor,
+        Method::KeyValue,
+        Method::Size,
+        Method::Type,
+    ];
+
+    pub fn name(self) -> &'static str {
+        [
+            "abs", "ceiling", "double", "floor", "keyvalue", "size", "type",
+        ][self as usize]
+    }
+}
