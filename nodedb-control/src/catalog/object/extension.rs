@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use nodedb_bridge::op::inverted::{self, Class};
 use nodedb_query::extension::{Extension, PLPGSQL, Package};
 use nodedb_query::routine::{Declared, Language};
-use nodedb_types::RoleId;
+use nodedb_types::{Collection, Index, RoleId};
 use serde_json::{Map, Value as Json, json};
 
 use super::{Header, Kind, Object, Stored};
@@ -73,11 +74,25 @@ pub(super) fn dependents(catalog: &Snapshot, name: &str) -> Vec<Address> {
             Some(_) => Address::Table(table.name.clone()),
             None => Address::part(&table.name, Part::Column, &column.name),
         }));
+        let indexes = catalog
+            .indexes_of(table.id)
+            .filter(|index| needs(table, index, package));
+        all.extend(indexes.map(|index| Address::part(&table.name, Part::Index, &index.name)));
     }
     let views = catalog.stored_queries();
     let views = views.filter(|view| view.columns.iter().any(|(_, of)| package.has_type(*of)));
     all.extend(views.map(|view| catalog.address_of_query(view)));
     all
+}
+
+/// Whether `index` has an operator class of `package`.
+fn needs(table: &Collection, index: &Index, package: &Package) -> bool {
+    let is_of_package = |(class, at): (&Class, &usize)| {
+        class.extension(&index.method, table.columns[*at].data_type) == Some(package.name)
+    };
+    inverted::is_its(index)
+        && Class::of_columns(table, index)
+            .is_ok_and(|classes| classes.iter().zip(&index.columns).any(is_of_package))
 }
 
 /// The extensions that are installed, given those that are stored.
