@@ -17,6 +17,7 @@ pub mod pseudo;
 pub mod refcursor;
 pub mod regconfig;
 pub mod sparsevec;
+pub mod tid;
 pub mod time;
 pub mod timetz;
 pub mod tsquery;
@@ -49,6 +50,7 @@ pub static TYPES: &[&TypeDefinition] = &[
     &GEOGRAPHY,
     &box2d::DEFINITION,
     &h3index::DEFINITION,
+    &tid::DEFINITION,
     &BPCHAR,
     &VARCHAR,
     &time::DEFINITION,

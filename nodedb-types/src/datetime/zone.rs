@@ -221,6 +221,10 @@ impl TimeZone {
         let is_after = before != after
             && i64::from(self.offset_at(local - after)) == after
             && (i64::from(self.offset_at(local - before)) != before || before > after);
+        // An abbreviation has the meaning of the moment that is so found.
+        let is_after = is_after
+            || *self == TimeZone::MoscowStandard
+                && i64::from(self.offset_at(local - before)) == after;
         shifted(local_micros, -if is_after { after } else { before })
     }
 }

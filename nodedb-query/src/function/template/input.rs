@@ -70,10 +70,21 @@ struct Fields {
     week_of_month: i64,
     julian_day: i64,
     quarter: i64,
-    zone_hours: i64,
-    zone_minutes: i64,
+    zone: Offset,
+    seen: Seen,
+}
+
+#[derive(Default)]
+struct Offset {
+    hours: i64,
+    minutes: i64,
     /// 1 or -1 if there is an offset.
-    zone_sign: i64,
+    sign: i64,
+}
+
+/// What the template has said so far.
+#[derive(Default)]
+struct Seen {
     /// Whether the keywords so far are those of ISO 8601 weeks.
     is_iso: Option<bool>,
     has_short_year: bool,
@@ -199,8 +210,8 @@ fn read_parts(
     Ok(Reading {
         local: fields.timestamp(text)?,
         offset: fields.offset(text)?,
-        has_date: fields.has_date,
-        has_time: fields.has_time,
+        has_date: fields.seen.has_date,
+        has_time: fields.seen.has_time,
     })
 }
 
@@ -266,11 +277,12 @@ impl Fields {
     /// Takes note of what a keyword belongs to.
     fn note(&mut self, keyword: &str) -> Result<()> {
         let is_time = TIME.iter().any(|start| keyword.starts_with(start));
-        self.has_time |= is_time;
-        self.has_date |= !is_time && !keyword.starts_with("TZ");
-        self.has_short_year |= matches!(keyword, "YY" | "Y" | "IY" | "I");
+        self.seen.has_time |= is_time;
+        self.seen.has_date |= !is_time && !keyword.starts_with("TZ");
+        self.seen.has_short_year |= matches!(keyword, "YY" | "Y" | "IY" | "I");
         let is_iso = ISO.contains(&keyword);
-        if (is_iso || GREGORIAN.contains(&keyword)) && self.is_iso.replace(is_iso) == Some(!is_iso)
+        if (is_iso || GREGORIAN.contains(&keyword))
+            && self.seen.is_iso.replace(is_iso) == Some(!is_iso)
         {
             return Err(
                 malformed("invalid combination of date conventions".to_owned()).with_hint(
@@ -282,12 +294,12 @@ impl Fields {
     }
 
     fn offset(&self, text: &str) -> Result<Option<i32>> {
-        if !(0..16).contains(&self.zone_hours) || !(0..60).contains(&self.zone_minutes) {
+        if !(0..16).contains(&self.zone.hours) || !(0..60).contains(&self.zone.minutes) {
             let message = format!("time zone displacement out of range: \"{text}\"");
             return Err(Failure::new(SqlState::InvalidTimeZoneDisplacement, message));
         }
-        let seconds = self.zone_sign * (self.zone_hours * 60 + self.zone_minutes) * 60;
-        Ok((self.zone_sign != 0).then_some(seconds as i32))
+        let seconds = self.zone.sign * (self.zone.hours * 60 + self.zone.minutes) * 60;
+        Ok((self.zone.sign != 0).then_some(seconds as i32))
     }
 
     /// The field and the value of the rarer keywords.
@@ -298,7 +310,7 @@ impl Fields {
         scan: &mut Scan<'_>,
     ) -> Result<(&mut i64, i64)> {
         if keyword == "TZH" {
-            self.zone_sign = if scan.rest.starts_with('-') { -1 } else { 1 };
+            self.zone.sign = if scan.rest.starts_with('-') { -1 } else { 1 };
             scan.skip(scan.rest.starts_with(['+', '-', ' ']).into());
         }
         let mut number = |width| {
@@ -313,10 +325,10 @@ impl Fields {
             "ID" => (&mut self.weekday, number(1)? % 7 + 1),
             "Q" => (&mut self.quarter, number(1)?),
             "J" => (&mut self.julian_day, number(1)?),
-            "TZH" => (&mut self.zone_hours, number(2)?),
+            "TZH" => (&mut self.zone.hours, number(2)?),
             "TZM" => {
-                self.zone_sign |= 1;
-                (&mut self.zone_minutes, number(2)?)
+                self.zone.sign |= 1;
+                (&mut self.zone.minutes, number(2)?)
             }
             "Y,YYY" => {
                 let thousands = scan.number(keyword, 1, false)?.0;
@@ -346,7 +358,7 @@ impl Fields {
         let fraction = |(value, length): (i64, usize), places: usize| {
             value * 10i64.pow(places.saturating_sub(length) as u32)
         };
-        self.has_12_hours |= matches!(keyword, "HH" | "HH12" | "AM" | "PM" | "A.M." | "P.M.");
+        self.seen.has_12_hours |= matches!(keyword, "HH" | "HH12" | "AM" | "PM" | "A.M." | "P.M.");
         let (field, value) = match keyword {
             "YYYY" | "IYYY" => (&mut self.year, number(4)?.0),
             // A short year is the one nearest to 2020.
@@ -367,7 +379,7 @@ impl Fields {
             "US" => (&mut self.micros, fraction(number(6)?, 6)),
             "FF1" | "FF2" | "FF3" | "FF4" | "FF5" | "FF6" => {
                 let digits = keyword.as_bytes()[2] - b'0';
-                self.digits = Some(digits.into());
+                self.seen.digits = Some(digits.into());
                 (&mut self.micros, fraction(number(digits.into())?, 6))
             }
             "MONTH" => (&mut self.month, scan.word(keyword, &MONTHS)? + 1),
@@ -404,7 +416,7 @@ impl Fields {
         let minute = or(self.minute, self.second_of_day / 60 % 60);
         let second = or(self.second, self.second_of_day % 60);
         let micros = self.millis * 1000 + self.micros;
-        if self.has_12_hours {
+        if self.seen.has_12_hours {
             if !(1..=12).contains(&hour) {
                 let message = format!("hour \"{hour}\" is invalid for the 12-hour clock");
                 return Err(malformed(message)
@@ -418,7 +430,7 @@ impl Fields {
             let message = format!("date/time field value out of range: \"{text}\"");
             Failure::new(SqlState::DatetimeOverflow, message)
         })?;
-        let step = 10i64.pow(6 - self.digits.unwrap_or(6).clamp(0, 6) as u32);
+        let step = 10i64.pow(6 - self.seen.digits.unwrap_or(6).clamp(0, 6) as u32);
         let micros = (micros + step / 2) / step * step;
         timestamp_at(
             days,
@@ -432,7 +444,7 @@ impl Fields {
         let year = match self.year {
             0 if century != 0 && century * sign > 0 => (century.abs() - 1) * 100 + 1,
             0 if century != 0 => -century.abs() * 100,
-            year if century != 0 && self.has_short_year => {
+            year if century != 0 && self.seen.has_short_year => {
                 ((century.abs() - 1) * 100 + (year - 1).rem_euclid(100) + 1)
                     * century.signum()
                     * sign
@@ -452,7 +464,7 @@ impl Fields {
         } else {
             (self.weekday + 5) % 7
         };
-        match self.is_iso {
+        match self.seen.is_iso {
             _ if self.julian_day != 0 => Some(self.julian_day - JULIAN_DAY_OF_1970),
             Some(true) if self.week != 0 => Some(first_monday + (self.week - 1) * 7 + weekday),
             Some(true) if self.day_of_year != 0 => Some(first_monday + self.day_of_year - 1),
