@@ -184,6 +184,7 @@ async fn a_client_of_version_3_is_served() {
     let hello = Hello {
         version: 3,
         agent: String::new(),
+        database: None,
     };
     let login = wire::Login {
         user: "nodedb".to_owned(),
