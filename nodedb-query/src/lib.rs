@@ -34,6 +34,7 @@ mod rel;
 mod rules;
 mod sketch;
 mod spatial;
+mod text_search;
 
 #[cfg(test)]
 mod tests;
@@ -65,9 +66,11 @@ pub use expr::simple::{Inputs, SimpleExpression, assigned, is_same_type, value_b
 pub use expr::types::casts_on_assignment;
 pub use function::subscript::{with_element, with_slice};
 pub use function::{Argument, Function, Returns, Volatility, add_in, reference};
+pub use text_search::TextSettings;
 
 /// What can be called, for the reference documentation and for tests.
 pub mod functions {
+    pub use crate::aggregate::ordered_set::ORDERED_SETS;
     pub use crate::aggregate::{AGGREGATES, Aggregate, aggregates};
     pub use crate::function::set::set_functions;
     pub use crate::function::{Argument, reference};

@@ -500,7 +500,7 @@ pub struct Index {
     pub columns: Vec<usize>,
     /// How each column was declared to be sorted; empty when all are ascending with NULLs last.
     pub orders: Vec<ColumnOrder>,
-    /// The operator class given, such as `vector_cosine_ops`.
+    /// The operator class given, such as `vector_cosine_ops`. Those of several columns are separated by commas.
     pub operator_class: Option<String>,
     /// `WITH (name = value)`, in the order given.
     pub options: Vec<(String, String)>,
@@ -531,6 +531,12 @@ pub struct Unique {
 }
 
 impl Index {
+    /// The operator class that was given for the column at a position of `columns`.
+    pub fn operator_class_at(&self, at: usize) -> Option<&str> {
+        let class = self.operator_class.as_deref()?.split(',').nth(at);
+        class.filter(|class| !class.is_empty())
+    }
+
     /// Columns whose values are in an entry of a unique index.
     pub fn entry_columns(&self) -> Vec<usize> {
         self.columns.iter().copied().chain(self.guard()).collect()
@@ -578,11 +584,10 @@ impl Index {
 
     /// The operator class that its definition names for the column at a position of `columns`.
     pub fn declared_class(&self, at: usize) -> Option<&str> {
-        self.properties
-            .classes
-            .get(at)
-            .unwrap_or(&self.operator_class)
-            .as_deref()
+        match self.properties.classes.get(at) {
+            Some(class) => class.as_deref(),
+            None => self.operator_class_at(at),
+        }
     }
 
     /// Whether no two rows of the collection have the same values in its columns.

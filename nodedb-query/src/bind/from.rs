@@ -548,7 +548,10 @@ impl Binder<'_> {
                         .extend(shown_as.map(|shown| (*id, shown)));
                     let column = ResultColumn {
                         name,
-                        data_type: *data_type, shown_as, source: Default::default() };
+                        data_type: *data_type,
+                        shown_as,
+                        source: Default::default(),
+                    };
                     (*id, column)
                 },
             )

@@ -4,7 +4,7 @@
 use nodedb_bridge::op::text::{self, TextFunction};
 use nodedb_sql::name::ident;
 use nodedb_types::datatype::PRECISION_MAX;
-use nodedb_types::datatype::table::{bit, json, time, timetz};
+use nodedb_types::datatype::table::{bit, json, time, timetz, tsquery, tsvector};
 use nodedb_types::geo::{Kind, SRID_MAX, SRID_WGS84, Subtype};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, limits};
 use sqlparser::ast::{self, Spanned};
@@ -72,6 +72,8 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
         } => with_precision(DataType::Interval, *precision),
         T::JSON => json::JSON,
         T::JSONB => DataType::Jsonb,
+        T::TsVector => tsvector::TSVECTOR,
+        T::TsQuery => tsquery::TSQUERY,
         T::Regclass => DataType::Int8,
         T::Trigger => nodedb_types::datatype::table::pseudo::TRIGGER,
         T::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
@@ -143,7 +145,7 @@ fn custom(name: &ast::ObjectName, modifiers: &[String]) -> Result<DataType> {
             let of = DataType::from_spelling(name).ok_or_else(|| bad_modifier(name))?;
             with_precision(of, Some(digits))
         }
-        ("money" | "xml" | "point" | "tsvector" | "tsquery" | "hstore", _) => {
+        ("money" | "xml" | "point" | "hstore", _) => {
             return Err(Failure::unsupported(format!("the type {name}")));
         }
         (name, [])
@@ -331,6 +333,12 @@ impl Binder<'_> {
         if absent::is_absent(&name) {
             return Err(self.at(Failure::unsupported(format!("{name}()")), span));
         }
+        if let Some(call) = super::named::positional_call(&name, function)? {
+            return self.function(&call);
+        }
+        if let Some(call) = self.without_sets(|binder| binder.within_group(&name, function))? {
+            return Ok(call);
+        }
         if let Some(call) = self.search_call(&name, function)? {
             return Ok(call);
         }
@@ -358,9 +366,6 @@ impl Binder<'_> {
             return Ok(call);
         }
         if super::window::kind(&name).is_some() {
-            if !function.within_group.is_empty() {
-                return Err(self.at(Failure::unsupported("WITHIN GROUP"), span));
-            }
             return Err(self.at(
                 Failure::new(
                     SqlState::WrongObjectType,
@@ -369,7 +374,7 @@ impl Binder<'_> {
                 span,
             ));
         }
-        if function.filter.is_some() || !function.within_group.is_empty() {
+        if function.filter.is_some() {
             return Err(Failure::new(
                 SqlState::WrongObjectType,
                 format!("{name} is not an aggregate function"),
@@ -402,6 +407,18 @@ impl Binder<'_> {
                 let arguments = self.exprs(&arguments)?;
                 self.enum_call(&name, arguments)
                     .map_err(|f| self.at(f, span))
+            }
+            ("timestamp" | "timestamptz", [_, _]) => {
+                let (bound, to) = (
+                    self.exprs(&arguments)?,
+                    cast_called(&name).unwrap_or(DataType::Timestamp),
+                );
+                let types: Vec<_> = bound.iter().map(type_of).collect();
+                let [Some(DataType::Date), Some(time::TIME | timetz::TIMETZ)] = types[..] else {
+                    return Err(self.at(undefined(&name, &types), span));
+                };
+                let sum = self.call("+", bound, span)?;
+                self.convert(sum, to, true)
             }
             ("nullif", [a, b]) => self.nullif(a, b),
             // The form is a word of the grammar.

@@ -13,15 +13,19 @@ pub mod citext;
 pub mod h3index;
 pub mod halfvec;
 pub mod json;
+pub mod jsonpath;
 pub mod macaddr;
 pub mod network;
 pub mod pseudo;
 pub mod range;
 pub mod refcursor;
+pub mod regconfig;
 pub mod sparsevec;
 pub mod tid;
 pub mod time;
 pub mod timetz;
+pub mod tsquery;
+pub mod tsvector;
 
 use super::{DataType, Datum, Methods, oid};
 use crate::failure::{Failure, Result};
@@ -56,6 +60,11 @@ pub static TYPES: &[&TypeDefinition] = &[
     &time::DEFINITION,
     &timetz::DEFINITION,
     &json::DEFINITION,
+    &jsonpath::DEFINITION,
+    &tsvector::DEFINITION,
+    &tsquery::DEFINITION,
+    &regconfig::CONFIGURATION_DEFINITION,
+    &regconfig::DICTIONARY_DEFINITION,
     &bit::BIT_DEFINITION,
     &bit::VARBIT_DEFINITION,
     &network::INET_DEFINITION,

@@ -7,6 +7,7 @@
 pub mod computed;
 mod declared;
 pub mod entries;
+mod inverted;
 pub mod reindex;
 
 use super::table::create::{check_width, refuse};
@@ -75,6 +76,7 @@ pub fn index(
         check_is_condition(typed(&changed, condition)?)?;
     }
     let (columns, operator_class) = index_columns(create, &mut changed, predicate, typed)?;
+    let contract = inverted::contract_for(contract, &changed, &columns);
     let mut guard = None;
     if let Some(condition) = predicate.filter(|_| create.is_unique || exclusion.is_some()) {
         let text = stored_expression(&where_true(condition, &Expr::value(Value::Boolean(true))))?;
@@ -115,6 +117,7 @@ pub fn index(
         properties,
     };
     index.options = (contract.check_index)(collection, &index)?;
+    inverted::check(create, collection, &index, catalog)?;
     if create.is_unique {
         if index.method != "btree" {
             return Err(Failure::unsupported(format!(
@@ -243,7 +246,7 @@ fn index_columns(
     typed: Typed<'_>,
 ) -> Result<(Vec<usize>, Option<String>)> {
     let mut columns = Vec::new();
-    let mut class = None;
+    let mut classes = Vec::new();
     for column in &create.elements {
         let position = match bare(&column.value) {
             Expr::Identifier(ident)
@@ -270,15 +273,17 @@ fn index_columns(
             ));
         }
         columns.push(position);
-        if let Some(given) = &column.operator_class {
-            refuse(
-                create.elements.len() > 1,
-                "operator classes of several columns",
-            )?;
-            class = Some(relation(given)?.1);
-        }
+        let class = column.operator_class.as_ref().map(relation).transpose()?;
+        classes.push(class.map_or(String::new(), |(_, name)| name));
     }
-    Ok((columns, class))
+    if classes.iter().all(String::is_empty) {
+        return Ok((columns, None));
+    }
+    refuse(
+        classes.iter().any(|class| class.contains(',')),
+        "a comma in the name of an operator class",
+    )?;
+    Ok((columns, Some(classes.join(","))))
 }
 
 /// How the columns are to be sorted; empty when all are as they are without a word about it.

@@ -251,6 +251,7 @@ impl Copied<'_> {
                     false => Expr::Identifier(ident(&column.name)),
                 },
                 operator_class: index.declared_class(at).map(|class| ident(class).into()),
+                class_options: Vec::new(),
                 is_descending: order.descending.then_some(true),
                 are_nulls_first: Some(order.nulls_first).filter(|first| *first != order.descending),
             })
