@@ -792,6 +792,7 @@ mod tests {
             identity: not_null.then_some(Identity::ByDefault),
             is_generated: !not_null,
             is_hidden: !not_null,
+            collation: Some("de-x-icu".to_owned()).filter(|_| not_null),
             domain: not_null.then_some(CollectionId(7)),
         };
         let collection = Collection {

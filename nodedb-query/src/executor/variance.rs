@@ -370,6 +370,11 @@ impl Accumulator for Exact {
 mod tests {
     use super::*;
 
+    fn add(sums: &mut Exact, unscaled: i128, scale: u8) -> nodedb_types::Result<()> {
+        let value = Numeric::new(unscaled, scale)?;
+        sums.add_sums(1, &value, &value.checked_mul(&value)?)
+    }
+
     fn floats(values: &[f64]) -> Option<f64> {
         let mut running = Floats::new(Statistic::VariancePopulation);
         for value in values {
@@ -395,11 +400,11 @@ mod tests {
     fn parts_merge_to_the_whole() {
         let mut left = Exact::new(Statistic::VariancePopulation);
         for n in 0..5 {
-            left.count_value(n, 0).expect("in range");
+            add(&mut left, n, 0).expect("in range");
         }
         let mut right = Exact::new(Statistic::VariancePopulation);
         for n in 5..10 {
-            right.count_value(n * 10, 1).expect("in range");
+            add(&mut right, n * 10, 1).expect("in range");
         }
         let state = right.state().expect("a state");
         let arrays: Vec<ArrayRef> = state

@@ -583,8 +583,6 @@ pub(super) static FUNCTIONS: &[Function] = &[
 mod tests {
     use nodedb_types::numeric::Numeric;
 
-    use super::*;
-
     fn quotient(a: &str, b: &str) -> String {
         Numeric::parse(a)
             .unwrap()

@@ -20,7 +20,7 @@ use nodedb_bridge::plan::{
 };
 use nodedb_types::access::{Access, Authority};
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
-use nodedb_types::numeric::Numeric;
+
 use nodedb_types::role::Role;
 use nodedb_types::schema::{IndexState, Namespace, Stream};
 use nodedb_types::{

@@ -20,6 +20,9 @@ use crate::function::record::OPEN_BOUND;
 use crate::function::record::WITH_PART;
 use crate::rel::Scan;
 
+/// Positions of columns, and rows with a value for each of them.
+type InsertedRows = (Vec<usize>, Vec<Vec<Expr>>);
+
 impl Binder<'_> {
     /// The column of which an assignment names a part, and its new value. `None` if it names no such part. `earlier`:
     /// the assignments to parts before it.
@@ -68,7 +71,7 @@ impl Binder<'_> {
         names: &[ast::ObjectName],
         source: Option<&ast::Query>,
         collection: &Collection,
-    ) -> Result<Option<(Vec<usize>, Vec<Vec<Expr>>)>> {
+    ) -> Result<Option<InsertedRows>> {
         let target =
             |name: &ast::ObjectName| collection.column(&fold_case(name.0.first()?.as_ident()?));
         if !names
