@@ -196,6 +196,7 @@ async fn create_schema(
             .map(|name| within.catalog().new_relation(name))
             .transpose()?;
         if is_temporary || name.is_some_and(|name| name.schema() != schema) {
+            // reason: it is a message.
             let message = format!(
                 "CREATE specifies a schema different from the one being created ({schema})"
             );

@@ -1,5 +1,6 @@
 //! A session's database: who may connect, the settings that it begins with, and the statements that run in another one.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_sql::name::fold;
@@ -17,12 +18,14 @@ use super::settings::Settings;
 use crate::catalog::Snapshot;
 use crate::catalog::object::Kind;
 use crate::ddl::{locks, statement};
+use crate::node::Worker;
 use crate::node::activity::Activity;
+use crate::node::activity::Origin;
 use crate::node::cancel::Deadline;
 use crate::persist::boot;
 
 /// The settings that the database and the role give to a client. Later ones take precedence.
-pub(super) fn stored_settings(catalog: &Snapshot, role: &Role) -> Vec<(String, String)> {
+fn stored_settings(catalog: &Snapshot, role: &Role) -> Vec<(String, String)> {
     let of_role = [None, Some(catalog.database_id())]
         .into_iter()
         .filter_map(|of| role.settings.get(&of));
@@ -36,9 +39,44 @@ pub(super) fn stored_settings(catalog: &Snapshot, role: &Role) -> Vec<(String, S
 }
 
 impl Session {
+    /// A session of a user that is known by now. `secret`: what a cancel request must bring along; empty when there can be none.
+    /// `parameters`: settings that the client asked for.
+    pub fn new<'a>(
+        worker: &Rc<Worker>,
+        origin: Origin,
+        role: &Role,
+        parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
+        secret: Vec<u8>,
+    ) -> Result<Session> {
+        let worker = &origin
+            .database
+            .map_or_else(|| Ok(worker.clone()), |id| worker.with_database(id))?;
+        let catalog = worker.catalog.load();
+        super::authority::may_connect(&catalog, role)?;
+        let stored = origin
+            .client
+            .map(|_| stored_settings(&catalog, role))
+            .unwrap_or_default();
+        let mut settings: Vec<(&str, &str)> = stored
+            .iter()
+            .map(|(name, value)| (&**name, &**value))
+            .collect();
+        for (name, value) in parameters {
+            settings.push((name, value));
+        }
+        let mut session = Session::without_connect_check(worker, origin, role, settings, secret)?;
+        if origin.client.is_some() {
+            session.check_admitted(role)?;
+        }
+        if worker.node.is_following() {
+            session.settings.set_on_follower();
+        }
+        Ok(session)
+    }
+
     /// Fails unless this new session of a client may stay. It is registered already, so a statement that needs the
     /// database for itself either sees it or is seen here.
-    pub(super) fn check_admitted(&self, role: &Role) -> Result<()> {
+    fn check_admitted(&self, role: &Role) -> Result<()> {
         let (node, id) = (&self.worker.node, self.worker.database());
         let (is_locked, catalog) = (
             node.relations.is_taken(locks::sessions_of(id)),

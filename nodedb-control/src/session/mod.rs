@@ -151,42 +151,7 @@ struct Preparing {
 }
 
 impl Session {
-    /// A session of a user that is known by now. `secret`: what a cancel request must bring along; empty when there can be none.
-    /// `parameters`: settings that the client asked for.
-    pub fn new<'a>(
-        worker: &Rc<Worker>,
-        origin: Origin,
-        role: &Role,
-        parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
-        secret: Vec<u8>,
-    ) -> Result<Session> {
-        let worker = &origin
-            .database
-            .map_or_else(|| Ok(worker.clone()), |id| worker.with_database(id))?;
-        let catalog = worker.catalog.load();
-        authority::may_connect(&catalog, role)?;
-        let stored = origin
-            .client
-            .map(|_| database::stored_settings(&catalog, role))
-            .unwrap_or_default();
-        let mut settings: Vec<(&str, &str)> = stored
-            .iter()
-            .map(|(name, value)| (&**name, &**value))
-            .collect();
-        for (name, value) in parameters {
-            settings.push((name, value));
-        }
-        let mut session = Session::without_connect_check(worker, origin, role, settings, secret)?;
-        if origin.client.is_some() {
-            session.check_admitted(role)?;
-        }
-        if worker.node.is_following() {
-            session.settings.set_on_follower();
-        }
-        Ok(session)
-    }
-
-    /// The same for work that a table's definition causes. Like a synchronous trigger, it needs no `CONNECT`.
+    /// A session for work that a table's definition causes. Like a synchronous trigger, it needs no `CONNECT`.
     fn without_connect_check<'a>(
         worker: &Rc<Worker>,
         origin: Origin,

@@ -52,7 +52,7 @@ async fn update(
     let columns = index.entry_columns();
     let types: Vec<_> = entries.columns.iter().map(|c| c.data_type).collect();
     let (mut old, mut new) = (Vec::new(), Vec::new());
-    let entry = |row: &Option<Watched>| -> Result<Option<(Box<[u8]>, Vec<Value>)>> {
+    let entry = |row: &Option<Watched>| -> Result<Option<(Box<[u8]>, _)>> {
         let values = row
             .as_ref()
             .map(|row| index.entry(row.of(watched, &columns)))

@@ -63,7 +63,11 @@ impl Signature {
             Argument::Is(of) => of.oid().into(),
             Argument::Any => ANY,
             Argument::Array => ANY_ARRAY,
-            Argument::Same | Argument::Element => ANY_ELEMENT,
+            Argument::Same
+            | Argument::Element
+            | Argument::Range
+            | Argument::Multirange
+            | Argument::Bound => ANY_ELEMENT,
         };
         let returns = match function.returns {
             Returns::Is(of) => of.oid().into(),

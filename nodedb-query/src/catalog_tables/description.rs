@@ -113,6 +113,13 @@ pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
             Some((super::routine_oid(&routine), ROUTINE, 0))
         });
     }
+    all.extend(outside_of_schemas(catalog));
+    all
+}
+
+/// The comments of databases and extensions, and that which the schema `public` begins with.
+fn outside_of_schemas(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
+    let mut all = Vec::new();
     all.extend(catalog.databases().iter().filter_map(|own| {
         Some(Description {
             object: own.id.oid().into(),

@@ -163,6 +163,13 @@ fn classes(snapshot: &Snapshot) -> Vec<Row> {
                 .for_each(|row| row.extend(row! { relpersistence: "u" }));
         }
     }
+    rows.extend(other_classes(snapshot, &roles));
+    rows
+}
+
+/// The rows of views, composite types and sequences.
+fn other_classes(snapshot: &Snapshot, roles: &Roles) -> Vec<Row> {
+    let (catalog, mut rows) = (&snapshot.catalog, Vec::new());
     for view in catalog.views() {
         let own = row! {
             reltype: i64::from(of_type(view.id)),

@@ -189,7 +189,7 @@ impl Print for StoredSetting {
                 is_local: false,
             }),
             StoredSetting::Current(name) => out.put(("SET ", Name(name), " FROM CURRENT")),
-            StoredSetting::Reset(name) => out.put(&SettingStatement::Reset(name.clone())),
+            StoredSetting::Reset(name) => out.put(SettingStatement::Reset(name.clone())),
         }
     }
 }

@@ -70,6 +70,7 @@ pub struct ColumnDefinition {
 }
 
 #[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "a column has few clauses")]
 pub enum ColumnClause {
     Null,
     Collate(ObjectName),
@@ -117,7 +118,7 @@ pub(super) enum Persistence {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "a statement has few constraints")]
+
 pub enum ConstraintKind {
     Check(Expr),
     PrimaryKey(Vec<Ident>),

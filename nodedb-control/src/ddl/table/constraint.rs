@@ -309,24 +309,7 @@ fn reference(
         );
         return Err(Failure::new(SqlState::InvalidColumnReference, message));
     }
-    let is_generated = |column: &usize| collection.columns[*column].is_generated;
-    if reference.columns.iter().any(is_generated) {
-        use ReferenceAction::{Cascade, SetDefault, SetNull};
-        let refused = |what: &str| {
-            Err(Failure::new(
-                SqlState::SyntaxError,
-                format!(
-                    "invalid ON {what} action for foreign key constraint containing generated column"
-                ),
-            ))
-        };
-        if matches!(reference.on_delete, SetNull | SetDefault) {
-            return refused("DELETE");
-        }
-        if matches!(reference.on_update, SetNull | SetDefault | Cascade) {
-            return refused("UPDATE");
-        }
-    }
+    check_generated(collection, &reference)?;
     let is_unique = |index: &Index| index.is_key() && reference.is_to(&index.columns);
     let has_index = is_own && indexes.iter().any(is_unique)
         || catalog.indexes_of(to.id).any(|index| is_unique(index));
@@ -340,6 +323,26 @@ fn reference(
     }
     check_types(collection, &reference, to)?;
     Ok(reference)
+}
+
+/// Fails with 42601 for an action that would write a generated column.
+fn check_generated(collection: &Collection, reference: &Reference) -> Result<()> {
+    use ReferenceAction::{Cascade, SetDefault, SetNull};
+    let event = match (reference.on_delete, reference.on_update) {
+        _ if !reference
+            .columns
+            .iter()
+            .any(|at| collection.columns[*at].is_generated) =>
+        {
+            return Ok(());
+        }
+        (SetNull | SetDefault, _) => "DELETE",
+        (_, SetNull | SetDefault | Cascade) => "UPDATE",
+        _ => return Ok(()),
+    };
+    let message =
+        format!("invalid ON {event} action for foreign key constraint containing generated column");
+    Err(Failure::new(SqlState::SyntaxError, message))
 }
 
 /// Fails with 42804 when values of a foreign key are of another kind than what it refers to.
