@@ -289,7 +289,7 @@ pub(crate) mod tests {
             "varchar",
             "varchar(",
             "vector(0)",
-            "numeric(39,0)",
+            "numeric(1001,0)",
             "numeric(3)",
             "geometry(cube)",
             "void[]",
