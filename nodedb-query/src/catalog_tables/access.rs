@@ -223,7 +223,7 @@ fn policies(snapshot: &Snapshot) -> Vec<Values> {
         vec![
             oid(policy_oid(collection, at)),
             text(&policy.name),
-            oid(table_oid(&collection)),
+            oid(table_oid(collection)),
             text(match policy.command {
                 PolicyCommand::All => "*",
                 PolicyCommand::Select => "r",

@@ -38,13 +38,15 @@ struct Names {
 /// The comments of one object: the catalog's table that has it, the column or 0, and the text.
 type Comments = Vec<(&'static str, i32, String)>;
 
+type TableTrigger = (Arc<Collection>, Arc<Trigger>);
+
 #[derive(Default)]
 pub(super) struct Maps {
     names: [OnceLock<Names>; 6],
     indexes: OnceLock<HashMap<i64, Listed>>,
     constraints: OnceLock<HashMap<i64, Constraint>>,
     views: OnceLock<HashMap<i64, Arc<View>>>,
-    triggers: OnceLock<HashMap<i64, (Arc<Collection>, Arc<Trigger>)>>,
+    triggers: OnceLock<HashMap<i64, TableTrigger>>,
     routines: OnceLock<HashMap<i64, Arc<Routine>>>,
     comments: OnceLock<HashMap<i64, Comments>>,
 }

@@ -238,7 +238,7 @@ fn streams(snapshot: &Snapshot) -> Vec<Values> {
             text(&*collection.name),
             Value::Int8(stream.retention_bytes as i64),
             Value::Int8(stream.created.0 as i64),
-            oid(table_oid(&collection)),
+            oid(table_oid(collection)),
             roles.part_acl(&collection.access, Part::Stream(stream.id)),
             Value::from(options.columns.as_ref().map(listed)),
             Value::from(options.filter.clone()),
