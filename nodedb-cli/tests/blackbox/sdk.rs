@@ -185,7 +185,6 @@ async fn a_client_of_version_3_is_served() {
         database: None,
         version: 3,
         agent: String::new(),
-        database: None,
     };
     let login = wire::Login {
         user: "nodedb".to_owned(),
