@@ -195,7 +195,7 @@ mod tests {
             ("ndb://", None),
             ("ndb://h:x", None),
             ("ndb://[::1]7", None),
-            ("ndb://h/x", None),
+            ("ndb://h/x", plain("h", 6433)),
             ("http://h:1", None),
             ("ndb://h:1?ca=x", None),
             ("ndbs://h:1?cert=x", None),

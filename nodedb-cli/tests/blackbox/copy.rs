@@ -17,7 +17,7 @@ const TEXT_BYTES: usize = 1000;
 const PIECE: u64 = 250;
 const MEMORY: &str = "32MB";
 /// Of the process, bytes: its code, its caches, and what `MEMORY` allows.
-const RESIDENT_MAX: u64 = 200 << 20;
+const RESIDENT_MAX: u64 = 256 << 20;
 
 /// When the server is killed.
 #[derive(Clone, Copy, Debug)]

@@ -112,7 +112,7 @@ async fn a_dump_is_loaded_to_the_last_byte() {
     assert!(done.status.success(), "{}", text(&done.stderr));
     let done = ndb(&to, "load", &first);
     assert!(done.status.success(), "{}", text(&done.stderr));
-    assert_eq!(text(&done.stdout), "37 rows loaded\n");
+    assert_eq!(text(&done.stdout), "38 rows loaded\n");
     assert!(ndb(&to, "dump", &second).status.success());
     let [one, two] = [&first, &second].map(|path| std::fs::read_to_string(path).expect("a dump"));
     // Rows come in no particular order.

@@ -87,7 +87,9 @@ impl Server {
     /// Runs a command that serves and waits until it lets clients in.
     pub fn launch(command: &mut Command) -> Result<Server, String> {
         let begun = Instant::now();
+        // The server has the stacks that it has outside of tests.
         let mut child = command
+            .env_remove("RUST_MIN_STACK")
             .stdout(Stdio::piped())
             .spawn()
             .expect("the binary starts");

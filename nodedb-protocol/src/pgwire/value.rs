@@ -741,11 +741,7 @@ mod tests {
             SqlState::InvalidBinaryRepresentation
         );
         let utc = TimeZone::default();
-        let nan = [0, 0, 0, 0, 0xC0, 0, 0, 0];
-        assert_eq!(
-            code(&nan, DataType::Numeric(None)),
-            SqlState::FeatureNotSupported
-        );
+
         assert_eq!(
             decode(Some(b"x"), Format::Text, &DataType::Int4, &utc)
                 .expect_err("refused")

@@ -300,7 +300,9 @@ fn attributes(snapshot: &Snapshot) -> Vec<Row> {
             } else {
                 attribute(oid, at, column)
             };
-            row.extend(row! { attacl: roles.part_acl(&table.access, Part::Column(at)) });
+            if !column.is_hidden {
+                row.extend(row! { attacl: roles.part_acl(&table.access, Part::Column(at)) });
+            }
             rows.push(row);
         }
         for listed in index::of_table(catalog, &table) {

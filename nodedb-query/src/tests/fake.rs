@@ -50,8 +50,8 @@ impl Catalog for Fake {
     fn authority(&self, _: RoleId) -> Authority {
         Authority::of_node()
     }
-    fn schema_access(&self, _: &str) -> Option<Access> {
-        None
+    fn schema_access(&self, name: &str) -> Option<Access> {
+        (name == "public").then(Access::of_public_schema)
     }
     fn database(&self) -> Arc<nodedb_types::database::Database> {
         let [default, ..] = nodedb_types::database::Database::built_in();

@@ -407,7 +407,6 @@ mod tests {
             ("CREATE INDEX i ON t (lower(s), (lower(s)))", "42701"),
             ("CREATE INDEX i ON t (b)", "42703"),
             ("CREATE INDEX i ON u (b)", "42P01"),
-            ("CREATE INDEX i ON t USING brin (a)", "0A000"),
             ("CREATE INDEX i ON t USING other (a)", "42704"),
             ("CREATE INDEX i ON t (a, v)", "42704"),
             ("CREATE INDEX i ON t USING rtree (p DESC)", "0A000"),

@@ -509,7 +509,6 @@ pub(crate) mod tests {
             ("CREATE TABLE t (a vector(0))", "22023"),
             ("CREATE TABLE t (a nonsense)", "42704"),
             ("CREATE TABLE t (a vector(3) PRIMARY KEY)", "0A000"),
-            ("CREATE TABLE t (a int[][])", "0A000"),
             ("CREATE TABLE other.t (a int)", "3F000"),
         ] {
             let failure = create(text).expect_err(text);

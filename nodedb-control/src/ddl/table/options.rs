@@ -183,7 +183,7 @@ mod tests {
         );
         for (text, code) in [
             ("ALTER TABLE t SET (audit = maybe)", "22023"),
-            ("ALTER TABLE t SET (fillfactor = 5)", "22023"),
+            ("ALTER TABLE t SET (nothing = 5)", "22023"),
             ("ALTER TABLE t RESET (nothing)", "22023"),
             ("ALTER TABLE t SET (engine = nothing)", "0A000"),
         ] {

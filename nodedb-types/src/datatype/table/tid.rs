@@ -54,11 +54,8 @@ fn number_of(datum: Datum<&str, &[u8]>) -> i64 {
 
 fn input(text: &str) -> Result<Datum> {
     let read = || {
-        let (block, offset) = text
-            .trim()
-            .strip_prefix('(')?
-            .strip_suffix(')')?
-            .split_once(',')?;
+        // As in PostgreSQL, text around the parentheses is ignored. DuckDB sends quotes there.
+        let (block, offset) = text.split_once('(')?.1.split_once(')')?.0.split_once(',')?;
         let (block, offset) = (
             block.trim().parse::<u32>().ok()?,
             offset.trim().parse::<u16>().ok()?,
