@@ -70,6 +70,16 @@ pub trait Catalog: Send + Sync {
     /// Every user collection, by name.
     fn collections(&self) -> Vec<Arc<Collection>>;
 
+    /// The partitions of a table, oldest first.
+    fn partitions(&self, _table: &Collection) -> Vec<Arc<Collection>> {
+        Vec::new()
+    }
+
+    /// The table that this one is a partition of.
+    fn parent(&self, _table: &Collection) -> Option<Arc<Collection>> {
+        None
+    }
+
     /// A view by its name.
     fn view(&self, name: &RelationName) -> Option<Arc<View>>;
 

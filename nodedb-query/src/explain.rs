@@ -111,6 +111,23 @@ impl Lines<'_> {
         match &plan.source {
             WriteSource::Keyed(rows) => self.detail(depth, format!("Keys: {}", rows.len())),
             WriteSource::Read { read, .. } => self.plan(read, depth + 1)?,
+            WriteSource::Ready { .. } => {}
+            WriteSource::Partitions(write) => {
+                write
+                    .plans
+                    .iter()
+                    .try_for_each(|own| self.write(own, depth + 1))?;
+                for input in write
+                    .updated
+                    .iter()
+                    .map(|(_, input)| input)
+                    .chain(&write.inserted)
+                {
+                    if let crate::plan::trigger::Input::Read(read) = input {
+                        self.plan(read, depth + 1)?;
+                    }
+                }
+            }
             WriteSource::RowByRow(rows) => {
                 self.detail(depth, "Row by row, for triggers".to_owned());
                 if let crate::plan::trigger::Input::Read(read) = &rows.input {

@@ -15,6 +15,7 @@ pub mod catalog;
 pub mod collation;
 mod equivalence;
 pub mod live;
+pub mod partition;
 pub mod plan;
 pub mod property_graph;
 pub mod routine;
@@ -50,6 +51,7 @@ pub use bind::{
     Conflict, Shape, Variable, VariableUse, Variables, bind_with, no_record_field,
     unassigned_record,
 };
+pub use bind::{PartitionCheck, is_same_condition};
 pub use bind::{Place, check_column_type, check_domain, rebound, resolve_type};
 pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_view};
 pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutions};

@@ -165,6 +165,8 @@ pub(crate) struct Scan {
     /// Row policies need more than the row.
     pub is_fenced: bool,
     pub hints: ScanHints,
+    /// Set where a statement reads a partitioned table.
+    pub partitions: Option<Arc<crate::partition::Partitions>>,
 }
 
 /// A value that only an index can give: that of `text_match`, `bm25_score` and the like.
@@ -197,17 +199,27 @@ impl Scan {
         self.columns.iter().position(|c| *c == id)
     }
 
+    /// The columns that identify a row: [`Scan::identity`], and for a partitioned table the OID of the row's partition.
+    pub(crate) fn row_identity(&self) -> impl Iterator<Item = (ColumnId, DataType)> + use<> {
+        let types = [
+            DataType::Int8,
+            DataType::Int8,
+            DataType::Int4,
+            DataType::Bytea,
+        ];
+        let partition = self
+            .partitions
+            .as_ref()
+            .map(|tree| (tree.oid, DataType::Int8));
+        self.identity.into_iter().zip(types).chain(partition)
+    }
+
     /// All that may be asked of it: the collection's columns, the row's identity, and what indexes
     /// tell.
     pub(crate) fn visible(&self) -> Vec<(ColumnId, DataType)> {
         let own = self.columns.iter().zip(&self.collection.columns);
         let own = own.map(|(id, c)| (*id, c.data_type.unrounded()));
-        let identity = self.identity.into_iter().zip([
-            DataType::Int8,
-            DataType::Int8,
-            DataType::Int4,
-            DataType::Bytea,
-        ]);
+        let identity = self.row_identity();
         let extras = self.extras.iter().map(|extra| {
             let data_type = match extra.is_score() {
                 true => DataType::Float8,

@@ -17,6 +17,7 @@ pub(crate) mod hints;
 mod joined_query;
 mod key_read;
 pub(crate) mod lookup;
+pub(crate) mod partitions;
 pub mod scan;
 pub(crate) mod slice;
 mod source;
@@ -85,10 +86,20 @@ pub(crate) fn fill_in(query: &mut Query, given: &Given<'_>) -> Result<()> {
         earlier_rows::fill_in(&mut query.rel, &given.environment.written)?;
     }
     query.rel.map_expressions(&mut |e| given.fold_node(e))?;
+    if prepare_scans(&mut query.rel, given)? {
+        partitions::expand(&mut query.rel)?;
+        prepare_scans(&mut query.rel, given)?;
+    }
+    Ok(())
+}
+
+/// Gives each scan what is fixed for one execution. Returns whether one is of a partitioned table.
+fn prepare_scans(rel: &mut Rel, given: &Given<'_>) -> Result<bool> {
     let shards = Some((given.environment.shards, given.environment.key_seed));
-    let mut folded = Ok(());
+    let (mut folded, mut is_partitioned) = (Ok(()), false);
     let mut sets = None;
-    query.rel.scans_mut(&mut |scan| {
+    rel.scans_mut(&mut |scan| {
+        is_partitioned |= scan.collection.is_partitioned();
         scan.shards = shards;
         if scan.hints.is_copied {
             let sets = sets.get_or_insert_with(hints::SharedSets::default);
@@ -102,7 +113,7 @@ pub(crate) fn fill_in(query: &mut Query, given: &Given<'_>) -> Result<()> {
             }
         }
     });
-    folded
+    folded.map(|()| is_partitioned)
 }
 
 /// Gives copies of a scan, which rules make, an id of their own: what the cores report is told apart
@@ -194,6 +205,7 @@ pub(crate) fn row_count(e: &Expr, what: &str) -> Result<Option<u64>> {
 /// Reads a chain, if that is what the tree is.
 pub(crate) fn chain_of(rel: &Rel) -> Option<Chain> {
     match rel {
+        Rel::Scan(scan) if scan.collection.is_partitioned() => None,
         Rel::Scan(scan) => Some(Chain {
             scan: scan.clone(),
             conjuncts: Vec::new(),

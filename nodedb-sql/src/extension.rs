@@ -14,6 +14,7 @@
 //! | `OVERRIDING … VALUE` | the list of columns | [`insert_columns`] |
 //! | `ON CONFLICT (expression) WHERE …` | the conflict target | [`arbiter`] |
 //! | `SET a[expression] = …` | a part of the target's name | [`subscript_of`], [`slice_of`] |
+//! | `ONLY table` | `with_ordinality` of a table without arguments | [`is_only`] |
 //! | `UNSET field` | the assigned value | [`is_unset`] |
 //! | `VARIADIC` before an argument | the argument | [`variadic`] |
 //! | `EXPLAIN WHY key` | an option of sqlparser's `EXPLAIN` | [`explained_row`] |
@@ -33,6 +34,21 @@ pub use pattern::graph_table;
 pub(crate) use pattern::graph_table_argument;
 
 const TAG_QUOTE: char = '`';
+
+/// The words that stand behind the name of a table in place of `ONLY`.
+pub(crate) const ONLY: &str = "WITH ORDINALITY";
+
+/// Whether a table is named with `ONLY`.
+pub fn is_only(factor: &ast::TableFactor) -> bool {
+    matches!(
+        factor,
+        ast::TableFactor::Table {
+            args: None,
+            with_ordinality: true,
+            ..
+        }
+    )
+}
 
 /// Marks a node as the carrier of a clause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -133,12 +133,12 @@ pub(crate) trait Grammar: Sized {
         Ok((name, self.qualified_name()?))
     }
 
-    /// `[ONLY] name [*]`. No table inherits from another, so both mean the table itself.
-    fn table_name(&mut self) -> ParseResult<ObjectName> {
-        self.eat("only");
+    /// `[ONLY] name [*]`, and whether it has `ONLY`. After some words, that has become [`crate::extension::ONLY`].
+    fn table_name(&mut self) -> ParseResult<(ObjectName, bool)> {
+        let is_only = self.eat("only");
         let name = self.qualified_name()?;
         self.eat("*");
-        Ok(name)
+        Ok((name, self.eat(crate::extension::ONLY) || is_only))
     }
 
     fn string(&mut self) -> ParseResult<String> {

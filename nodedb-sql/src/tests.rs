@@ -104,11 +104,8 @@ fn equivalent_spellings_give_one_tree() {
             "BEGIN ISOLATION LEVEL SERIALIZABLE, READ ONLY, NOT DEFERRABLE",
             "begin isolation level serializable read only",
         ],
-        &["TABLE t", "SELECT * FROM ONLY t", "SELECT * FROM t"],
-        &[
-            "ALTER TABLE ONLY t ADD COLUMN a int",
-            "ALTER TABLE t ADD a int",
-        ],
+        &["TABLE t", "SELECT * FROM t"],
+        &["ALTER TABLE t ADD COLUMN a int", "ALTER TABLE t ADD a int"],
     ] {
         for other in &spellings[1..] {
             assert_eq!(printed(other), printed(spellings[0]));
@@ -181,7 +178,7 @@ fn valid_sql_that_is_not_supported_is_no_syntax_error() {
         &[
             "CREATE RULE r AS ON INSERT TO t DO NOTHING",
             "CREATE TEXT SEARCH DICTIONARY d (TEMPLATE = simple)",
-            "CREATE TABLE t (a int) PARTITION BY RANGE (a)",
+            "CREATE TABLE t (a int) INHERITS (u)",
             "GRANT USAGE ON LANGUAGE sql TO ada",
             "SELECT * FROM TOPIC t GROUP g ORDER BY key LIMIT 1",
             "CREATE SCHEDULE s EVERY '1 day' AS COMMIT",

@@ -24,6 +24,7 @@ pub mod limits;
 pub mod name;
 pub mod notice;
 pub mod numeric;
+pub mod partition;
 pub mod properties;
 pub mod quote;
 pub mod role;

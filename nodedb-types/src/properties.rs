@@ -1,6 +1,7 @@
 //! The parts of the definitions of tables and indexes that only the control plane reads.
 
 use crate::id::CollectionId;
+use crate::partition::{Partition, Partitioning};
 use crate::schema::ReferenceTiming;
 
 /// PostgreSQL's storage parameters, as names and values. They are kept for the catalog and for dumps, and have no effect.
@@ -16,6 +17,8 @@ pub struct TableProperties {
     /// The index that `CLUSTER ON` has named. Rows have no order.
     pub clustered_on: Option<String>,
     pub storage: StorageParameters,
+    pub partitioning: Option<Partitioning>,
+    pub partition: Option<Partition>,
 }
 
 /// `REPLICA IDENTITY`. It has no effect: change streams always have the whole old row.

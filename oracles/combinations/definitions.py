@@ -70,6 +70,35 @@ def create_table(draw):
     )
 
 
+def partition_bounds(draw, strategy, column):
+    """Bounds that together take every row."""
+    if strategy == "HASH":
+        return [f"FOR VALUES WITH (modulus {modulus}, remainder {remainder})" for modulus, remainder in [(2, 0), (4, 1), (4, 3)]]
+    value = literal(draw.choice(TYPES[column.type].values))
+    first = f"IN ({value}, NULL)" if strategy == "LIST" else draw.choice([f"FROM (MINVALUE) TO ({value})", f"FROM ({value}) TO (MAXVALUE)"])
+    return [f"FOR VALUES {first}", "DEFAULT"]
+
+
+def create_partitioned_table(draw):
+    """Later statements use the table and its partitions like any other table."""
+    table = draw.new_relation("document_strict")
+    columns = [Column(name, draw.type()) for name in draw.names(draw.randint(2, 4))]
+    strategy = draw.choice(["RANGE", "LIST", "HASH"])
+    key = columns[0]
+    key.type = draw.choice(["integer", "text", "date"] + ["colour", "numeric(8,2)"] * (strategy != "HASH"))
+    items = [column_definition(draw, column) for column in columns] + [f"{SECRET_COLUMN} text DEFAULT '{SECRET}'"]
+    if draw.chance(0.5):
+        items.append(f"PRIMARY KEY ({key.sql})")
+    sql = reference = f"CREATE TABLE {table.sql} ({', '.join(items)}) PARTITION BY {strategy} ({key.sql});"
+    model = f"COMMENT ON TABLE {table.sql} IS '{table.kind}';"
+    for bound in partition_bounds(draw, strategy, key):
+        name, engine = table.beside(draw.numbered("partition")), draw.choice(["document_strict", "columnar"])
+        sql += f" CREATE TABLE {name} PARTITION OF {table.sql} {bound} WITH (engine = '{engine}');"
+        reference += f" CREATE TABLE {name} PARTITION OF {table.sql} {bound};"
+        model += f"COMMENT ON TABLE {name} IS '{engine}';"
+    return Statement(sql, reference, model)
+
+
 def create_table_as(draw):
     def is_kept(name):
         return not name.startswith(("numeric", "timestamp(1)")) and name != "digit"

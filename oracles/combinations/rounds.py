@@ -9,6 +9,7 @@ from . import consumers
 from .attacks import keep_secret
 from .checks import CHECKS, Fingerprint
 from .connection import ANY_ROLE, GUEST, OWNER, Answer, Difference, literal, quote
+from .definitions import create_partitioned_table
 from .draw import Draw
 from .queries import query
 from .schema import SCHEMAS, USER_TYPES, Schema
@@ -56,6 +57,7 @@ class Round:
         self.draw = Draw(f"{seed} {number}")
         self.is_slow = number % SLOW_EVERY == SLOW_EVERY - 1
         self.has_consumers = number % 3 == 0
+        self.has_partitions = number % 4 == 1
         self.next_cores = cores_of(number + 1)
         self.backup = f"{node.directory}-backup"
         self.history = []
@@ -83,7 +85,7 @@ class Round:
         # For extensions.
         self.node.connection.must(f"GRANT CREATE ON DATABASE nodedb TO {quote(OWNER)}")
         self._read_schema()
-        for make in OPENING:
+        for make in [create_partitioned_table] * self.has_partitions + OPENING:
             self._step(kind_of(make), OWNER)
         if self.has_consumers:
             consumers.create(self)

@@ -186,7 +186,7 @@ RELATIONS = """
         EXISTS (SELECT FROM pg_rewrite r JOIN pg_depend d ON d.objid = r.oid JOIN pg_class v ON v.oid = d.refobjid
                 WHERE r.ev_class = c.oid AND v.oid <> c.oid AND v.relkind = 'v'))
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-    WHERE c.oid >= 16384 AND (c.relkind IN ('r', 'v', 'm') OR c.relkind = 'S' AND c.relname LIKE 'sequence %')
+    WHERE c.oid >= 16384 AND (c.relkind IN ('r', 'p', 'v', 'm') OR c.relkind = 'S' AND c.relname LIKE 'sequence %')
     ORDER BY n.nspname, c.relname
 """
 

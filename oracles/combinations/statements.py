@@ -25,6 +25,7 @@ BOTH = (OWNER, OWNER, GUEST)
 
 STATEMENTS = [
     Kind(definitions.create_table, 1),
+    Kind(definitions.create_partitioned_table, 0.7),
     Kind(definitions.create_table_as, 0.5),
     Kind(definitions.create_table_like, 0.7),
     Kind(definitions.drop_table, 0.3),

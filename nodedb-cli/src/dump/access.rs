@@ -19,7 +19,7 @@ const RELATIONS: &str = "SELECT c.relkind, quote_ident(n.nspname) || '.' || quot
      pg_get_userbyid(c.relowner), array_to_string(c.relacl, E'\\n'), d.objid IS NOT NULL \
      FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
      LEFT JOIN pg_depend d ON d.objid = c.oid AND d.deptype IN ('a', 'i') AND d.classid = 1259 \
-     WHERE c.relkind IN ('r', 'v', 'm', 'S') AND c.relpersistence <> 't' AND n.nspname NOT IN ('pg_catalog', 'information_schema') \
+     WHERE c.relkind IN ('r', 'p', 'v', 'm', 'S') AND c.relpersistence <> 't' AND n.nspname NOT IN ('pg_catalog', 'information_schema') \
      ORDER BY c.oid";
 const COLUMNS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), quote_ident(a.attname), \
      pg_get_userbyid(c.relowner), array_to_string(a.attacl, E'\\n') \

@@ -70,24 +70,25 @@ const SEQUENCES: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.r
      JOIN pg_namespace n ON n.oid = c.relnamespace \
      LEFT JOIN pg_depend d ON d.objid = s.seqrelid AND d.classid = 1259 AND d.refclassid = 1259 \
      WHERE c.relpersistence <> 't' ORDER BY c.oid";
-/// OID, name as `SHOW COLLECTIONS` has it, as SQL reads it, and alone.
+/// OID, name as `SHOW COLLECTIONS` has it, as SQL reads it, and alone. Then its partition key, its parent and its bound.
 const TABLES: &str = "SELECT c.oid, \
      CASE n.nspname WHEN 'public' THEN '' ELSE n.nspname || '.' END || c.relname, \
-     quote_ident(n.nspname) || '.' || quote_ident(c.relname), c.relname FROM pg_class c \
+     quote_ident(n.nspname) || '.' || quote_ident(c.relname), c.relname, pg_get_partkeydef(c.oid), \
+     (SELECT inhparent FROM pg_inherits WHERE inhrelid = c.oid), pg_get_expr(c.relpartbound, c.oid) FROM pg_class c \
      JOIN pg_namespace n ON n.oid = c.relnamespace \
-     WHERE c.relkind = 'r' AND n.nspname <> 'pg_catalog' AND c.relpersistence <> 't' ORDER BY c.oid";
+     WHERE c.relkind IN ('r', 'p') AND n.nspname <> 'pg_catalog' AND c.relpersistence <> 't' ORDER BY c.oid";
 /// Who is audited is said later.
 const ENGINES: &str = "SELECT c.oid, (SELECT string_agg(split_part(o, '=', 1) || ' = ' || \
      quote_literal(substr(o, strpos(o, '=') + 1)), ', ') FROM unnest(c.reloptions) o \
      WHERE o <> 'audit=true') FROM pg_class c \
-     WHERE c.relkind = 'r' AND c.relpersistence <> 't' AND array_to_string(c.reloptions, ',') LIKE 'engine=%'";
+     WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND array_to_string(c.reloptions, ',') LIKE 'engine=%'";
 const COLUMNS: &str = "SELECT a.attrelid, a.attnum, quote_ident(a.attname), \
      format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity, d.adbin, \
      a.attgenerated, quote_ident(l.collname) \
      FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid \
      LEFT JOIN pg_collation l ON l.oid = a.attcollation AND l.collname <> 'default' \
      LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum \
-     WHERE c.relkind = 'r' AND NOT a.attisdropped ORDER BY a.attrelid, a.attnum";
+     WHERE c.relkind IN ('r', 'p') AND NOT a.attisdropped ORDER BY a.attrelid, a.attnum";
 const VIEWS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), \
      quote_ident(a.attname), pg_get_viewdef(c.oid), c.relname, c.oid, \
      c.relkind, c.relispopulated, array_to_string(c.reloptions, ', ') \
@@ -117,7 +118,8 @@ const INDEXES: &str = "SELECT indrelid, indexrelid, pg_get_indexdef(indexrelid),
 const COMMENTS: &str = "SELECT coalesce(i.indrelid, c.oid), CASE \
      WHEN d.objsubid > 0 THEN 'COLUMN ' || quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
      || '.' || quote_ident(a.attname) \
-     ELSE CASE c.relkind WHEN 'r' THEN 'TABLE' WHEN 'v' THEN 'VIEW' WHEN 'm' THEN 'MATERIALIZED VIEW' \
+     ELSE CASE c.relkind WHEN 'r' THEN 'TABLE' WHEN 'p' THEN 'TABLE' WHEN 'I' THEN 'INDEX' \
+     WHEN 'v' THEN 'VIEW' WHEN 'm' THEN 'MATERIALIZED VIEW' \
      WHEN 'i' THEN 'INDEX' ELSE 'SEQUENCE' END \
      || ' ' || quote_ident(n.nspname) || '.' || quote_ident(c.relname) END AS what, d.description, \
      c.relkind, c.oid, quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
@@ -140,7 +142,7 @@ impl Schema {
     pub async fn read(client: &Client, dump: &Dump) -> Result<Schema> {
         let mut all = Definitions {
             sequences: ask(client, SEQUENCES).await?,
-            tables: ask(client, TABLES).await?,
+            tables: ask_definitions(client, TABLES, &[4, 6]).await?,
             columns: ask_definitions(client, COLUMNS, &[6]).await?,
             constraints: ask_definitions(client, CONSTRAINTS, &[3]).await?,
             indexes: ask_definitions(client, INDEXES, &[2]).await?,
@@ -178,7 +180,9 @@ impl Schema {
         let defaults = all.take_calling_defaults(&routines);
         let (mut tables, mut after) = (Vec::new(), String::new());
         for table in &all.tables {
-            tables.push(all.write_table(table, &mut before)?);
+            let written = all.write_table(table, &mut before)?;
+            // The rows of a partitioned table are those of its partitions.
+            tables.extend(table.field(4).is_none().then_some(written));
             // The body of a routine may search the table. Other indexes are built after the rows are loaded.
             let out = match routines.require(table.text(0)) {
                 true => &mut before,
@@ -197,6 +201,7 @@ impl Schema {
         // Foreign keys may refer to what only an index keeps unique.
         all.write_indexes(&mut after)?;
         all.write_references(&mut after)?;
+        all.write_partitions(&mut after)?;
         all.write_comments(&mut after)?;
         all.write_streams(&mut after)?;
         // After the rows, so that loading them fires nothing.
@@ -296,7 +301,7 @@ impl Definitions {
             ..
         } = &*self;
         let has_object = |comment: &&Row| match comment.text(3) {
-            "i" => {
+            "i" | "I" => {
                 let mut known = indexes.iter().map(|index| index.text(1));
                 let mut made = constraints.iter().map(|constraint| constraint.text(4));
                 known.any(|oid| oid == comment.text(4)) || made.any(|oid| oid == comment.text(4))
@@ -370,9 +375,12 @@ impl Definitions {
             _ if self.is_for_postgres => String::new(),
             options => format!(" WITH ({options})"),
         };
+        let by = table
+            .field(4)
+            .map_or(String::new(), |key| format!(" PARTITION BY {key}"));
         writeln!(
             out,
-            "CREATE TABLE {name} (\n    {}\n){with};\n",
+            "CREATE TABLE {name} (\n    {}\n){by}{with};\n",
             items.join(",\n    ")
         )?;
         Ok(Table {
@@ -491,6 +499,26 @@ impl Definitions {
             if let Some(table) = self.tables.iter().find(|t| t.text(0) == key.text(0)) {
                 let (of, name, text) = (table.text(2), key.text(2), key.text(3));
                 writeln!(out, "\nALTER TABLE {of} ADD CONSTRAINT {name} {text};")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Until here partitions are tables of their own, so each keeps the names of its indexes and constraints.
+    fn write_partitions(&self, out: &mut String) -> Result<()> {
+        for table in &self.tables {
+            if let Some(parent) = self
+                .tables
+                .iter()
+                .find(|other| other.field(0) == table.field(5))
+            {
+                writeln!(
+                    out,
+                    "\nALTER TABLE {} ATTACH PARTITION {} {};",
+                    parent.text(2),
+                    table.text(2),
+                    table.text(6)
+                )?;
             }
         }
         Ok(())

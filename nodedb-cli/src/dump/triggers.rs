@@ -11,7 +11,8 @@ use super::{Dump, ask_definitions, literal};
 const TRIGGERS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), quote_ident(t.tgname), \
      pg_get_triggerdef(t.oid), t.tgenabled, obj_description(t.oid, 'pg_trigger'), \
      quote_ident(pg_get_userbyid(c.relowner)) \
-     FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid JOIN pg_namespace n ON n.oid = c.relnamespace ORDER BY 1, 2";
+     FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
+     WHERE t.tgparentid = 0 ORDER BY 1, 2";
 
 /// `is_dumped`: whether the dump has the relation of this name.
 ///

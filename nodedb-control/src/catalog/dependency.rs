@@ -187,7 +187,11 @@ fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Address> {
         .all_webhooks()
         .filter(|webhook| webhook.source.is_of(catalog, table.id));
     let webhooks = webhooks.map(|webhook| Address::Object(Kind::Webhook, webhook.name.clone()));
+    let partitions = catalog
+        .partitions(table)
+        .map(|own| Address::Table(own.name.clone()));
     streams
+        .chain(partitions)
         .chain(foreign_keys)
         .chain(readers)
         .chain(groups)

@@ -1,6 +1,7 @@
 //! The properties of tables and indexes as the rows of the catalog store them. Those without any have no member.
 
 use nodedb_types::CollectionId;
+use nodedb_types::partition::{Bound, Limit, Partition, Partitioning, Strategy};
 use nodedb_types::properties::{Exclusion, IndexProperties, ReplicaIdentity, TableProperties};
 use nodedb_types::schema::ReferenceTiming;
 use serde_json::{Map, Value as Json, json};
@@ -23,6 +24,8 @@ pub(super) fn put_of_table(definition: &mut Map<String, Json>, own: &TableProper
             ReplicaIdentity::Index(name) => json!(name),
         },
         "clustered_on": own.clustered_on,
+        "partitioning": own.partitioning.as_ref().map(|own| json!([own.strategy.name(), own.key])),
+        "partition": own.partition.as_ref().map(|own| json!([own.parent.0, bound_json(&own.bound)])),
         "storage": own.storage,
     });
     definition.insert(MEMBER.to_owned(), json);
@@ -41,7 +44,73 @@ pub(super) fn of_table(definition: &Json) -> Option<TableProperties> {
             _ => ReplicaIdentity::Default,
         },
         clustered_on: own["clustered_on"].as_str().map(str::to_owned),
+        partitioning: optional(&own["partitioning"], |own| {
+            let (_, strategy) = Strategy::ALL
+                .into_iter()
+                .find(|(name, _)| own[0] == *name)?;
+            Some(Partitioning {
+                strategy,
+                key: serde_json::from_value(own[1].clone()).ok()?,
+            })
+        })?,
+        partition: optional(&own["partition"], |own| {
+            Some(Partition {
+                parent: CollectionId(own[0].as_u64()? as u32),
+                bound: read_bound(&own[1])?,
+            })
+        })?,
         storage: pairs(&own["storage"])?,
+    })
+}
+
+/// Reads a member that may be null. `None` if it is malformed.
+fn optional<T>(member: &Json, read: impl Fn(&Json) -> Option<T>) -> Option<Option<T>> {
+    if member.is_null() {
+        Some(None)
+    } else {
+        read(member).map(Some)
+    }
+}
+
+/// A value is an array of bytes. `false` is MINVALUE and `true` is MAXVALUE.
+fn bound_json(bound: &Bound<Vec<u8>>) -> Json {
+    let limit = |limit: &Limit<Vec<u8>>| match limit {
+        Limit::Value(bytes) => json!(bytes),
+        other => json!(*other == Limit::Max),
+    };
+    match bound {
+        Bound::Default => Json::Null,
+        Bound::List(all) => json!({ "in": all }),
+        Bound::Range(from, to) => {
+            json!({ "from": Vec::from_iter(from.iter().map(limit)), "to": Vec::from_iter(to.iter().map(limit)) })
+        }
+        Bound::Hash { modulus, remainder } => json!({ "modulus": modulus, "remainder": remainder }),
+    }
+}
+
+fn read_bound(own: &Json) -> Option<Bound<Vec<u8>>> {
+    let limit = |limit: &Json| match limit.as_bool() {
+        Some(is_max) => Some(if is_max { Limit::Max } else { Limit::Min }),
+        None => serde_json::from_value(limit.clone()).ok().map(Limit::Value),
+    };
+    let limits = |name: &str| {
+        own[name]
+            .as_array()?
+            .iter()
+            .map(limit)
+            .collect::<Option<_>>()
+    };
+    Some(if own.is_null() {
+        Bound::Default
+    } else if let Some(modulus) = own["modulus"].as_u64() {
+        Bound::Hash {
+            modulus: modulus as u32,
+            remainder: own["remainder"].as_u64()? as u32,
+        }
+    } else if own["in"].is_array() {
+        Bound::List(serde_json::from_value(own["in"].clone()).ok()?)
+    } else {
+        Bound::Range(limits("from")?, limits("to")?)
     })
 }
 

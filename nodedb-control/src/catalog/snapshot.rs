@@ -1,5 +1,6 @@
 //! One immutable state of a database's catalog.
 
+mod partitions;
 mod shared;
 mod types;
 
@@ -84,6 +85,7 @@ pub struct Objects {
     /// Those of `sys.objects`.
     by_kind: BTreeMap<Kind, BTreeMap<RelationName, Object>>,
     type_names: HashMap<CollectionId, RelationName>,
+    trees: partitions::Trees,
     /// Collections with foreign keys.
     referring: BTreeSet<CollectionId>,
     /// Collections that got their rows beside the transaction that made them, and when that committed.
@@ -306,6 +308,7 @@ impl Snapshot {
             // It may have got another name, of its key as well.
             if let Some(old) = next.collections.remove(&old) {
                 next.key_names.remove(&old.name.beside(old.key_name()));
+                next.trees.remove(&old);
             }
         }
         if collection.has_primary_key() {
@@ -316,6 +319,7 @@ impl Snapshot {
             true => next.referring.remove(&collection.id),
             false => next.referring.insert(collection.id),
         };
+        next.trees.add(&collection);
         next.collections.insert(collection.name.clone(), collection);
         next
     }
@@ -327,6 +331,7 @@ impl Snapshot {
         let name = next.names.remove(&id);
         if let Some(old) = name.and_then(|name| next.collections.remove(&name)) {
             next.key_names.remove(&old.name.beside(old.key_name()));
+            next.trees.remove(&old);
         }
         next.referring.remove(&id);
         next.filled.remove(&id);
@@ -737,6 +742,14 @@ impl Catalog for SessionCatalog {
 
     fn collections(&self) -> Vec<Arc<Collection>> {
         self.snapshot.all_collections().cloned().collect()
+    }
+
+    fn partitions(&self, table: &Collection) -> Vec<Arc<Collection>> {
+        self.snapshot.partitions(table).cloned().collect()
+    }
+
+    fn parent(&self, table: &Collection) -> Option<Arc<Collection>> {
+        self.snapshot.parent(table).cloned()
     }
 
     fn view(&self, name: &RelationName) -> Option<Arc<View>> {

@@ -28,18 +28,32 @@ pub async fn drop_all(
     cascade: bool,
     stop: &mut Stop,
 ) -> Result<Vec<Failure>> {
-    lock_all(ddl, || targets.to_vec(), stop).await?;
+    let all = lock_all(ddl, || with_partitions(&ddl.catalog(), targets), stop).await?;
     let catalog = ddl.catalog();
-    let edges = targets.iter().flat_map(|target| edges_to(&catalog, target));
-    let edges = closure(&catalog, edges.collect(), targets);
+    let edges = all.iter().flat_map(|target| edges_to(&catalog, target));
+    let edges = closure(&catalog, edges.collect(), &all);
     let mut notices = report(&catalog, targets, &edges, cascade)?;
     // A policy of an earlier release can name a relation in a string without an edge.
     let broken = ddl.broken_policies();
     for target in targets {
-        remove(ddl, target, targets, stop).await?;
+        remove(ddl, target, &all, stop).await?;
     }
     notices.extend(ddl.revalidate_policies(&broken, cascade, stop).await?);
     Ok(notices)
+}
+
+/// Partitions go with their table, also without `CASCADE`.
+fn with_partitions(catalog: &Snapshot, targets: &[Address]) -> Vec<Address> {
+    let tables = targets.iter().filter_map(|target| match target {
+        Address::Table(name) => catalog.collection(name),
+        _ => None,
+    });
+    let partitions = tables.flat_map(|table| catalog.descendants(table));
+    targets
+        .iter()
+        .cloned()
+        .chain(partitions.map(|own| Address::Table(own.name.clone())))
+        .collect()
 }
 
 /// The same for the `dependents` of a column or a constraint, which the caller drops itself.

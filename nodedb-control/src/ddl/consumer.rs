@@ -52,6 +52,7 @@ pub async fn create(
             .lock_exclusive(*table, stop)
             .await?
             .ok_or_else(dropped)?;
+        table.refuse_partitioned("an async trigger, a webhook or an incremental view")?;
         if table.name.is_temporary() {
             return Err(Failure::unsupported("a consumer of a temporary table"));
         }

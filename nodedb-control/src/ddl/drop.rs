@@ -55,7 +55,13 @@ async fn target(
         }
         DropKind::Extension => return extension(ddl, name, if_exists, stop).await,
         DropKind::Index => {
-            let dropped = change::drop_index(ddl, &relation()?, if_exists, cascade, stop).await;
+            let dropped = Box::pin(super::table::partition::inherit::drop_index(
+                ddl,
+                &relation()?,
+                (if_exists, cascade),
+                stop,
+            ))
+            .await;
             return dropped.map(Target::Finished);
         }
         DropKind::Schedule => {

@@ -11,7 +11,7 @@ use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_sql::statement::sequence::{Action, SequenceStatement};
 use nodedb_sql::statement::table::CreateTable;
 use nodedb_types::access::ObjectKind;
-use nodedb_types::comment::Comments;
+
 use nodedb_types::{Failure, Result, SqlState};
 use sqlparser::ast;
 
@@ -20,8 +20,9 @@ use super::index::computed;
 use super::object::{group, property_graph, schedule, user_type, view, webhook};
 use super::stop::Stop;
 use super::table::definition::free_key_name;
+use super::table::partition;
 use super::table::{
-    alter, array, constraint, create, like, materialized, rename, rewrite, serial, topic,
+    array, constraint, create, like, materialized, rename, rewrite, serial, topic,
 };
 use super::table::{exclusion, property};
 use super::{comment, drop, grant, namespace, policy, role, sequence};
@@ -46,7 +47,7 @@ async fn dispatch(
         SchemaStatement::CreateTable(table) => Box::pin(create_table(ddl, &table, stop)).await,
         SchemaStatement::AlterTable(altered) => Box::pin(alter_table(ddl, altered, stop)).await,
         SchemaStatement::CreateIndex(index) => {
-            Box::pin(computed::create_index(ddl, &index, Comments::new(), stop)).await
+            Box::pin(partition::inherit::create_index(ddl, &index, stop)).await
         }
         SchemaStatement::RenameIndex {
             name,
@@ -112,10 +113,7 @@ async fn dispatch(
             restart,
             cascade,
         } => {
-            let names = tables
-                .iter()
-                .map(|table| catalog.relation(table))
-                .collect::<Result<_>>()?;
+            let names = rewrite::truncated(&catalog, &tables)?;
             Box::pin(rewrite::truncate(ddl, names, restart, cascade, stop)).await
         }
         SchemaStatement::Sequence(SequenceStatement {
@@ -142,7 +140,7 @@ async fn dispatch(
         SchemaStatement::Grant(statement) => Box::pin(grant::run(ddl, statement, stop)).await,
         SchemaStatement::Type(statement) => Box::pin(user_type::run(ddl, statement, stop)).await,
         SchemaStatement::Trigger(statement) => {
-            Box::pin(super::trigger::run(ddl, statement, stop)).await
+            Box::pin(partition::inherit::change_trigger(ddl, statement, stop)).await
         }
         SchemaStatement::Policy(statement) => policy::run(ddl, statement, stop).await,
     }
@@ -209,13 +207,32 @@ async fn create_schema(
 
 async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) -> Result<Outcome> {
     let (catalog, skip) = (ddl.catalog(), table.if_not_exists);
-    let mut expanded = like::expand(table, ddl)?;
+    if skip
+        && table.partition_of.is_some()
+        && catalog.has_relation(&catalog.new_relation(&table.name)?)
+    {
+        return change::exists(
+            change::duplicate(
+                SqlState::DuplicateTable,
+                "relation",
+                &catalog.new_relation(&table.name)?,
+            ),
+            skip,
+        );
+    }
+    let mut expanded = match &table.partition_of {
+        Some(of) => Box::pin(partition::definition(ddl, table, of, stop)).await?,
+        None => like::expand(table, ddl)?,
+    };
     let copied = std::mem::take(&mut expanded.indexes);
     let (table, serials) = serial::expand(&expanded.table)?;
     let mut collection = create::collection(&table, &catalog)?;
     // A collection of documents needs no columns, and is not the same as an empty table.
     if collection.columns.is_empty() && table.is_collection {
         return Err(Failure::unsupported("a collection without columns"));
+    }
+    if let Some(by) = &table.partition_by {
+        partition::set_key(ddl, &mut collection, by)?;
     }
     ddl.check_definitions(&collection)?;
     if collection.has_primary_key() && collection.key_name.is_none() {
@@ -241,6 +258,17 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
         let all = table.columns.iter().flat_map(|column| column.constraints());
         for constraint in all.chain(&table.constraints) {
             exclusion::add(ddl, &name, constraint, stop).await?;
+        }
+        partition::inherit::check_unique(&ddl.catalog(), &name)?;
+        if let Some(of) = &table.partition_of {
+            Box::pin(partition::attach(
+                ddl,
+                &catalog.relation(&of.parent)?,
+                &name,
+                &of.bound,
+                stop,
+            ))
+            .await?;
         }
     }
     Ok(made)
@@ -304,10 +332,21 @@ async fn alter_table(ddl: &DdlContext, altered: AlterTable, stop: &mut Stop) -> 
             _ if catalog.sequence(&name).is_some() => {
                 rename::alter_sequence(ddl, &name, operation, stop).await
             }
+            Operation::Attach(index, None) if catalog.table_of_index(&name).is_some() => {
+                partition::check_attached_index(ddl, &name, &index)
+            }
             _ if catalog.table_of_index(&name).is_some() => {
                 property::alter_index(ddl, &name, operation, stop).await
             }
-            _ => alter::alter(ddl, &name, operation, stop).await,
+            _ => {
+                Box::pin(partition::alter(
+                    ddl,
+                    (&name, altered.is_only),
+                    operation,
+                    stop,
+                ))
+                .await
+            }
         };
         notices.extend(outcome?.into_notices());
     }

@@ -105,6 +105,7 @@ fn shape(
     written: &StreamTable,
     options: &mut StreamOptions,
 ) -> Result<()> {
+    table.refuse_partitioned("a change stream")?;
     if !written.columns.is_empty() {
         let position = |name| {
             let name = fold(name)?;

@@ -231,12 +231,7 @@ async fn create(
             );
         }
         Some(old) => old.id,
-        None => {
-            let _lock = stop.unless(ddl.worker().node.changes.lock()).await?;
-            CollectionId(
-                boot::next_id(ddl.worker(), "collection", CollectionId::FIRST_USER.0).await?,
-            )
-        }
+        None => new_id(ddl, stop).await?,
     };
     let trigger = Trigger {
         id,
@@ -265,6 +260,45 @@ async fn create(
         consumer::create(ddl, id, &[subject.table.id], Start::AfterCommit, stop).await?;
     }
     Ok(())
+}
+
+async fn new_id(ddl: &DdlContext, stop: &mut Stop) -> Result<CollectionId> {
+    let _lock = stop.unless(ddl.worker().node.changes.lock()).await?;
+    boot::next_id(ddl.worker(), "collection", CollectionId::FIRST_USER.0)
+        .await
+        .map(CollectionId)
+}
+
+/// Replaces the copies that a locked partition has of row triggers of its table. `removed`: their names. Fails with 42710
+/// if it has a trigger of its own with the name of one of `added`.
+pub(super) async fn replace_copies(
+    ddl: &DdlContext,
+    (parent, table): (&Collection, Arc<Collection>),
+    (removed, added): (&[Arc<str>], &[&Trigger]),
+    stop: &mut Stop,
+) -> Result<()> {
+    let (subject, mut copies) = (Subject { table, view: None }, Vec::new());
+    for trigger in added {
+        if subject.find(&trigger.name).is_ok() && !removed.contains(&trigger.name) {
+            return Err(subject.taken(&trigger.name));
+        }
+        let columns = trigger
+            .columns
+            .iter()
+            .filter_map(|at| subject.table.column(&parent.columns[*at].name));
+        copies.push(Arc::new(Trigger {
+            id: new_id(ddl, stop).await?,
+            columns: columns.collect(),
+            comment: None,
+            ..Trigger::clone(trigger)
+        }));
+    }
+    let replace = |all: &mut Triggers| {
+        all.retain(|known| !removed.contains(&known.name));
+        all.extend(copies);
+        Ok(())
+    };
+    subject.change(ddl, replace).await
 }
 
 /// The id of the trigger's function, which cannot be dropped before the commit.
@@ -365,6 +399,7 @@ fn check_clauses(subject: &Subject, new: &Definition) -> Result<()> {
         (new.is_async && !new.columns.is_empty(), unsupported, "ASYNC triggers cannot have column lists; compare OLD and NEW in WHEN"),
         (new.is_async && has_transitions, unsupported, "ASYNC triggers cannot have transition tables"),
         (new.is_async && new.constraint.is_some(), unsupported, "constraint triggers cannot be ASYNC"),
+        (has_transitions && (subject.table.is_partitioned() || new.is_per_row && subject.table.bound().is_some()), unsupported, "transition tables are not supported for partitioned tables and for the row triggers of partitions"),
         (subject.table.columns.is_empty(), unsupported, "triggers on a table without columns are not supported"),
     ];
     match rules.iter().find(|(is_broken, ..)| *is_broken) {

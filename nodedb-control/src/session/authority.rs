@@ -51,7 +51,9 @@ pub(super) fn redacted(catalog: &Snapshot, role: RoleId, failure: Failure) -> Fa
         let may = of.access.allows(ObjectKind::Table, &who);
         of.policies.hold_for(&of.access, &who) || !may.has(Privilege::Select)
     };
-    match catalog.collection(table).is_some_and(hides) {
+    // A row of a partition may have been written through a table above it.
+    let mut tables = std::iter::successors(catalog.collection(table), |own| catalog.parent(own));
+    match tables.any(hides) {
         true => failure.without_detail(),
         false => failure,
     }

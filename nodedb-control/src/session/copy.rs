@@ -64,8 +64,10 @@ pub struct CopyIn {
     load: Option<Load>,
     /// They are held, however many there are.
     is_held: bool,
-    /// Set if the table has triggers: the `INSERT` that writes the held rows at the end.
+    /// Set if the table has triggers or partitions: the `INSERT` that writes the held rows at the end.
     triggering: Option<Arc<Bound>>,
+    /// Those against which the rows of a partition are checked.
+    bounds: Vec<nodedb_types::partition::Bound<Vec<u8>>>,
     /// See [`CopyIn::expect_duplicates`].
     expects_duplicates: bool,
     /// Columns on which other keys depend.
@@ -211,6 +213,7 @@ impl Session {
         text: &str,
     ) -> Result<CopyIn> {
         self.check_writable("INSERT")?;
+        collection.refuse_partitioned("the line protocol")?;
         let events = [Event::Insert, Event::Update];
         super::trigger::refuse(
             collection,
@@ -251,6 +254,7 @@ impl Session {
             .indexes_of(collection.id)
             .any(|index| index.properties.exclusion.is_some());
         Ok(CopyIn {
+            bounds: self.catalog().deciding_bounds(&collection),
             running: self.activity().run(text, &Arc::default()),
             settings,
             caller,
@@ -269,8 +273,8 @@ impl Session {
             held: Held::new(&self.worker),
             load: None,
             // A load has no exclusion stage.
-            is_held: bound.has_triggers() || has_exclusion,
-            triggering: bound.has_triggers().then_some(bound),
+            is_held: bound.holds_rows() || has_exclusion,
+            triggering: bound.holds_rows().then_some(bound),
             expects_duplicates: false,
         })
     }
@@ -500,12 +504,12 @@ impl CopyIn {
 
     /// The data has ended: writes the rows.
     pub async fn finish_in(mut self, session: &mut Session) -> Result<Execution> {
-        let Some(bound) = self.triggering.take() else {
+        let Some(mut bound) = self.triggering.take() else {
             return self.finish().await;
         };
         let written = async {
             while self.take_row(true)? {}
-            self.renew()?;
+            bound = self.renew()?.unwrap_or(bound.clone());
             let rows = || self.held.rows.iter().map(|row| row.row);
             session.copy_with_triggers(&bound, rows, &self.caller).await
         };
@@ -610,10 +614,11 @@ impl CopyIn {
         version == self.caller.catalog_version
     }
 
-    /// Other tables may have come to depend on this one since the COPY began.
-    fn renew(&mut self) -> Result<()> {
+    /// Other tables may have come to depend on this one since the COPY began, or become its partitions. Returns the `INSERT`
+    /// if it was bound again.
+    fn renew(&mut self) -> Result<Option<Arc<Bound>>> {
         if self.is_current() {
-            return Ok(());
+            return Ok(None);
         }
         let catalog = match &self.caller.command {
             Some(command) => command.open.catalog(),
@@ -626,7 +631,9 @@ impl CopyIn {
             positions,
             ..
         } = &self.columns;
-        if catalog.collection(&collection.name) != Some(collection) {
+        if catalog.collection(&collection.name) != Some(collection)
+            || catalog.deciding_bounds(collection) != self.bounds
+        {
             return Err(Failure::new(
                 SqlState::ObjectInUse,
                 format!("table \"{}\" was changed concurrently", collection.name),
@@ -642,7 +649,7 @@ impl CopyIn {
         )?;
         self.watched = bound.watched();
         self.caller.catalog_version = version;
-        Ok(())
+        Ok(Some(bound))
     }
 
     /// Takes the next row; false when there is none. `is_last`: there is no more data.
@@ -685,7 +692,7 @@ impl CopyIn {
         Err(Failure::new(
             SqlState::ProgramLimitExceeded,
             format!(
-                "COPY into a table with triggers or with a foreign key to itself takes at most {max} bytes"
+                "COPY into a table with triggers, partitions or a foreign key to itself takes at most {max} bytes"
             ),
         )
         .with_hint("Load the rows in several statements."))

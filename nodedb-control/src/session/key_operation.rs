@@ -250,6 +250,8 @@ fn check(table: &Collection, shape: &Shape) -> Result<()> {
         .enumerate()
         .all(|(at, column)| at == *column);
     let is_plain = table.checks.is_empty()
+        && !table.is_partitioned()
+        && table.bound().is_none()
         && table.references.is_empty()
         && table.columns.iter().all(|c| c.domain.is_none());
     match same && columns.next().is_none() && is_key && table.has_key() && is_plain {

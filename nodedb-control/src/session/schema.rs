@@ -352,9 +352,18 @@ impl Session {
         if lock.nowait {
             caller.patience.lock_timeout_ns = Some(0);
         }
-        for table in &lock.tables {
-            let name = self.catalog().relation(table)?;
+        let mut names = Vec::new();
+        for (table, is_only) in &lock.tables {
+            let catalog = self.catalog();
+            let name = catalog.relation(table)?;
             self.may_lock(&name, lock.mode)?;
+            let partitions = catalog
+                .descendants(catalog.require(&name)?)
+                .into_iter()
+                .filter(|_| !is_only);
+            names.extend(std::iter::once(name).chain(partitions.map(|own| own.name.clone())));
+        }
+        for name in names {
             let find = || Ok::<_, Failure>(self.catalog().require(&name)?.id);
             let mut collection = find()?;
             loop {

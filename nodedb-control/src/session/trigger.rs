@@ -41,9 +41,7 @@ impl Session {
         let locked = Rc::new(Cell::new(Vec::new()));
         let result = locked.clone();
         let lock = move |ddl: DdlContext, mut stop| async move {
-            let catalog = ddl.catalog();
-            let names = tables.iter().map(|table| catalog.relation(table));
-            let names = names.collect::<Result<Vec<_>>>()?;
+            let names = crate::ddl::table::rewrite::truncated(&ddl.catalog(), &tables)?;
             result.set(lock_to_truncate(&ddl, &names, cascade, &mut stop).await?.0);
             Ok(Outcome::Done)
         };

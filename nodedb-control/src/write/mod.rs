@@ -17,6 +17,7 @@ mod foreign_key;
 pub mod key_operation;
 pub mod load;
 mod new_rows;
+mod partitions;
 mod pipeline;
 pub mod row_locks;
 pub mod staged;
@@ -179,7 +180,9 @@ async fn attempt(caller: &StatementContext, plan: WritePlan) -> Result<Done> {
             )
             .await
         }
-        WriteSource::RowByRow(_) => Err(Failure::internal("triggers outside of a transaction")),
+        WriteSource::RowByRow(_) | WriteSource::Ready { .. } | WriteSource::Partitions(_) => Err(
+            Failure::internal("a tracked write outside of a transaction"),
+        ),
         WriteSource::Read { read, sink } => {
             let target = Target {
                 collection: plan.collection,
@@ -231,8 +234,16 @@ async fn drain(
     plan: Plan,
     sink: &Arc<nodedb_query::plan::Sink>,
 ) -> Result<Drained> {
+    fold_all(caller, read::start(caller.clone(), plan).await?, sink).await
+}
+
+/// Hands each batch to the sink.
+async fn fold_all(
+    caller: &StatementContext,
+    mut batches: impl futures::Stream<Item = Result<RecordBatch>> + Unpin,
+    sink: &Arc<nodedb_query::plan::Sink>,
+) -> Result<Drained> {
     let limits = caller.limits.clone();
-    let mut batches = read::start(caller.clone(), plan).await?;
     let mut writes = Vec::new();
     let mut staged = Staged::default();
     let mut returning = Vec::new();

@@ -112,12 +112,22 @@ impl Pipeline {
         }
         let mut is_indexed = matches!(plan.source, WriteSource::RowByRow(_));
         let form = if is_indexed { Form::Tracked } else { form };
-        let (mut done, changes) = match form {
-            Form::InPlace => (
+        let (mut done, changes) = match (plan, form) {
+            (
+                WritePlan {
+                    source: WriteSource::Partitions(write),
+                    ..
+                },
+                _,
+            ) => (
+                Box::pin(super::partitions::write(self, caller, command, *write)).await?,
+                Vec::new(),
+            ),
+            (plan, Form::InPlace) => (
                 staged::write_in_place(caller, command, plan).await?,
                 Vec::new(),
             ),
-            Form::Tracked => tracked::write(caller, command, plan).await?,
+            (plan, Form::Tracked) => tracked::write(caller, command, plan).await?,
         };
         if !is_indexed && caller.routines.is_some() {
             unique::update_all(caller, command, (&collection, &watched), &changes).await?;

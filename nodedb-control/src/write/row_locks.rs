@@ -72,8 +72,8 @@ pub(super) async fn part(
 
 /// Takes the table locks, which the transaction keeps. Returns how many rows to read first; `None`: all.
 async fn begin(caller: &StatementContext, plan: &LockPlan) -> Result<Option<u64>> {
-    for target in &plan.targets {
-        table::enter_planned(caller, target.collection.id).await?;
+    for collection in plan.targets.iter().flat_map(|target| target.collections()) {
+        table::enter_planned(caller, collection).await?;
     }
     Ok(wanted(plan).map(|wanted| plan.first_read(wanted)))
 }
@@ -146,23 +146,29 @@ async fn hold(
     while from < batch.num_rows() && *left > 0 {
         let count = (batch.num_rows() - from).min((*left).min(CHUNK) as usize);
         held[from..from + count].fill(true);
-        for target in &plan.targets {
-            let rows = target.rows(batch, from, count)?;
+        let groups = plan.targets.iter().flat_map(|target| {
+            target
+                .by_collection(batch, from..from + count)
+                .into_iter()
+                .map(move |group| (target, group))
+        });
+        for (target, (collection, positions)) in groups {
+            let rows = target.rows(batch, &positions)?;
             let outcomes = lock_rows(
                 caller,
                 command,
                 LockRows {
-                    collection: target.collection.id,
+                    collection,
                     rows,
                     lock: plan.lock,
                     waiting: plan.waiting,
                 },
             )
             .await?;
-            for (at, outcome) in outcomes.into_iter().enumerate() {
+            for (at, outcome) in positions.into_iter().zip(outcomes) {
                 match outcome {
                     Locked::Held => {}
-                    Locked::Skipped => held[from + at] = false,
+                    Locked::Skipped => held[at] = false,
                     Locked::Changed => return Ok(None),
                 }
             }

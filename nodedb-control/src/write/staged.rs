@@ -126,7 +126,9 @@ pub(super) async fn write_in_place(
     };
     let rows = match plan.source {
         WriteSource::Keyed(rows) => rows,
-        WriteSource::RowByRow(_) => return Err(Failure::internal("untracked rows with triggers")),
+        WriteSource::RowByRow(_) | WriteSource::Ready { .. } | WriteSource::Partitions(_) => {
+            return Err(Failure::internal("a tracked write in place"));
+        }
         WriteSource::Read { read, sink } => match Box::pin(drain(caller, *read, &sink)).await? {
             Drained::Writes(rows) => rows,
             Drained::Staged { rows, done, .. } => {

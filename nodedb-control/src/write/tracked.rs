@@ -67,6 +67,15 @@ pub(super) async fn write(
             return Box::pin(write.run(caller, command, *rows)).await;
         }
         WriteSource::Read { read, sink } => Box::pin(drain(caller, *read, &sink)).await?,
+        WriteSource::Ready { batches, sink } => {
+            Box::pin(super::fold_all(
+                caller,
+                futures::stream::iter(batches.into_iter().map(Ok)),
+                &sink,
+            ))
+            .await?
+        }
+        WriteSource::Partitions(_) => return Err(Failure::internal("rows of a partitioned table")),
     };
     let (staged, done, changes) = match drained {
         Drained::Writes(writes) => {

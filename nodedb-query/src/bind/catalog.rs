@@ -40,9 +40,7 @@ impl Binder<'_> {
                 let kept = self.expr(first)?;
                 self.coerce(kept, TEXT).map(Some)
             }
-            "pg_get_partkeydef"
-            | "pg_get_partition_constraintdef"
-            | "pg_get_statisticsobjdef"
+            "pg_get_statisticsobjdef"
             | "pg_get_statisticsobjdef_columns"
             | "pg_tablespace_location" => self.constant_for(arguments, Value::Null, TEXT),
             // Files hold rows of all collections, so bytes are not known of one: NULL, as of an

@@ -14,6 +14,9 @@ use crate::function::resolve::undefined;
 impl Binder<'_> {
     /// Whether a built-in function of this name can be called with this schema.
     pub(super) fn is_in_schema(&self, schema: &str, name: &str) -> bool {
+        if name == crate::function::set::EXPAND_ARRAY {
+            return schema == crate::catalog_tables::INFORMATION_SCHEMA;
+        }
         let needed = Package::of_function(name);
         if needed.is_none() && [PG_CATALOG, PUBLIC].contains(&schema) {
             return true;

@@ -263,13 +263,13 @@ impl Binder<'_> {
                 args: None,
                 with_hints,
                 version: None,
-                with_ordinality: false,
+                with_ordinality: _,
                 partitions,
                 json_path: None,
                 sample: None,
                 index_hints,
             } if with_hints.is_empty() && partitions.is_empty() && index_hints.is_empty() => {
-                self.table(name, alias.as_ref())?
+                self.table_or_only(name, alias.as_ref(), extension::is_only(factor))?
             }
             F::Table {
                 name,

@@ -10,7 +10,7 @@ use nodedb_bridge::plan::{Lock, LockWaiting};
 use nodedb_sql::extension::{self, LockStrength};
 use nodedb_types::access::{ObjectKind, Part, PolicyCommand, Privilege};
 use nodedb_types::schema::View;
-use nodedb_types::{DataType, Failure, Result, SqlState};
+use nodedb_types::{Failure, Result, SqlState};
 use sqlparser::ast;
 
 use super::name::fold_case;
@@ -32,13 +32,6 @@ pub(super) struct LockTemplate {
     lock: Lock,
     waiting: LockWaiting,
 }
-
-const IDENTITY_TYPES: [DataType; 4] = [
-    DataType::Int8,
-    DataType::Int8,
-    DataType::Int4,
-    DataType::Bytea,
-];
 
 impl Binder<'_> {
     /// A statement that is a query with a locking clause.
@@ -170,16 +163,27 @@ impl Binder<'_> {
             }
             targets.push(LockTarget {
                 collection: scan.collection.clone(),
+                partitions: scan
+                    .partitions
+                    .iter()
+                    .flat_map(|tree| &tree.leaves)
+                    .map(|leaf| {
+                        (
+                            crate::table_oid(&leaf.scan.collection),
+                            leaf.scan.collection.id,
+                        )
+                    })
+                    .collect(),
                 first: query.columns.len(),
             });
-            for (id, data_type) in scan.identity.iter().zip(IDENTITY_TYPES) {
+            for (id, data_type) in scan.row_identity() {
                 let column = ResultColumn {
                     name: format!("{id:?}"),
                     data_type,
                     shown_as: None,
                     source: Default::default(),
                 };
-                query.columns.push((*id, column));
+                query.columns.push((id, column));
             }
         }
         self.attach_extras(&mut query.rel);
@@ -271,9 +275,9 @@ impl Carried<'_> {
                 let before = self.scans.len();
                 self.carry(input, nullable)?;
                 for scan in &self.scans[before..] {
-                    for (id, data_type) in scan.identity.iter().zip(IDENTITY_TYPES) {
-                        if !expressions.iter().any(|(known, _)| known == id) {
-                            expressions.push((*id, Expr::column(*id, data_type)));
+                    for (id, data_type) in scan.row_identity() {
+                        if !expressions.iter().any(|(known, _)| *known == id) {
+                            expressions.push((id, Expr::column(id, data_type)));
                         }
                     }
                 }

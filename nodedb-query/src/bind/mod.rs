@@ -33,6 +33,7 @@ mod lock;
 mod name;
 mod named;
 mod operator;
+mod partition;
 mod permit;
 mod policy;
 mod populate;
@@ -102,6 +103,7 @@ pub use define::{
 pub use domain::check_domain;
 pub use incremental::{Bucket, Incremental};
 use name::Scope;
+pub use partition::{PartitionCheck, is_same_condition};
 use permit::Permitted;
 pub use permit::denied;
 pub(crate) use policy::RowCheck;
@@ -123,7 +125,8 @@ pub use variable::{
 };
 pub use view::{view_of, view_types};
 pub use write::{
-    NewRow, RowMaker, async_trigger, trigger_condition, truncate_triggers, updatable_columns,
+    NewRow, PartitionedWrite, Routed, Router, RowMaker, async_trigger, trigger_condition,
+    truncate_triggers, updatable_columns,
 };
 
 /// What a statement is bound against.

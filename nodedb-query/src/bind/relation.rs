@@ -23,6 +23,16 @@ impl Binder<'_> {
         name: &ast::ObjectName,
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
+        self.table_or_only(name, alias, false)
+    }
+
+    /// `is_only`: the partitions of a table are not meant.
+    pub(super) fn table_or_only(
+        &mut self,
+        name: &ast::ObjectName,
+        alias: Option<&ast::TableAlias>,
+        is_only: bool,
+    ) -> Result<(Rel, NamedRelation)> {
         let (schema, table, span) = schema_and_name(name)?;
         if let [file] = name_parts(name)?[..]
             && file.quote_style == Some('\'')
@@ -52,7 +62,10 @@ impl Binder<'_> {
         }
         if let Some(collection) = self.context.catalog.collection(&relation) {
             self.check_populated(&collection)?;
-            let (rel, mut relation) = self.collection(collection.clone(), alias)?;
+            let (mut rel, mut relation) = self.collection(collection.clone(), alias)?;
+            if let Rel::Scan(scan) = &mut rel {
+                self.add_partitions(scan, &mut relation, is_only)?;
+            }
             self.note_relation((name, alias), &collection.name, &mut relation)?;
             if let Some(scan) = &relation.scan {
                 self.reads(Relation::Table(collection), &scan.columns, false);
@@ -347,6 +360,7 @@ impl Binder<'_> {
             allowed: None,
             is_fenced: false,
             hints: Default::default(),
+            partitions: None,
             collection: collection.clone(),
         };
         let width = self.width_in_view(&collection.name, columns.len());

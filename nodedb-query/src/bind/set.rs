@@ -14,11 +14,14 @@ use super::populate::Populate;
 use super::{Binder, type_of};
 use crate::algorithm::Algorithm;
 use crate::catalog::CatalogType;
+use crate::catalog::Registry;
 use crate::catalog_tables::PG_CATALOG;
 use crate::expr::{CompareOp, Expr};
+use crate::function::catalog::PARTITION_ANCESTORS;
 use crate::function::notification::CHANNELS;
 use crate::function::range;
 use crate::function::resolve::undefined;
+use crate::function::set::{ANCESTORS, EXPAND_ARRAY, EXPAND_POSITION};
 use crate::function::set::{LISTENING_CHANNELS, is_set_function, record, set_function};
 use crate::function::text_search::rows::UNNEST;
 use crate::rel::{ColumnId, JoinKind, Rel, SetCall, SetCallKind};
@@ -113,6 +116,7 @@ impl Binder<'_> {
         let value = Expr::column(id, returns);
         match name {
             "unnest" => self.convert(value, element, true),
+            ANCESTORS => self.registered(value, Registry::Relation, true),
             _ => Ok(value),
         }
     }
@@ -178,6 +182,20 @@ impl Binder<'_> {
     fn set_parts(&mut self, name: &str, arguments: Vec<Expr>) -> Result<SetCall> {
         if name == "generate_series" {
             return self.series(arguments);
+        }
+        if name == ANCESTORS {
+            let registered = arguments
+                .into_iter()
+                .map(|e| self.registered(e, Registry::Relation, true))
+                .collect::<Result<_>>()?;
+            let all = self.call(PARTITION_ANCESTORS, registered, Span::empty())?;
+            return Ok(self.unnested(all)?.0);
+        }
+        if let (EXPAND_POSITION, [array]) = (name, &arguments[..]) {
+            let elements = self.unnested(array.clone())?.0;
+            let length = self.length_of(&elements)?;
+            let last = self.convert(length, DataType::Int4, true)?;
+            return self.series(vec![Expr::Constant(Value::Int4(1), DataType::Int4), last]);
         }
         if let (LISTENING_CHANNELS, Some(function)) = (name, set_function(name, arguments.len())) {
             return Ok(SetCall {
@@ -265,6 +283,20 @@ impl Binder<'_> {
         if function == super::cells::ARRAY_CELLS {
             return self.array_cells(arguments, alias);
         }
+        if let (
+            EXPAND_ARRAY,
+            [ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(array))],
+            false,
+        ) = (&*function, arguments, with_ordinality)
+        {
+            let (rel, mut relation) = self.unnest(std::slice::from_ref(array), true, None)?;
+            relation
+                .columns
+                .iter_mut()
+                .zip(["x", "n"])
+                .for_each(|(column, name)| column.name = name.to_owned());
+            return Ok((rel, named(function, relation.columns, alias)?));
+        }
         let mut bound = Vec::new();
         for argument in super::named::positional(&function, arguments)?
             .as_deref()
@@ -316,6 +348,11 @@ impl Binder<'_> {
             | "jsonb_array_elements_text"
             | "json_array_elements"
             | "json_array_elements_text" => "value".to_owned(),
+            ANCESTORS => {
+                self.catalog_types
+                    .insert(column, CatalogType::Registered(Registry::Relation));
+                "relid".to_owned()
+            }
             _ => function.clone(),
         };
         let shown = match alias {

@@ -64,6 +64,14 @@ impl Binder<'_> {
         if name == CTID {
             return Ok(position);
         }
+        if let Some(tree) = &scan.partitions {
+            let oid = Expr::Column {
+                id: tree.oid,
+                data_type: DataType::Int8,
+                outer,
+            };
+            return self.call("oid", vec![oid], sqlparser::tokenizer::Span::empty());
+        }
         // An outer join makes it NULL.
         let oid = Expr::Constant(Value::Int8(table_oid(&scan.collection)), DataType::Int8);
         let oid = Expr::Case {

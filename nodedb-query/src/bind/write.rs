@@ -14,6 +14,7 @@ mod instantiate;
 mod maker;
 mod merge;
 mod part;
+mod partition;
 mod returning;
 mod target;
 mod trigger;
@@ -54,6 +55,7 @@ use check_query::Conditions;
 use conflict::Conflict;
 use document::Fields;
 pub use maker::{NewRow, RowMaker};
+pub use partition::{PartitionedWrite, Routed, Router};
 use target::Target;
 pub use target::updatable_columns;
 pub use trigger::{async_trigger, trigger_condition, truncate_triggers};
@@ -82,6 +84,8 @@ pub(super) struct WriteTemplate {
     watched: Arc<[usize]>,
     triggers: Option<Arc<Triggers>>,
     kind: WriteKind,
+    /// Set for a partitioned table: the writes that carry this one out.
+    partitions: Option<Arc<partition::LeafWrites>>,
 }
 
 enum WriteKind {
@@ -126,7 +130,7 @@ impl Binder<'_> {
             ));
         };
         let alias = insert.table_alias.as_ref().map(|a| fold_case(&a.alias));
-        let target = self.target(name, alias, Command::Insert)?;
+        let target = self.target(name, alias, (Command::Insert, false))?;
         let (scan, collection) = (&target.scan, target.scan.collection.clone());
         self.scopes.push(Scope::default());
         let parts = target
@@ -190,19 +194,20 @@ impl Binder<'_> {
         })?;
         queried.add_check_options(Checked::Inserted, &target);
         let template = WriteTemplate {
+            partitions: None,
             policies: queried.take_policies(Checked::Proposed, policies),
-            check_queries: self.check_queries(scan, queried)?,
+            check_queries: self.check_queries(scan, queried.clone())?,
             command: Command::Insert,
             collection,
             returning,
             generated,
             checks,
-            columns: target.scan.columns,
+            columns: scan.columns.clone(),
             watched,
             triggers,
             kind,
         };
-        self.finish_write(template, shown)
+        self.finish_write(template, (scan, &queried), shown)
     }
 
     /// The rows of an INSERT, as wide as the collection.
@@ -282,6 +287,7 @@ impl Binder<'_> {
     fn finish_write(
         &mut self,
         mut template: WriteTemplate,
+        (target, queried): (&Scan, &Conditions),
         columns: Vec<ResultColumn>,
     ) -> Result<BoundWrite> {
         if template.check_queries.is_some()
@@ -316,6 +322,10 @@ impl Binder<'_> {
                 *key = condition.and_then(|all| rules::FixedKey::of(scan, &all.conjuncts()));
             }
         }
+        if target.partitions.is_some() {
+            template.partitions = Some(self.leaf_writes(&template, target, queried)?);
+        }
+        self.add_partition_constraint(&mut template)?;
         let command = template.command;
         Ok((command, Template::Write(Box::new(template)), columns))
     }

@@ -123,6 +123,29 @@ impl Constraint {
         }
     }
 
+    /// The OID of the constraint of a partitioned table that it is a copy of.
+    fn parent(&self, catalog: &Arc<dyn Catalog>) -> Option<i64> {
+        let parent = catalog.parent(self.table()?)?;
+        match &self.kind {
+            Kind::Indexed(listed) => listed
+                .parent(catalog)
+                .filter(|own| own.index.is_constraint())
+                .map(|own| oid_of_index(&own)),
+            Kind::Check(_, check) => Some(check_oid(
+                &parent,
+                parent
+                    .checks
+                    .iter()
+                    .position(|own| own.name == check.name)?,
+            )),
+            Kind::Foreign(table, key, _) => Some(reference_oid(
+                &parent,
+                crate::partition::parent_reference(&parent, table, key)?,
+            )),
+            Kind::OfDomain(..) => None,
+        }
+    }
+
     /// The positions of its columns.
     pub fn columns(&self) -> Vec<usize> {
         match &self.kind {
@@ -279,7 +302,7 @@ fn letter(action: ReferenceAction) -> &'static str {
 
 fn constraints(snapshot: &Snapshot) -> Vec<Row> {
     let row = |own: &Constraint| {
-        let letter_of_kind = own.kind_names().0;
+        let (letter_of_kind, parent) = (own.kind_names().0, own.parent(&snapshot.catalog));
         let mut row = row! {
             oid: own.oid,
             conname: &*own.name,
@@ -290,7 +313,9 @@ fn constraints(snapshot: &Snapshot) -> Vec<Row> {
             convalidated: own.is_valid(),
             conrelid: own.table().map_or(0, |table| table_oid(table)),
             confupdtype: " ", confdeltype: " ", confmatchtype: " ",
-            conislocal: true,
+            conislocal: parent.is_none(),
+            coninhcount: i32::from(parent.is_some()),
+            conparentid: parent.filter(|_| letter_of_kind != "c").unwrap_or(0),
             connoinherit: letter_of_kind != "c",
             conkey: array_of(&own.columns()),
         };

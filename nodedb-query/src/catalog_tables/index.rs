@@ -143,9 +143,10 @@ pub(super) fn definition(
             .is_some_and(|own| own.is_unique);
     // reason: this is catalog text for clients, and the server never parses it.
     let mut text = format!(
-        "CREATE {}INDEX {} ON {table_name} USING {} ({}){}",
+        "CREATE {}INDEX {} ON {}{table_name} USING {} ({}){}",
         if is_unique { "UNIQUE " } else { "" },
         quoted(&index.name),
+        if table.is_partitioned() { "ONLY " } else { "" },
         index.declared_method(),
         columns.join(", "),
         included(table, index),
@@ -248,7 +249,7 @@ fn indexes(snapshot: &Snapshot) -> Vec<Row> {
             indisexclusion: index.properties.exclusion.as_ref().is_some_and(|own| !own.is_unique),
             indimmediate: listed.timing() == ReferenceTiming::Always,
             indisclustered: table.properties.clustered_on.as_deref() == Some(&*index.name),
-            indisvalid: index.state == IndexState::Public,
+            indisvalid: index.state == IndexState::Public && listed.is_complete(&snapshot.catalog),
             indisready: true,
             indislive: true,
             indisreplident: matches!(&table.properties.replica_identity, ReplicaIdentity::Index(name) if *name == *index.name),

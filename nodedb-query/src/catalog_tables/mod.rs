@@ -22,6 +22,7 @@ mod index;
 mod layout;
 mod lookup;
 mod names;
+mod partition;
 mod pg_class;
 mod pg_other;
 mod pg_type;
@@ -119,6 +120,7 @@ static TABLES: &[&[Table]] = &[
     extension::TABLES,
     granted::TABLES,
     index::TABLES,
+    partition::TABLES,
     pg_class::TABLES,
     pg_other::TABLES,
     pg_type::TABLES,

@@ -43,6 +43,7 @@ type TableTrigger = (Arc<Collection>, Arc<Trigger>);
 #[derive(Default)]
 pub(super) struct Maps {
     names: [OnceLock<Names>; 6],
+    tables: OnceLock<HashMap<i64, Arc<Collection>>>,
     indexes: OnceLock<HashMap<i64, Listed>>,
     constraints: OnceLock<HashMap<i64, Constraint>>,
     views: OnceLock<HashMap<i64, Arc<View>>>,
@@ -66,6 +67,8 @@ pub(crate) enum Definition {
     IdentityArguments,
     Result,
     Body,
+    PartitionKey,
+    PartitionConstraint,
 }
 
 impl Names {
@@ -292,6 +295,28 @@ impl AccessLookup {
         found.map(|own| &*own.2)
     }
 
+    fn table(&self, oid: i64) -> Option<&Arc<Collection>> {
+        let all = || {
+            self.snapshot
+                .catalog
+                .collections()
+                .into_iter()
+                .map(|own| (super::table_oid(&own), own))
+                .collect()
+        };
+        self.maps.tables.get_or_init(all).get(&oid)
+    }
+
+    /// The OIDs of a table and of those that it is a partition of. None unless it is partitioned or a partition.
+    pub(crate) fn ancestors(&self, oid: i64) -> Vec<i64> {
+        let first = self
+            .table(oid)
+            .filter(|table| table.is_partitioned() || table.bound().is_some());
+        std::iter::successors(first.cloned(), |own| self.snapshot.catalog.parent(own))
+            .map(|own| super::table_oid(&own))
+            .collect()
+    }
+
     /// `None` if there is no such object.
     pub(crate) fn definition(&self, what: Definition, oid: i64, is_pretty: bool) -> Option<String> {
         let (snapshot, maps) = (&self.snapshot, &self.maps);
@@ -362,6 +387,10 @@ impl AccessLookup {
                 all.get(&oid).map(|(table, trigger)| {
                     super::trigger::definition(snapshot, table, trigger, is_pretty)
                 })
+            }
+            Definition::PartitionKey => super::partition::key_definition(self.table(oid)?, show),
+            Definition::PartitionConstraint => {
+                super::partition::constraint_definition(catalog, self.table(oid)?, show)
             }
             Definition::View => Some(snapshot.query_of(view(oid)?)),
             Definition::Rule => {

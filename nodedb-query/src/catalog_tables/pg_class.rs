@@ -86,15 +86,18 @@ fn table_class(
     has_index: bool,
     is_referred: bool,
 ) -> Row {
-    let kind = if table.materialized.is_some() {
-        "m"
-    } else {
-        "r"
+    let kind = match &table.materialized {
+        Some(_) => "m",
+        None if table.is_partitioned() => "p",
+        None => "r",
     };
     let mut row = relation(snapshot, table_oid(table), &table.name, kind, &table.access);
     row.extend(row! {
         reltype: i64::from(of_type(table.id)),
-        relam: built_in::method_oid("heap"),
+        relam: if table.is_partitioned() { 0 } else { built_in::method_oid("heap") },
+        relhassubclass: !snapshot.catalog.partitions(table).is_empty(),
+        relispartition: table.bound().is_some(),
+        relpartbound: super::partition::bound_definition(&snapshot.catalog, table),
         relhasindex: has_index,
         relnatts: width(table) as i16,
         relchecks: table.checks.len() as i16,
@@ -149,8 +152,15 @@ fn classes(snapshot: &Snapshot) -> Vec<Row> {
         ));
         rows[first].extend(row! { relacl: roles.acl(&table.access) });
         for listed in indexes {
-            let mut row = relation(snapshot, listed.oid, &listed.index.name, "i", &table.access);
+            let mut row = relation(
+                snapshot,
+                listed.oid,
+                &listed.index.name,
+                if table.is_partitioned() { "I" } else { "i" },
+                &table.access,
+            );
             row.extend(row! {
+                relispartition: listed.parent(catalog).is_some(),
                 relam: built_in::method_oid(listed.index.declared_method()),
                 relnatts: listed.columns().count() as i16,
                 reloptions: list_or_null(pairs(listed.index.options.iter().chain(&listed.index.properties.storage))),
@@ -301,6 +311,10 @@ fn attributes(snapshot: &Snapshot) -> Vec<Row> {
                 attribute(oid, at, column)
             };
             if !column.is_hidden {
+                let is_inherited = table.bound().is_some();
+                row.extend(
+                    row! { attislocal: !is_inherited, attinhcount: i32::from(is_inherited) },
+                );
                 row.extend(row! { attacl: roles.part_acl(&table.access, Part::Column(at)) });
             }
             rows.push(row);

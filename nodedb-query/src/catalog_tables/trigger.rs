@@ -82,10 +82,15 @@ fn pg_trigger(snapshot: &Snapshot) -> Vec<Values> {
             .arguments
             .iter()
             .flat_map(|argument| argument.bytes().chain([0]));
+        let parent = snapshot.catalog.parent(&table);
+        let original = parent
+            .iter()
+            .flat_map(|own| &own.triggers)
+            .find(|own| own.is_per_row && own.name == trigger.name);
         vec![
             oid(collection_oid(trigger.id)),
             oid(table_oid(&table)),
-            oid(0),
+            oid(original.map_or(0, |own| collection_oid(own.id))),
             text(&*trigger.name),
             oid(collection_oid(trigger.routine)),
             Value::Int2(type_bits(&trigger)),

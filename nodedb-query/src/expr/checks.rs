@@ -190,15 +190,20 @@ impl Checks {
             let holds = holds.as_boolean();
             if holds.is_valid(0) && !holds.value(0) {
                 let relation = &self.collection.name;
-                let message = format!(
-                    "new row for relation \"{relation}\" violates check constraint \"{name}\""
-                );
+                // The partition constraint has no name.
+                let constraint = Some(name.clone()).filter(|name| !name.is_empty());
+                let what = constraint
+                    .as_ref()
+                    .map_or("partition constraint".to_owned(), |name| {
+                        format!("check constraint \"{name}\"")
+                    });
+                let message = format!("new row for relation \"{relation}\" violates {what}");
                 return Err(Failure::new(SqlState::CheckViolation, message)
                     .with_detail(failing_row(&self.collection, values))
                     .with_object(Object {
                         table: Some(relation.clone()),
                         column: None,
-                        constraint: Some(name.clone()),
+                        constraint,
                     }));
             }
         }

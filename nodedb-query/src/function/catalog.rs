@@ -17,6 +17,9 @@ use super::{
 use crate::catalog::Registry;
 use crate::catalog_tables::{AccessLookup, Definition};
 
+/// The function behind `pg_partition_ancestors`.
+pub(crate) const PARTITION_ANCESTORS: &str = "partition_ancestors";
+
 type Look = fn(&[Value], &AccessLookup) -> Result<Value>;
 
 const fn lookup(
@@ -113,6 +116,26 @@ pub(super) static FUNCTIONS: &[Function] = &[
     defined("pg_get_function_sqlbody", &[INT8], |v, l| {
         definition(Definition::Body, v, l)
     }),
+    defined("pg_get_partkeydef", &[INT8], |v, l| {
+        definition(Definition::PartitionKey, v, l)
+    }),
+    defined("pg_get_partition_constraintdef", &[INT8], |v, l| {
+        definition(Definition::PartitionConstraint, v, l)
+    }),
+    lookup(
+        PARTITION_ANCESTORS,
+        &[INT8],
+        OIDS_TYPE,
+        |v, l| arguments!(v, Value::Int8(oid) => Ok(l.ancestors(*oid).into())),
+        "the OIDs of a partition and of the tables above it",
+    ),
+    lookup(
+        "pg_partition_root",
+        &[INT8],
+        DataType::Int8,
+        |v, l| arguments!(v, Value::Int8(oid) => Ok(l.ancestors(*oid).last().copied().into())),
+        "the OID of the table at the top of a tree of partitions",
+    ),
     commented("obj_description", &[INT8]),
     commented("obj_description", &[INT8, TEXT]),
     commented("shobj_description", &[INT8, TEXT]),

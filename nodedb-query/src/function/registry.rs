@@ -149,6 +149,21 @@ pub(super) static FUNCTIONS: &[Function] = &[
     ),
 ];
 
+/// [`nodedb_types::partition::key`]. The modulus is followed by any number of values.
+pub(crate) static PARTITION_KEY: Function = row(
+    "partition_key",
+    &[INT8],
+    DataType::Bytea,
+    |v| match v {
+        [Value::Int8(modulus), values @ ..] => {
+            nodedb_types::partition::key(*modulus as u32, values).map(Value::Bytea)
+        }
+        other => Err(super::wrong_arguments(other)),
+    },
+    "the key by which a row belongs to a partition",
+)
+.sees_null();
+
 /// The value of `ctid`, from a row's surrogate.
 pub(crate) static TID_OF_ROW: Function = row(
     "ctid",

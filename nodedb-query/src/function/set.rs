@@ -31,6 +31,10 @@ impl fmt::Debug for SetFunction {
 }
 
 pub(crate) const LISTENING_CHANNELS: &str = "pg_listening_channels";
+pub(crate) const ANCESTORS: &str = "pg_partition_ancestors";
+/// In `information_schema`: the elements of an array with their positions.
+pub(crate) const EXPAND_ARRAY: &str = "_pg_expandarray";
+pub(crate) const EXPAND_POSITION: &str = "_pg_expandarray.n";
 
 const J: DataType = DataType::Jsonb;
 const T: DataType = TEXT_TYPE;
@@ -131,8 +135,16 @@ static FUNCTIONS: &[SetFunction] = &[
     set(OPTION_VALUE, &[TEXTS], T, |v| {
         options(v, |_, value| value.into())
     }),
-    // There are no partitions.
-    set("pg_partition_ancestors", &[OID], OID, |_| Ok(Vec::new())),
+    // The binder gives it the ancestors.
+    set(
+        ANCESTORS,
+        &[DataType::Array(Element::Int8)],
+        OID,
+        |v| match v {
+            [Value::Array(all)] => all.items(),
+            other => Err(super::wrong_arguments(other)),
+        },
+    ),
 ];
 
 /// Names that no call can have.
@@ -162,6 +174,7 @@ pub(crate) fn record(name: &str) -> Option<Columns> {
         "pg_options_to_table" => {
             Some(&[("option_name", OPTION_NAME), ("option_value", OPTION_VALUE)])
         }
+        EXPAND_ARRAY => Some(&[("x", "unnest"), ("n", EXPAND_POSITION)]),
         "jsonb_fields" => Some(&[("path", FIELD_PATH), ("type", FIELD_TYPE)]),
         "st_dump" => Some(&[("path", DUMP_PATH), ("geom", DUMP_SHAPE)]),
         _ => super::text_search::rows::record(name),

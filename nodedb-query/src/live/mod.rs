@@ -42,6 +42,13 @@ pub(crate) fn plan(mut query: Query, given: &Given<'_>, is_ordered: bool) -> Res
     if query.rel.is_volatile() {
         return Err(Failure::unsupported("a volatile function in a live query"));
     }
+    let mut refused = Ok(());
+    query.rel.scans_mut(&mut |scan| {
+        refused = refused
+            .clone()
+            .and(scan.collection.refuse_partitioned("a live query"))
+    });
+    refused?;
     let is_polled = reads_clock(&query, given)? || calls_stable_routine(&query.rel);
     // What is folded for this moment does not describe the rows that matter later.
     let unfolded = is_polled.then(|| query.rel.clone());

@@ -1,9 +1,14 @@
 //! A query whose rows are locked.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
+use arrow::array::AsArray;
 use arrow::array::RecordBatch;
+use arrow::datatypes::Int64Type;
 use nodedb_bridge::plan::{Expected, Lock, LockRow, LockWaiting};
+use nodedb_types::CollectionId;
 use nodedb_types::{Collection, DataType, Failure, Result, Value};
 
 use super::write::Identity;
@@ -18,6 +23,8 @@ use crate::rules;
 #[derive(Clone)]
 pub struct LockTarget {
     pub collection: Arc<Collection>,
+    /// Of a partitioned table: the collection of each partition, by its OID.
+    pub(crate) partitions: BTreeMap<i64, CollectionId>,
     /// Position of their identity's first column.
     pub(crate) first: usize,
 }
@@ -73,8 +80,32 @@ impl LockPlan {
 }
 
 impl LockTarget {
-    /// The rows of a batch, from one on and so many.
-    pub fn rows(&self, batch: &RecordBatch, from: usize, count: usize) -> Result<Vec<LockRow>> {
+    /// The table and its partitions.
+    pub fn collections(&self) -> impl Iterator<Item = CollectionId> {
+        std::iter::once(self.collection.id).chain(self.partitions.values().copied())
+    }
+
+    /// Divides rows of a batch by the collection that stores them.
+    pub fn by_collection(
+        &self,
+        batch: &RecordBatch,
+        rows: Range<usize>,
+    ) -> BTreeMap<CollectionId, Vec<usize>> {
+        let oids = self
+            .collection
+            .is_partitioned()
+            .then(|| batch.column(self.first + 4).as_primitive::<Int64Type>());
+        let mut all = BTreeMap::<_, Vec<_>>::new();
+        for row in rows {
+            let collection =
+                oids.map_or(self.collection.id, |oids| self.partitions[&oids.value(row)]);
+            all.entry(collection).or_default().push(row);
+        }
+        all
+    }
+
+    /// The versions that these rows of a batch were read in.
+    pub fn rows(&self, batch: &RecordBatch, rows: &[usize]) -> Result<Vec<LockRow>> {
         let columns: Vec<usize> = (self.first..self.first + 4).collect();
         let identity = batch
             .project(&columns)
@@ -91,6 +122,6 @@ impl LockTarget {
                 Expected::Absent => Err(Failure::internal("a row without an identity")),
             }
         };
-        (from..from + count).map(row).collect()
+        rows.iter().copied().map(row).collect()
     }
 }

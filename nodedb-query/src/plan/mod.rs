@@ -20,6 +20,7 @@ use nodedb_types::Collection;
 
 use crate::catalog::{Sequences, SessionInfo, Sessions, VirtualTable};
 
+pub use crate::bind::{PartitionedWrite, Routed, Router};
 pub use crate::executor::RelationalPlan;
 pub use check::{CheckQueries, Checked, CheckedRows};
 pub(crate) use check::{CheckQuery, Violation};
@@ -79,7 +80,9 @@ impl Plan {
             Plan::Relational(plan) => Some(*plan),
             Plan::Lock(lock) => lock.read(lock.limit).ok()?.into_relational(),
             Plan::Write(write) => match write.source {
-                WriteSource::Keyed(_) => None,
+                WriteSource::Keyed(_) | WriteSource::Ready { .. } | WriteSource::Partitions(_) => {
+                    None
+                }
                 WriteSource::Read { read, .. } => read.into_relational(),
                 WriteSource::RowByRow(rows) => match rows.input {
                     trigger::Input::Ready(_) => None,

@@ -50,7 +50,7 @@ impl Cost {
 }
 
 /// Computes result columns from the columns of a scan's batches.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Projection {
     columns: Vec<ResultColumn>,
     /// Of `columns`; a plan that is kept makes it once.

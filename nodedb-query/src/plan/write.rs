@@ -59,7 +59,7 @@ pub struct WritePlan {
 impl WritePlan {
     /// Whether control must compute its rows, because it needs their values.
     pub fn is_tracked(&self) -> bool {
-        !self.watched.is_empty() || self.check_queries.is_some()
+        !self.watched.is_empty() || self.check_queries.is_some() || self.collection.is_partitioned()
     }
 
     pub fn takes_conflicts(&self) -> bool {
@@ -73,7 +73,10 @@ impl WritePlan {
                 RowAction::Insert { on_conflict, .. } => !matches!(on_conflict, OnConflict::Fail),
                 RowAction::Put { .. } | RowAction::Rewrite(_) => false,
             }),
-            WriteSource::Read { sink, .. } => sink.takes_conflicts(),
+            WriteSource::Read { sink, .. } | WriteSource::Ready { sink, .. } => {
+                sink.takes_conflicts()
+            }
+            WriteSource::Partitions(write) => return write.router.takes_conflicts_of(),
             WriteSource::RowByRow(rows) => rows.sink.sink.takes_conflicts(),
         };
         let key = by_key.then(|| self.collection.key_name());
@@ -102,7 +105,13 @@ pub enum WriteSource {
         read: Box<Plan>,
         sink: Arc<Sink>,
     },
+    /// Hand these batches to the sink.
+    Ready {
+        batches: Vec<RecordBatch>,
+        sink: Arc<Sink>,
+    },
     RowByRow(Box<super::trigger::RowByRow>),
+    Partitions(Box<super::PartitionedWrite>),
 }
 
 /// What a batch of a read becomes.

@@ -244,7 +244,13 @@ impl Print for TableFactor {
                 ..
             } => {
                 let arguments = args.as_ref().map(|list| ("(", &list.args, ")"));
-                out.put((name, arguments, ordinality(with_ordinality)));
+                let is_only = crate::extension::is_only(self);
+                out.put((
+                    when(is_only, "ONLY "),
+                    name,
+                    arguments,
+                    ordinality(&(*with_ordinality && !is_only)),
+                ));
                 let last = name.0.last().and_then(ast::ObjectNamePart::as_ident);
                 let edited = last.and_then(|last| out.edits.aliases.get(&last.span.start));
                 edited.unwrap_or(alias)

@@ -171,9 +171,18 @@ fn whole_table(tokens: &mut Tokens) {
     }
 }
 
-/// `FROM ONLY t` is `FROM t`, since no table inherits from another.
+/// `FROM ONLY t`, which sqlparser would read as a table with an alias.
 fn only(tokens: &mut Tokens) {
     if is_any(tokens.behind(0), "from join using ,") && matches!(tokens.ahead(1), Token::Word(_)) {
+        let span = tokens.span(0);
         tokens.take(0, 1);
+        let mut end = 1;
+        while tokens.sees(end, ".") {
+            end += 2;
+        }
+        tokens.insert(
+            end.min(tokens.input.len()),
+            phrase(crate::extension::ONLY, span),
+        );
     }
 }

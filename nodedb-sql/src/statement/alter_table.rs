@@ -1,5 +1,6 @@
 //! `ALTER TABLE`, and the operations that views, indexes and sequences share with it.
 
+use nodedb_types::partition::Bound;
 use nodedb_types::properties::ReplicaIdentity;
 use nodedb_types::schema::{Identity, ReferenceTiming};
 use sqlparser::ast::{self, Expr, Ident, ObjectName};
@@ -21,6 +22,8 @@ pub struct AlterTable {
     pub kind: RelationKind,
     pub name: ObjectName,
     pub if_exists: bool,
+    /// `ONLY`: the partitions of the table are not meant.
+    pub is_only: bool,
     pub operations: Vec<Operation>,
 }
 
@@ -96,6 +99,9 @@ pub enum Operation {
     Triggers(super::trigger::Switch),
     SetOptions(Options),
     ResetOptions(Vec<String>),
+    /// `ATTACH PARTITION`. An index is attached without a bound.
+    Attach(ObjectName, Option<Bound<Expr>>),
+    Detach(ObjectName),
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -139,8 +145,6 @@ const ROW_SECURITY: [(&str, RowSecurity); 4] = [
 
 /// How PostgreSQL's other operations begin.
 const UNSUPPORTED: &[&str] = &[
-    "attach partition",
-    "detach partition",
     "disable",
     "enable",
     "inherit",
@@ -176,7 +180,7 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
 pub(super) fn operations(
     parser: &mut Parser,
     kind: RelationKind,
-    name: ObjectName,
+    (name, is_only): (ObjectName, bool),
     if_exists: bool,
 ) -> ParseResult<Statement> {
     let operations = parser.list(operation)?;
@@ -198,6 +202,7 @@ pub(super) fn operations(
         kind,
         name,
         if_exists,
+        is_only,
         operations,
     })
     .into())
@@ -290,6 +295,19 @@ fn property(parser: &mut Parser) -> ParseResult<Option<Operation>> {
     } else if let Some(is_logged) = parser.choose(&[("set logged", true), ("set unlogged", false)])
     {
         Operation::SetLogged(is_logged)
+    } else if parser.eat("attach partition") {
+        let name = parser.qualified_name()?;
+        Operation::Attach(
+            name,
+            (!parser.is_at_end())
+                .then(|| super::partition::bound(parser))
+                .transpose()?,
+        )
+    } else if parser.eat("detach partition") {
+        let name = parser.qualified_name()?;
+        // Readers are never blocked, and writers only until the commit.
+        parser.eat("concurrently");
+        Operation::Detach(name)
     } else if parser.eat("cluster on") {
         Operation::ClusterOn(Some(parser.name()?))
     } else if parser.eat("set without cluster") {
@@ -418,7 +436,10 @@ impl Print for AlterTable {
     fn print(&self, out: &mut Printer<'_>) {
         out.put((
             (self.kind.command(), " "),
-            when(self.if_exists, "IF EXISTS "),
+            (
+                when(self.if_exists, "IF EXISTS "),
+                when(self.is_only, "ONLY "),
+            ),
             &self.name,
             " ",
             &self.operations,
@@ -490,6 +511,10 @@ impl Print for Operation {
             Operation::ClusterOn(Some(index)) => out.put(("CLUSTER ON ", index)),
             Operation::ClusterOn(None) => out.put("SET WITHOUT CLUSTER"),
             Operation::Keep => out.put("SET TABLESPACE pg_default"),
+            Operation::Attach(name, bound) => {
+                out.put(("ATTACH PARTITION ", name, clause(" ", bound)))
+            }
+            Operation::Detach(name) => out.put(("DETACH PARTITION ", name)),
             Operation::Triggers(switch) => out.put(switch),
             Operation::RowSecurity(change) => out.put(phrase_of(&ROW_SECURITY, change)),
             Operation::SetOptions(options) => put_options("SET (", options, out),

@@ -132,7 +132,7 @@ fn with(parser: &mut Parser) -> ParseResult<ast::With> {
 
 /// The table that is written, and its alias. `ends`: the words that can follow.
 fn target(parser: &mut Parser, ends: &str) -> ParseResult<TableFactor> {
-    let name = parser.table_name()?;
+    let (name, is_only) = parser.table_name()?;
     let explicit = parser.eat("as");
     let has_alias =
         explicit || matches!(parser.ahead(0), Token::Word(_)) && !is_any(parser.ahead(0), ends);
@@ -148,7 +148,7 @@ fn target(parser: &mut Parser, ends: &str) -> ParseResult<TableFactor> {
         args: None,
         with_hints: Vec::new(),
         version: None,
-        with_ordinality: false,
+        with_ordinality: is_only,
         partitions: Vec::new(),
         json_path: None,
         sample: None,

@@ -16,6 +16,8 @@ use crate::print::{Print, Printer, clause, items, when};
 pub struct CreateIndex {
     pub name: Option<Ident>,
     pub table: ObjectName,
+    /// `ON ONLY`: partitions do not get the index.
+    pub is_only: bool,
     pub is_unique: bool,
     /// `NULLS NOT DISTINCT`.
     pub nulls_are_equal: bool,
@@ -63,7 +65,7 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         return invalid("CREATE INDEX IF NOT EXISTS requires that you name the index");
     }
     parser.need("on")?;
-    let table = parser.table_name()?;
+    let (table, is_only) = parser.table_name()?;
     let method = parser.after("using", Grammar::name)?;
     let elements = parser.in_parentheses(|parser| parser.list(element))?;
     let included = parser.after("include", Grammar::names)?.unwrap_or_default();
@@ -74,6 +76,7 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     let index = CreateIndex {
         name,
         table,
+        is_only,
         is_unique,
         nulls_are_equal,
         if_not_exists,
@@ -109,7 +112,7 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     let (if_exists, name) = (parser.eat("if exists"), parser.qualified_name()?);
     parser.refuse(&["depends", "no depends"], " in ALTER INDEX")?;
     if !parser.eat("rename to") {
-        return alter_table::operations(parser, RelationKind::Index, name, if_exists);
+        return alter_table::operations(parser, RelationKind::Index, (name, false), if_exists);
     }
     Ok(SchemaStatement::RenameIndex {
         name,
@@ -165,6 +168,7 @@ pub(super) fn cluster(parser: &mut Parser) -> ParseResult<Statement> {
         kind: RelationKind::Table,
         name,
         if_exists: false,
+        is_only: false,
         operations: vec![index.map_or(Operation::Keep, |index| Operation::ClusterOn(Some(index)))],
     })
     .into())
@@ -189,7 +193,7 @@ impl Print for CreateIndex {
             clause(" ", &self.name),
         ));
         out.put((
-            " ON ",
+            (" ON ", when(self.is_only, "ONLY ")),
             &self.table,
             clause(" USING ", &self.method),
             " (",

@@ -19,6 +19,7 @@ pub mod grant;
 pub mod index;
 pub mod maintenance;
 pub mod notification;
+pub mod partition;
 pub mod policy;
 pub mod property_graph;
 pub mod role;

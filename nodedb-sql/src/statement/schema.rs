@@ -55,7 +55,8 @@ pub enum SchemaStatement {
     CreateExtension(CreateExtension),
     Drop(DropStatement),
     Truncate {
-        tables: Vec<ObjectName>,
+        /// Each with whether it is named with `ONLY`.
+        tables: Vec<(ObjectName, bool)>,
         restart: bool,
         cascade: bool,
     },
@@ -223,6 +224,14 @@ pub(super) fn truncate(parser: &mut Parser) -> ParseResult<Statement> {
     .into())
 }
 
+/// A list of tables, each with `ONLY` if it has that.
+pub(super) fn printed_tables(tables: &[(ObjectName, bool)]) -> Vec<impl Print> {
+    tables
+        .iter()
+        .map(|(name, is_only)| (when(*is_only, "ONLY "), name))
+        .collect()
+}
+
 impl Print for SchemaStatement {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
@@ -295,7 +304,7 @@ impl Print for SchemaStatement {
                     when(*restart, " RESTART IDENTITY"),
                     when(*cascade, " CASCADE"),
                 );
-                out.put(("TRUNCATE TABLE ", tables, clauses));
+                out.put(("TRUNCATE TABLE ", printed_tables(tables), clauses));
             }
         }
     }

@@ -82,7 +82,7 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
         .iter()
         .any(|words| parser.sees(words))
     {
-        return alter_table::operations(parser, RelationKind::Sequence, name, if_exists);
+        return alter_table::operations(parser, RelationKind::Sequence, (name, false), if_exists);
     }
     let (options, action) = (options(parser)?, Action::Alter { if_exists });
     if options.0.is_empty() {

@@ -8,6 +8,7 @@ use sqlparser::tokenizer::Token;
 
 use super::Statement;
 use super::index::{self, Element};
+use super::partition::{self, PartitionBy, PartitionOf};
 use super::schema::SchemaStatement;
 use super::sequence;
 use crate::grammar::{Grammar, ParseResult, invalid, is_any, unsupported};
@@ -34,6 +35,8 @@ pub struct CreateTable {
     pub names: Vec<Ident>,
     /// False after `WITH NO DATA`.
     pub with_data: bool,
+    pub partition_by: Option<PartitionBy>,
+    pub partition_of: Option<PartitionOf>,
 }
 
 /// Folded names with their values. A name without a value has `true`.
@@ -173,6 +176,8 @@ impl CreateTable {
             is_temporary: false,
             is_unlogged: false,
             with_data: true,
+            partition_by: None,
+            partition_of: None,
             if_not_exists: false,
             columns: Vec::new(),
             likes: Vec::new(),
@@ -250,17 +255,23 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         if_not_exists,
         ..CreateTable::new(parser.qualified_name()?)
     };
-    parser.refuse(&["partition of", "of"], " in CREATE TABLE")?;
+    parser.refuse(&["of"], " in CREATE TABLE")?;
+    table.partition_of =
+        parser.after("partition of", |parser| partition::of(parser, &mut table))?;
     let has_names = matches!(parser.ahead(1), Token::Word(_)) && is_any(parser.ahead(2), ", )");
     if has_names && has_query(parser) {
         table.names = parser.optional_names()?;
     }
-    let has_list = parser.eat("(");
-    if has_list && !parser.eat(")") {
+    let is_partition = table.partition_of.is_some();
+    let has_list = is_partition || parser.eat("(");
+    if has_list && !is_partition && !parser.eat(")") {
         parser.list(|parser| element(parser, &mut table))?;
         parser.need(")")?;
     }
-    parser.refuse(&["inherits", "partition by"], " in CREATE TABLE")?;
+    parser.refuse(&["inherits"], " in CREATE TABLE")?;
+    if has_list {
+        table.partition_by = parser.after("partition by", partition::by)?;
+    }
     parser.after("using", access_method)?;
     if is_collection && !has_list && !parser.sees("as") {
         // An engine that the statement names comes later, and counts.
@@ -349,6 +360,16 @@ pub(super) fn option_name(parser: &mut Parser) -> ParseResult<String> {
 pub(super) fn column(parser: &mut Parser) -> ParseResult<ColumnDefinition> {
     let name = parser.name()?;
     let data_type = data_type(parser)?;
+    let clauses = clauses(parser, &name)?;
+    Ok(ColumnDefinition {
+        name,
+        data_type,
+        clauses,
+    })
+}
+
+/// What follows the type of a column.
+pub(super) fn clauses(parser: &mut Parser, name: &Ident) -> ParseResult<Vec<ColumnClause>> {
     let mut clauses = Vec::new();
     // Values are compressed by their engine, whatever this says.
     parser.after("compression", Grammar::name)?;
@@ -382,16 +403,12 @@ pub(super) fn column(parser: &mut Parser) -> ParseResult<ColumnDefinition> {
             }
             ColumnClause::Generated(value)
         } else if is_any(parser.ahead(0), "check primary unique references") {
-            ColumnClause::Constraint(constraint_body(parser, label, Some(&name))?)
+            ColumnClause::Constraint(constraint_body(parser, label, Some(name))?)
         } else if label.is_some() {
             return parser.unexpected("a constraint");
         } else {
-            check_clauses(&name, &clauses)?;
-            return Ok(ColumnDefinition {
-                name,
-                data_type,
-                clauses,
-            });
+            check_clauses(name, &clauses)?;
+            return Ok(clauses);
         };
         clauses.push(clause);
     }
@@ -607,7 +624,9 @@ impl Print for CreateTable {
         ));
         out.put((when(self.if_not_exists, "IF NOT EXISTS "), &self.name));
         out.put(items(" (", &self.names, ")"));
-        if self.query.is_none() {
+        if let Some(of) = &self.partition_of {
+            of.put(&self.constraints, out);
+        } else if self.query.is_none() {
             let mut elements: Vec<&dyn Print> = self.columns.iter().map(|c| c as _).collect();
             for like in self.likes.iter().rev() {
                 elements.insert(like.position, like);
@@ -615,6 +634,7 @@ impl Print for CreateTable {
             elements.extend(self.constraints.iter().map(|c| c as &dyn Print));
             out.put((" (", elements, ")"));
         }
+        out.put(clause(" PARTITION BY ", &self.partition_by));
         put_options(" WITH (", &self.options, out);
         out.put(
             self.at_commit

@@ -77,7 +77,8 @@ pub enum Control {
 /// `LOCK TABLE`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Lock {
-    pub tables: Vec<ObjectName>,
+    /// Each with whether it is named with `ONLY`.
+    pub tables: Vec<(ObjectName, bool)>,
     pub mode: LockMode,
     pub nowait: bool,
 }
@@ -246,7 +247,7 @@ impl Print for Lock {
         let mode = phrase_of(&LOCK_MODES, &self.mode);
         out.put((
             "LOCK TABLE ",
-            &self.tables,
+            super::schema::printed_tables(&self.tables),
             " ",
             mode,
             when(self.nowait, " NOWAIT"),

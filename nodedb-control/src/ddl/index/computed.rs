@@ -128,7 +128,11 @@ pub async fn forget(ddl: &DdlContext, index: &Index) -> Result<()> {
     let mut changed = Collection::clone(collection);
     for at in index.entry_columns() {
         let column = &mut changed.columns[at];
-        if column.is_generated && column.is_hidden && !used.contains(&at) {
+        if column.is_generated
+            && column.is_hidden
+            && !used.contains(&at)
+            && !collection.partition_key().contains(&at)
+        {
             *column = columns::dropped(at, column.data_type);
         }
     }

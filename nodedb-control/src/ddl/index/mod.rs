@@ -189,7 +189,7 @@ fn named_column(collection: &Collection, name: &str) -> Result<usize> {
 }
 
 /// The hidden column that holds an expression; it is added if there is none.
-fn computed(
+pub(in crate::ddl) fn computed(
     collection: &mut Collection,
     name: String,
     text: String,
@@ -224,7 +224,7 @@ fn where_true(condition: &Expr, expression: &Expr) -> Expr {
 }
 
 /// An expression without the parentheses around it.
-fn bare(mut expression: &Expr) -> &Expr {
+pub(in crate::ddl) fn bare(mut expression: &Expr) -> &Expr {
     while let Expr::Nested(inner) = expression {
         expression = inner;
     }
@@ -232,7 +232,7 @@ fn bare(mut expression: &Expr) -> &Expr {
 }
 
 /// An expression as an index's definition shows it.
-fn shown_in_index(expression: &Expr) -> Result<String> {
+pub(in crate::ddl) fn shown_in_index(expression: &Expr) -> Result<String> {
     match expression {
         Expr::Function(_) => stored_expression(expression),
         _ => stored_expression(&Expr::Nested(Box::new(expression.clone()))),

@@ -172,6 +172,7 @@ fn index_on(table: &RelationName, columns: Vec<Ident>) -> CreateIndex {
         table: name::written(table),
         is_unique: false,
         if_not_exists: false,
+        is_only: false,
         method: None,
         elements: columns.into_iter().map(element).collect(),
         included: Vec::new(),

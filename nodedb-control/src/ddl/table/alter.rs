@@ -248,7 +248,10 @@ async fn carry_out(
                 .timing = timing;
             ddl.replace(changed).await.map(|()| Outcome::Done)
         }
-        Operation::SetSchema(_) | Operation::Owner(_) => Err(Failure::internal(
+        Operation::SetSchema(_)
+        | Operation::Owner(_)
+        | Operation::Attach(..)
+        | Operation::Detach(_) => Err(Failure::internal(
             "an operation on any relation has reached a table",
         )),
         Operation::SetLogged(_)

@@ -264,6 +264,7 @@ pub async fn drop(
         return missing(SqlState::UndefinedColumn, &what, table, if_exists);
     };
     crate::ddl::stream::check_unfiltered(&ddl.catalog(), collection, at)?;
+    super::partition::refuse_key_column(ddl, collection, at, "drop")?;
     if collection.document().is_some() && collection.shown().count() == 1 {
         // A collection that is defined without columns gets a key, so no definition describes the result.
         let what = "dropping the last column of a collection of documents";
@@ -531,6 +532,7 @@ async fn set_type(
     stop: &mut Stop,
 ) -> Result<Outcome> {
     crate::ddl::trigger::refuse_new_type(collection, at)?;
+    super::partition::refuse_key_column(ddl, collection, at, "alter")?;
     let declared = create::declared(to, &ddl.catalog())?;
     let (to, shown_as) = (declared.data_type, nodedb_query::catalog_type(to));
     let mut changed = Collection::clone(collection);

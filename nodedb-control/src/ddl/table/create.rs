@@ -403,7 +403,7 @@ pub(super) fn key_columns(names: &[Ident], columns: &[Column]) -> Result<Vec<usi
     let mut positions = Vec::new();
     for ident in names {
         let name = fold(ident)?;
-        let position = columns.iter().position(|c| c.name == name);
+        let position = columns.iter().position(|c| c.name == name && !c.is_hidden);
         let position = position.ok_or_else(|| {
             Failure::new(
                 SqlState::UndefinedColumn,

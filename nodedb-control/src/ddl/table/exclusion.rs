@@ -90,6 +90,7 @@ pub async fn add(
         is_unique: false,
         nulls_are_equal: false,
         if_not_exists: false,
+        is_only: false,
         method: exclude.method,
         elements,
         included: attributes.included.clone(),

@@ -99,12 +99,12 @@ pub fn expand(create: &CreateTable, ddl: &DdlContext) -> Result<Expanded> {
 }
 
 /// What is copied from a table.
-struct Copied<'a> {
-    source: &'a Arc<Collection>,
+pub(super) struct Copied<'a> {
+    pub source: &'a Arc<Collection>,
     /// Of the new table.
-    name: &'a RelationName,
-    options: &'a [&'a str],
-    ddl: &'a DdlContext,
+    pub name: &'a RelationName,
+    pub options: &'a [&'a str],
+    pub ddl: &'a DdlContext,
 }
 
 impl Copied<'_> {
@@ -113,7 +113,7 @@ impl Copied<'_> {
     }
 
     /// A stored expression of the source, for the new table.
-    fn expression(&self, text: &str) -> Result<Expr> {
+    pub fn expression(&self, text: &str) -> Result<Expr> {
         let rename = Rename {
             table: self.source.name.clone(),
             column: None,
@@ -126,14 +126,14 @@ impl Copied<'_> {
         parse::expression(&renamed?)
     }
 
-    fn names(&self, columns: &[usize]) -> Vec<Ident> {
+    pub fn names(&self, columns: &[usize]) -> Vec<Ident> {
         columns
             .iter()
             .map(|at| ident(&self.source.columns[*at].name))
             .collect()
     }
 
-    fn column(&self, at: usize) -> Result<ColumnDefinition> {
+    pub fn column(&self, at: usize) -> Result<ColumnDefinition> {
         let (column, catalog) = (&self.source.columns[at], self.ddl.catalog());
         let mut definition = plain(column, &catalog)?;
         let is_its = |s: &Sequence| s.owner.is_some_and(|o| o.is_identity && o.column == at);
@@ -182,7 +182,7 @@ impl Copied<'_> {
     }
 
     /// The constraint that has made an index.
-    fn constraint_of(&self, index: &Index) -> Result<Constraint> {
+    pub fn constraint_of(&self, index: &Index) -> Result<Constraint> {
         let (create, exclusion) = (self.index(index)?, index.properties.exclusion.as_ref());
         let kind = match exclusion.filter(|exclusion| !exclusion.is_unique) {
             None => ConstraintKind::Unique(self.names(&index.columns)),
@@ -241,7 +241,7 @@ impl Copied<'_> {
     }
 
     /// The statement that makes such an index on the new table.
-    fn index(&self, index: &Index) -> Result<CreateIndex> {
+    pub fn index(&self, index: &Index) -> Result<CreateIndex> {
         let element = |(at, column): (usize, &usize)| {
             let (column, order) = (&self.source.columns[*column], index.declared_order(at));
             Ok(Element {
@@ -261,6 +261,7 @@ impl Copied<'_> {
             table: written_name(self.name),
             is_unique: index.unique.is_some(),
             if_not_exists: false,
+            is_only: false,
             method: Some(ident(index.declared_method())),
             elements: index
                 .columns
@@ -303,7 +304,7 @@ impl Copied<'_> {
     }
 }
 
-/// A column with what every `LIKE` copies: its name, its type and `NOT NULL`.
+/// A column with what every `LIKE` copies: its name, its type, its collation and `NOT NULL`.
 fn plain(column: &Column, catalog: &Snapshot) -> Result<ColumnDefinition> {
     let of = match column.domain.and_then(|id| catalog.type_by_id(id)) {
         Some(domain) => Sql::relation(&domain.name),
@@ -318,9 +319,10 @@ fn plain(column: &Column, catalog: &Snapshot) -> Result<ColumnDefinition> {
         name: ident(&column.name),
         data_type,
         clauses: column
-            .not_null
-            .then_some(ColumnClause::NotNull)
-            .into_iter()
+            .collation
+            .iter()
+            .map(|name| ColumnClause::Collate(ident(name).into()))
+            .chain(column.not_null.then_some(ColumnClause::NotNull))
             .collect(),
     })
 }

@@ -12,6 +12,7 @@ pub mod incremental;
 pub mod like;
 pub mod materialized;
 pub mod options;
+pub mod partition;
 pub mod preview;
 pub mod property;
 pub mod readers;

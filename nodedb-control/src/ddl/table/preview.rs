@@ -55,6 +55,7 @@ pub async fn preview(
     let catalog = ddl.catalog();
     let collection = catalog.require(table)?;
     collection.require_table()?;
+    collection.refuse_partitioned("EXPLAIN ALTER TABLE")?;
     let from = Sql::relation(table);
     let total = count(
         ddl,
@@ -143,7 +144,9 @@ impl Subject<'_> {
             Operation::SetOptions(given) => by_options(options::set(given, collection.engine)?),
             Operation::ResetOptions(names) => by_options(options::reset(names, collection.engine)?),
             Operation::ValidateConstraint(name) => self.validation(&name::fold(name)?).await,
-            Operation::AlterConstraint { .. }
+            Operation::Attach(..)
+            | Operation::Detach(_)
+            | Operation::AlterConstraint { .. }
             | Operation::SetSchema(_)
             | Operation::Owner(_)
             | Operation::SetLogged(_)

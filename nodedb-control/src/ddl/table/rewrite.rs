@@ -81,7 +81,7 @@ pub(super) async fn rebuild(
 ) -> Result<()> {
     ddl.fit_to_engine(&mut new)?;
     let catalog = ddl.catalog();
-    let has_rows = !matches!(rows, Rows::None);
+    let has_rows = !matches!(rows, Rows::None) && !old.is_partitioned();
     if has_rows {
         check_snapshot(ddl)?;
     }
@@ -186,6 +186,7 @@ async fn fill(
         policies: Default::default(),
         materialized: None,
         triggers: Vec::new(),
+        properties: Default::default(),
         ..old.clone()
     };
     // The expressions of its indexes may be qualified with the table's real name. The copy does not need them.
@@ -208,6 +209,7 @@ async fn fill(
         access: own,
         policies: Default::default(),
         materialized: None,
+        properties: Default::default(),
         ..new.clone()
     };
     let catalog = ddl.catalog();
@@ -422,6 +424,28 @@ pub async fn truncate(
     Ok(Outcome::noted(notices))
 }
 
+/// The tables that a `TRUNCATE` names. Fails with 42809 for `ONLY` a partitioned table.
+pub fn truncated(
+    catalog: &Snapshot,
+    tables: &[(ast::ObjectName, bool)],
+) -> Result<Vec<RelationName>> {
+    let name = |(table, is_only): &(ast::ObjectName, bool)| {
+        let name = catalog.relation(table)?;
+        match *is_only
+            && catalog
+                .collection(&name)
+                .is_some_and(|own| own.is_partitioned())
+        {
+            true => Err(Failure::new(
+                SqlState::WrongObjectType,
+                "cannot truncate only a partitioned table",
+            )),
+            false => Ok(name),
+        }
+    };
+    tables.iter().map(name).collect()
+}
+
 /// Locks the tables that a `TRUNCATE` empties. Returns them, and a notice for each that it cascades to.
 pub async fn lock_to_truncate(
     ddl: &DdlContext,
@@ -449,7 +473,14 @@ pub async fn lock_to_truncate(
     while at < tables.len() {
         ddl.command.open.check_settled(tables[at])?;
         let catalog = ddl.catalog();
-        if let Some((of, _)) = catalog
+        let partitions = catalog
+            .collection_by_id(tables[at])
+            .into_iter()
+            .flat_map(|table| catalog.descendants(table));
+        if let Some(partition) = partitions.map(|own| own.id).find(|id| !tables.contains(id)) {
+            // They need no privilege of their own.
+            tables.extend(ddl.lock_exclusive(partition, stop).await?.map(|own| own.id));
+        } else if let Some((of, _)) = catalog
             .references_to(tables[at])
             .find(|(of, _)| !tables.contains(&of.id))
         {

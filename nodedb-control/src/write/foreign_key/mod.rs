@@ -132,6 +132,12 @@ async fn referring(
         let catalog = command.open.catalog();
         let mut all = Vec::new();
         for (of, reference) in catalog.references_to(written.collection.id) {
+            // A statement on the partitioned table takes care of it, and can move rows.
+            if catalog.parent(of).is_some_and(|parent| {
+                nodedb_query::partition::parent_reference(parent, of, reference).is_some()
+            }) {
+                continue;
+            }
             let removed = removed(written, reference)?;
             if !removed.is_empty() {
                 Box::pin(table::share(caller, of.id)).await?;

@@ -86,7 +86,11 @@ impl<'a> Write<'a> {
     }
 }
 
-async fn read_all(caller: &StatementContext, input: Input) -> Result<(Vec<RecordBatch>, Charge)> {
+/// All rows of an input, with their memory.
+pub(in crate::write) async fn read_all(
+    caller: &StatementContext,
+    input: Input,
+) -> Result<(Vec<RecordBatch>, Charge)> {
     let mut memory = Charge::new(caller.worker.node.account());
     let plan = match input {
         Input::Ready(batches) => return Ok((batches, memory)),

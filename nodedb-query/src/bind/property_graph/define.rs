@@ -254,6 +254,9 @@ impl Binder<'_> {
             let message = format!("\"{name}\" is not a table or a view of a user");
             return Err(self.at(Failure::new(SqlState::WrongObjectType, message), span));
         }
+        if let Some(table) = catalog.collection(&name) {
+            table.refuse_partitioned("a property graph")?;
+        }
         (relation.name, relation.schema) = (alias, None);
         let mut table = Table {
             written,

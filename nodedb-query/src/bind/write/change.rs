@@ -37,8 +37,14 @@ impl Binder<'_> {
         self.may_write_target(&target, Privilege::Update, &changed)?;
         let generated = self.generated_of(&scan.collection, &target.table)?;
         let mut assigned = with_generated(assigned.collect(), &generated, scan);
-        let inlined =
-            self.inline_triggers(scan, assignments.as_deref().unwrap_or_default(), &assigned);
+        // The row triggers of a partitioned table are fired by its partitions.
+        let inlined = scan
+            .partitions
+            .is_none()
+            .then(|| {
+                self.inline_triggers(scan, assignments.as_deref().unwrap_or_default(), &assigned)
+            })
+            .flatten();
         let triggers = self.triggers(
             &scan.collection,
             &[Event::Update],
@@ -77,19 +83,20 @@ impl Binder<'_> {
             key: None,
         };
         let template = WriteTemplate {
+            partitions: None,
             policies,
-            check_queries: self.check_queries(scan, queried)?,
+            check_queries: self.check_queries(scan, queried.clone())?,
             command: Command::Update,
             collection: scan.collection.clone(),
             returning,
             generated,
             checks,
-            columns: target.scan.columns,
+            columns: scan.columns.clone(),
             watched,
             triggers,
             kind,
         };
-        self.finish_write(template, columns)
+        self.finish_write(template, (scan, &queried), columns)
     }
 
     pub(in crate::bind) fn delete(&mut self, delete: &ast::Delete) -> Result<BoundWrite> {
@@ -141,6 +148,7 @@ impl Binder<'_> {
             key: None,
         };
         let template = WriteTemplate {
+            partitions: None,
             policies: Vec::new(),
             check_queries: None,
             command: Command::Delete,
@@ -148,12 +156,12 @@ impl Binder<'_> {
             returning,
             generated: Vec::new(),
             checks,
-            columns: target.scan.columns,
+            columns: scan.columns.clone(),
             watched,
             triggers,
             kind,
         };
-        self.finish_write(template, columns)
+        self.finish_write(template, (scan, &Conditions::default()), columns)
     }
 
     /// What is read to change rows: the target, what it is joined with, the condition.

@@ -12,7 +12,7 @@ use crate::plan::{CheckQuery, Checked, Violation};
 use crate::rel::{ColumnId, Rel, Scan};
 
 /// Conditions over the target's scan, each with the rows that must satisfy it.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Conditions(Vec<(Checked, Violation, Expr)>);
 
 /// Whether a condition needs more than the row and the evaluator.
@@ -40,6 +40,15 @@ impl Conditions {
         let check = (Checked::Conflicting, Violation::Hidden, allowed);
         self.0.push(check);
         None
+    }
+
+    /// Those of updated rows, for rows that an `UPDATE` inserts into another partition.
+    pub fn of_moved_rows(&self) -> Conditions {
+        let all = self.0.iter().cloned();
+        Conditions(
+            all.map(|(_, violation, e)| (Checked::Inserted, violation, e))
+                .collect(),
+        )
     }
 
     pub fn add_check_options(&mut self, rows: Checked, target: &Target) {

@@ -17,7 +17,10 @@ use crate::expr::Expr;
 use crate::plan::Checked;
 use crate::rel::{ColumnId, Scan};
 
+#[derive(Clone)]
 pub(super) struct Conflict {
+    /// The clause names its constraints. Without that, it is about all of them.
+    pub has_target: bool,
     /// In the primary key.
     pub by_key: bool,
     /// In these unique indexes.
@@ -25,6 +28,7 @@ pub(super) struct Conflict {
     pub action: Action,
 }
 
+#[derive(Clone)]
 pub(super) enum Action {
     Fail,
     Nothing,
@@ -40,6 +44,16 @@ pub(super) enum Action {
 }
 
 impl Conflict {
+    /// That of a statement without the clause.
+    pub fn none() -> Conflict {
+        Conflict {
+            has_target: true,
+            by_key: true,
+            indexes: [].into(),
+            action: Action::Fail,
+        }
+    }
+
     /// Whether it is `DO UPDATE` with a `WHERE`.
     pub fn is_conditional(&self) -> bool {
         matches!(&self.action, Action::Update { condition, .. } if condition.is_some())
@@ -63,11 +77,7 @@ impl Binder<'_> {
     ) -> Result<Conflict> {
         let on = match on {
             None => {
-                return Ok(Conflict {
-                    by_key: true,
-                    indexes: [].into(),
-                    action: Action::Fail,
-                });
+                return Ok(Conflict::none());
             }
             Some(ast::OnInsert::OnConflict(on)) => on,
             Some(_) => {
@@ -104,6 +114,7 @@ impl Binder<'_> {
         let update = match &on.action {
             ast::OnConflictAction::DoNothing => {
                 return Ok(Conflict {
+                    has_target: on.conflict_target.is_some(),
                     by_key,
                     indexes,
                     action: Action::Nothing,
@@ -119,6 +130,7 @@ impl Binder<'_> {
             .with_hint("For example, ON CONFLICT (column_name)."));
         }
         Ok(Conflict {
+            has_target: on.conflict_target.is_some(),
             by_key,
             indexes,
             action: self.update_action(update, written, queried)?,

@@ -27,6 +27,9 @@ impl WriteTemplate {
     }
 
     pub(in crate::bind) fn instantiate(&self, given: &Given<'_>) -> Result<Plan> {
+        if let Some(leaves) = &self.partitions {
+            return self.over_partitions(leaves, given, None);
+        }
         let checks = &self.checks(given)?;
         if self.is_row_by_row() {
             return self.row_by_row(checks, given, None);
@@ -123,35 +126,57 @@ impl WriteTemplate {
         given: &Given<'_>,
         given_rows: Option<Vec<RecordBatch>>,
     ) -> Result<Plan> {
+        let input = given_rows.map_or_else(|| self.input(given), |rows| Ok(Input::Ready(rows)))?;
+        let (sink, arbiters) = self.row_sink(checks, given)?;
+        self.plan(
+            WriteSource::RowByRow(Box::new(RowByRow { input, sink })),
+            arbiters,
+            given,
+        )
+    }
+
+    /// The plan of a write whose input is there already, in the form that its sink takes.
+    pub(super) fn with_input(&self, batches: Vec<RecordBatch>, given: &Given<'_>) -> Result<Plan> {
+        let checks = &self.checks(given)?;
+        if self.is_row_by_row() {
+            return self.row_by_row(checks, given, Some(batches));
+        }
+        let (RowSink { sink, .. }, arbiters) = self.row_sink(checks, given)?;
+        self.plan(WriteSource::Ready { batches, sink }, arbiters, given)
+    }
+
+    /// All that the write reads or is given, in the form that its sink takes.
+    pub(super) fn input(&self, given: &Given<'_>) -> Result<Input> {
         let read =
             |query| Ok::<_, Failure>(Input::Read(Box::new(rules::plan_query(query, given)?)));
-        let input = match (&self.kind, given_rows) {
-            (_, Some(batches)) => Input::Ready(batches),
-            (WriteKind::Rows { rows, .. }, _) => {
+        Ok(match &self.kind {
+            WriteKind::Rows { rows, .. } => {
                 let values = |row: &Vec<Expr>| row.iter().map(|e| given.value(e)).collect();
                 let rows: Vec<Vec<_>> = rows.iter().map(values).collect::<Result<_>>()?;
                 Input::Ready(vec![batch_of(self.collection.types(), &rows)?])
             }
-            (WriteKind::Query { query, .. } | WriteKind::Merge { query, .. }, _) => {
-                read(query.clone())?
-            }
-            (
-                WriteKind::Change {
-                    rel,
-                    scan,
-                    assignments,
-                    others,
-                    alone,
-                    ..
-                },
-                _,
-            ) => read(self.read(
+            WriteKind::Query { query, .. } | WriteKind::Merge { query, .. } => read(query.clone())?,
+            WriteKind::Change {
+                rel,
+                scan,
+                assignments,
+                others,
+                alone,
+                ..
+            } => read(self.read(
                 rel.clone(),
                 scan,
                 assignments.as_deref(),
                 (!alone).then_some(&others[..]),
             ))?,
-        };
+        })
+    }
+
+    fn row_sink(
+        &self,
+        checks: &Arc<Checks>,
+        given: &Given<'_>,
+    ) -> Result<(RowSink, Option<Arbiters>)> {
         let (mut arbiters, mut upsert_checks) = (None, None);
         let kind = match &self.kind {
             WriteKind::Rows { conflict, .. } | WriteKind::Query { conflict, .. } => {
@@ -180,11 +205,7 @@ impl WriteTemplate {
             sink: self.sink(kind, checks, given)?,
             upsert_checks,
         };
-        self.plan(
-            WriteSource::RowByRow(Box::new(RowByRow { input, sink })),
-            arbiters,
-            given,
-        )
+        Ok((sink, arbiters))
     }
 
     /// Whether triggers can change the rows that `ON CONFLICT DO UPDATE` computes.
@@ -196,7 +217,7 @@ impl WriteTemplate {
         all.next().is_some()
     }
 
-    fn plan(
+    pub(super) fn plan(
         &self,
         source: WriteSource,
         arbiters: Option<Arbiters>,

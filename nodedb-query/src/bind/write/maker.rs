@@ -53,7 +53,7 @@ impl Bound {
     /// For an `INSERT` of one row of values.
     pub fn row_maker(&self, environment: Environment) -> Result<RowMaker> {
         let has_values = matches!(&self.template, Template::Write(write) if matches!(write.kind, WriteKind::Rows { .. }));
-        if self.calls_routines() && !(self.has_triggers() && has_values) {
+        if self.calls_routines() && !(self.holds_rows() && has_values) {
             let what =
                 "loading rows whose defaults or row policies call a function that is not inlined";
             return Err(Failure::unsupported(what).with_hint("Use INSERT statements instead."));
@@ -64,10 +64,10 @@ impl Bound {
         }
     }
 
-    /// Whether it is a write that fires triggers. The rows that its [`RowMaker`] makes are then not completed or checked,
-    /// and must be written by [`Bound::plan_rows`].
-    pub fn has_triggers(&self) -> bool {
-        matches!(&self.template, Template::Write(write) if write.triggers.is_some())
+    /// Whether it is a write that fires triggers or routes rows to partitions. The rows that its [`RowMaker`] makes are then
+    /// not completed or checked, and must be written by [`Bound::plan_rows`].
+    pub fn holds_rows(&self) -> bool {
+        matches!(&self.template, Template::Write(write) if write.holds_rows())
     }
 
     /// Plans such an `INSERT` for encoded rows from its [`RowMaker`].
@@ -94,7 +94,10 @@ impl Bound {
             )?);
         }
         let given = Given::new(&[], environment);
-        write.row_by_row(&write.checks(&given)?, &given, Some(batches))
+        match &write.partitions {
+            Some(leaves) => write.over_partitions(leaves, &given, Some(batches)),
+            None => write.row_by_row(&write.checks(&given)?, &given, Some(batches)),
+        }
     }
 
     /// What the `ON CONFLICT` of such an `INSERT` does with a row that has the same key.
@@ -117,6 +120,10 @@ fn no_insert() -> Failure {
 }
 
 impl WriteTemplate {
+    fn holds_rows(&self) -> bool {
+        self.triggers.is_some() || self.partitions.is_some()
+    }
+
     /// Rows that are made here do not pass these queries.
     fn refuse_check_queries(&self) -> Result<()> {
         if self.check_queries.is_none() {
@@ -146,16 +153,16 @@ impl WriteTemplate {
             })
         };
         let cells = row.iter().map(cell).collect::<Result<_>>()?;
-        let (checks, collection) = match self.triggers {
+        let (checks, collection) = match self.holds_rows() {
             // A trigger may still supply the key.
-            Some(_) => (
+            true => (
                 Checks::postponed(&self.collection)?,
                 Arc::new(Collection {
                     key: Vec::new(),
                     ..self.collection.of_cores()
                 }),
             ),
-            None => (self.checks(&given)?, self.collection.clone()),
+            false => (self.checks(&given)?, self.collection.clone()),
         };
         Ok(RowMaker {
             types: types(&self.collection),

@@ -41,6 +41,7 @@ impl Binder<'_> {
     pub(in crate::bind) fn merge(&mut self, merge: &ast::Merge) -> Result<BoundWrite> {
         self.overriding = None;
         let Target { scan, relation, .. } = self.target_factor(&merge.table, Command::Merge)?;
+        scan.collection.refuse_partitioned("MERGE")?;
         if self.is_guarded(&scan.collection) {
             return Err(Failure::unsupported("MERGE into a table with row policies"));
         }
@@ -356,6 +357,7 @@ impl Binder<'_> {
         };
         let checks = self.checks_of(&collection, &relation)?;
         let template = WriteTemplate {
+            partitions: None,
             policies: Vec::new(),
             check_queries: None,
             command: Command::Merge,
@@ -363,7 +365,7 @@ impl Binder<'_> {
             returning: None,
             generated,
             checks,
-            columns: scan.columns,
+            columns: scan.columns.clone(),
             watched,
             triggers,
             kind: WriteKind::Merge {
@@ -371,7 +373,7 @@ impl Binder<'_> {
                 commands: commands.into(),
             },
         };
-        self.finish_write(template, Vec::new())
+        self.finish_write(template, (&scan, &Default::default()), Vec::new())
     }
 }
 

@@ -46,7 +46,10 @@ impl Binder<'_> {
                     "a subquery or volatile function in RETURNING",
                 ));
             }
-            if read.iter().any(|(id, _)| scan.identity.contains(id)) {
+            if read
+                .iter()
+                .any(|(id, _)| scan.row_identity().any(|(own, _)| own == *id))
+            {
                 return Err(Failure::unsupported("ctid or tableoid in RETURNING"));
             }
             let mut searches = self.extras.values().flatten();

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use nodedb_sql::extension::is_only;
 use nodedb_sql::name::ident;
 use nodedb_sql::parse;
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
@@ -243,7 +244,11 @@ impl Binder<'_> {
                 alias,
                 args: None,
                 ..
-            } => self.target(name, alias.as_ref().map(|a| fold_case(&a.name)), command),
+            } => self.target(
+                name,
+                alias.as_ref().map(|a| fold_case(&a.name)),
+                (command, is_only(factor)),
+            ),
             other => Err(Failure::unsupported(format!("writing \"{other}\""))),
         }
     }
@@ -253,7 +258,7 @@ impl Binder<'_> {
         &mut self,
         name: &ast::ObjectName,
         alias: Option<String>,
-        command: Command,
+        (command, is_only): (Command, bool),
     ) -> Result<Target> {
         let (schema, table, span) = schema_and_name(name)?;
         if let Some("pg_catalog" | "information_schema") = schema.as_deref() {
@@ -288,7 +293,7 @@ impl Binder<'_> {
             );
             return Err(failure.with_hint("Use PUBLISH to add messages."));
         }
-        let target = self.named_target(&found, command)?;
+        let target = self.named_target(&found, command, is_only)?;
         let mut target = target.ok_or_else(|| self.at(self.no_table(name, &table), span))?;
         self.note_relation((name, None), &found, &mut target.relation)?;
         if let Some(alias) = alias {
@@ -298,7 +303,12 @@ impl Binder<'_> {
     }
 
     /// `None` if there is no table or view of this name.
-    fn named_target(&mut self, name: &RelationName, command: Command) -> Result<Option<Target>> {
+    fn named_target(
+        &mut self,
+        name: &RelationName,
+        command: Command,
+        is_only: bool,
+    ) -> Result<Option<Target>> {
         if let Some(view) = self.context.catalog.view(name) {
             let mut target = match command {
                 Command::Insert if view.has_instead_of(Event::Insert) => {
@@ -323,7 +333,8 @@ impl Binder<'_> {
         let view = self.view.take();
         let scanned = self.scan_of(&collection);
         self.view = view;
-        let (scan, table) = scanned?;
+        let (mut scan, mut table) = scanned?;
+        self.add_partitions(&mut scan, &mut table, is_only)?;
         let mut relation = table.clone();
         if self.view.is_some() {
             let width = self.width_in_view(name, scan.columns.len());
@@ -451,7 +462,7 @@ impl Binder<'_> {
         if is_file || is_system || stored.is_some_and(|table| table.require_table().is_err()) {
             return Err(refused(NO_SINGLE_TABLE));
         }
-        let below = self.named_target(&name, command)?;
+        let below = self.named_target(&name, command, is_only(&select.from[0].relation))?;
         let below = below.ok_or_else(|| refused(NO_SINGLE_TABLE))?;
         let mut relation = below.relation.clone();
         if alias.is_some() {

@@ -149,10 +149,16 @@ impl Binder<'_> {
         are_inlined: bool,
     ) -> Result<Option<Arc<Triggers>>> {
         let mut all = Vec::new();
-        let is_inlined = |trigger: &Trigger| {
-            are_inlined && trigger.is_per_row && trigger.timing == Timing::Before
+        // Each partition has a copy of the row triggers of its table.
+        let is_elsewhere = |trigger: &Trigger| {
+            trigger.is_per_row
+                && (table.is_partitioned() || are_inlined && trigger.timing == Timing::Before)
         };
-        for definition in table.triggers.iter().filter(|trigger| !is_inlined(trigger)) {
+        for definition in table
+            .triggers
+            .iter()
+            .filter(|trigger| !is_elsewhere(trigger))
+        {
             for event in events
                 .iter()
                 .filter(|event| is_fired(definition, **event, assigned))

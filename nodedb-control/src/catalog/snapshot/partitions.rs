@@ -1,0 +1,91 @@
+//! The trees of partitioned tables in a snapshot.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use nodedb_types::partition::Bound;
+use nodedb_types::{Collection, CollectionId};
+
+use super::Snapshot;
+
+/// Its keys are first ids, which a rewrite keeps. Its values are present ids.
+#[derive(Clone, Default, Debug)]
+pub(super) struct Trees {
+    partitioned: BTreeMap<CollectionId, CollectionId>,
+    /// By the parent and the partition.
+    partitions: BTreeMap<(CollectionId, CollectionId), CollectionId>,
+}
+
+impl Trees {
+    pub fn add(&mut self, table: &Collection) {
+        if table.is_partitioned() {
+            self.partitioned.insert(table.first_id(), table.id);
+        }
+        if let Some(own) = &table.properties.partition {
+            self.partitions
+                .insert((own.parent, table.first_id()), table.id);
+        }
+    }
+
+    /// The collection that replaces it in a rewrite may have been added already.
+    pub fn remove(&mut self, table: &Collection) {
+        if self.partitioned.get(&table.first_id()) == Some(&table.id) {
+            self.partitioned.remove(&table.first_id());
+        }
+        let key = table
+            .properties
+            .partition
+            .as_ref()
+            .map(|own| (own.parent, table.first_id()));
+        if let Some(key) = key.filter(|key| self.partitions.get(key) == Some(&table.id)) {
+            self.partitions.remove(&key);
+        }
+    }
+}
+
+impl Snapshot {
+    /// The table that this one is a partition of.
+    pub fn parent(&self, table: &Collection) -> Option<&Arc<Collection>> {
+        let parent = table.properties.partition.as_ref()?.parent;
+        self.collection_by_id(*self.trees.partitioned.get(&parent)?)
+    }
+
+    /// The partitions of a table, oldest first.
+    pub fn partitions(
+        &self,
+        table: &Collection,
+    ) -> impl Iterator<Item = &Arc<Collection>> + use<'_> {
+        let parent = table.first_id();
+        let all = self
+            .trees
+            .partitions
+            .range((parent, CollectionId(0))..=(parent, CollectionId(u32::MAX)));
+        all.filter_map(|(_, id)| self.collection_by_id(*id))
+    }
+
+    /// The same with their own partitions, each after its parent.
+    pub fn descendants(&self, table: &Collection) -> Vec<&Arc<Collection>> {
+        let (mut all, mut at): (Vec<_>, _) = (self.partitions(table).collect(), 0);
+        while let Some(next) = all.get(at).copied() {
+            all.extend(self.partitions(next));
+            at += 1;
+        }
+        all
+    }
+
+    /// All bounds that decide which rows a table takes: its own, those above it, and those beside a default partition.
+    pub fn deciding_bounds(&self, table: &Collection) -> Vec<Bound<Vec<u8>>> {
+        let (mut all, mut table) = (Vec::new(), table);
+        while let (Some(parent), Some(bound)) = (self.parent(table), table.bound()) {
+            all.push(bound.clone());
+            if *bound == Bound::Default {
+                all.extend(
+                    self.partitions(parent)
+                        .filter_map(|other| other.bound().cloned()),
+                );
+            }
+            table = parent;
+        }
+        all
+    }
+}

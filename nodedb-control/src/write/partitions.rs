@@ -1,0 +1,134 @@
+//! The write stage for a partitioned table: one write for each leaf that is affected.
+//!
+//! All of them have the statement's command number and snapshot, so none sees what another has written, and a row that
+//! moves is not updated again. They share the statement's pipeline.
+
+use arrow::array::RecordBatch;
+use arrow::compute::interleave_record_batch;
+use nodedb_bridge::account::Charge;
+use nodedb_query::plan::{Cost, PartitionedWrite, Router, WritePlan};
+use nodedb_types::{Failure, Result};
+
+use super::Done;
+use super::pipeline::{Form, Pipeline};
+use super::trigger::row_by_row::read_all;
+use crate::transaction::{Command, StatementContext};
+use crate::transaction::locks::table;
+
+/// Rows of one batch of `RETURNING`.
+const BATCH_ROWS: usize = 1024;
+
+struct Writer<'a> {
+    pipeline: &'a mut Pipeline,
+    caller: &'a StatementContext,
+    command: &'a Command,
+    done: Done,
+    /// Of the rows that are returned or moved.
+    memory: Charge,
+}
+
+pub(super) async fn write(
+    pipeline: &mut Pipeline,
+    caller: &StatementContext,
+    command: &Command,
+    write: PartitionedWrite,
+) -> Result<Done> {
+    let command = &command.clone().at_one_snapshot();
+    let caller = &StatementContext {
+        command: Some(command.clone()),
+        ..caller.clone()
+    };
+    // Triggers write with higher numbers, and leave what later leaves see.
+    let _cursor = command.cursor();
+    let memory = Charge::new(caller.worker.node.account());
+    let mut writer = Writer {
+        pipeline,
+        caller,
+        command,
+        done: Done::default(),
+        memory,
+    };
+    for plan in write.plans {
+        let returned = writer.leaf(plan).await?;
+        writer.done.returning.extend(returned);
+    }
+    let mut moved = Vec::new();
+    for (leaf, input) in write.updated {
+        let ((batches, _memory), router) = (read_all(caller, input).await?, write.router.clone());
+        let (plans, leaving) = caller
+            .computer()
+            .run(Cost::Unknown, move || router.separate(leaf, &batches))
+            .await?;
+        writer
+            .memory
+            .add(leaving.iter().map(RecordBatch::get_array_memory_size).sum())?;
+        moved.extend(leaving);
+        for plan in plans {
+            let returned = writer.leaf(plan).await?;
+            writer.done.returning.extend(returned);
+        }
+    }
+    // A row that moves was counted when it was deleted, and is counted again below.
+    writer.done.affected -= moved.iter().map(|rows| rows.num_rows() as u64).sum::<u64>();
+    match write.inserted {
+        Some(input) => {
+            let (batches, _memory) = read_all(caller, input).await?;
+            writer.insert(write.router, batches).await?;
+        }
+        None => writer.insert(write.router, moved).await?,
+    }
+    Ok(Done {
+        memory: Some(writer.memory),
+        ..writer.done
+    })
+}
+
+impl Writer<'_> {
+    /// Runs the write of a leaf, and gives the rows that it returns.
+    async fn leaf(&mut self, plan: WritePlan) -> Result<Vec<RecordBatch>> {
+        self.caller.limits.check()?;
+        table::enter_planned(self.caller, plan.collection.id).await?;
+        let done = Box::pin(
+            self.pipeline
+                .write(self.caller, self.command, plan, Form::Tracked),
+        )
+        .await?;
+        self.done.affected += done.affected;
+        self.memory.add(
+            done.returning
+                .iter()
+                .map(RecordBatch::get_array_memory_size)
+                .sum(),
+        )?;
+        Ok(done.returning)
+    }
+
+    /// `RETURNING` gives the rows in the order of `batches`, on which drivers rely.
+    async fn insert(&mut self, router: Router, batches: Vec<RecordBatch>) -> Result<()> {
+        let (mut returned, mut order) = (Vec::new(), Vec::new());
+        for routed in self
+            .caller
+            .computer()
+            .run(Cost::Unknown, move || router.route(&batches))
+            .await?
+        {
+            let mut positions = routed.positions.into_iter();
+            for rows in self.leaf(routed.plan).await? {
+                order.extend(
+                    (0..rows.num_rows()).map(|row| (positions.next(), (returned.len(), row))),
+                );
+                returned.push(rows);
+            }
+        }
+        order.sort_unstable();
+        let all: Vec<&RecordBatch> = returned.iter().collect();
+        for part in order.chunks(BATCH_ROWS) {
+            let rows =
+                interleave_record_batch(&all, &Vec::from_iter(part.iter().map(|(_, row)| *row)));
+            self.done
+                .returning
+                .push(rows.map_err(|error| Failure::internal(error.to_string()))?);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,253 @@
+//! Binds the tree below a partitioned table, and the condition that the rows of a partition satisfy.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use nodedb_types::partition::{Bound, remainder_key};
+use nodedb_types::schema::IndexState;
+use nodedb_types::{Collection, DataType, Failure, Result, Value, budget};
+
+use super::from::named;
+use super::name::{NamedColumn, NamedRelation};
+use super::{BindContext, Binder};
+use crate::expr::compiled::positioned;
+use crate::expr::{ColumnId, CompareOp, Expr, eval};
+use crate::function::registry::PARTITION_KEY;
+use crate::partition::{Child, Leaf, Level, Partitions, positions, same_indexes};
+use crate::rel::Scan;
+
+/// Tests stored rows against the bounds of their partition and of the tables above it.
+pub struct PartitionCheck {
+    /// The positions of the columns that a batch must have.
+    pub columns: Vec<usize>,
+    condition: Expr,
+}
+
+impl PartitionCheck {
+    pub fn new(table: &Arc<Collection>, context: &BindContext<'_>) -> Result<PartitionCheck> {
+        let mut binder = Binder::new(context, &[]);
+        let (scan, _) = binder.scan_of(table)?;
+        let condition = binder.partition_constraint(table, &scan.columns)?;
+        let columns: Vec<usize> = condition
+            .columns()
+            .iter()
+            .filter_map(|(id, _)| scan.position(*id))
+            .collect();
+        let condition = positioned(condition, &mut |id| {
+            columns.iter().position(|at| scan.columns[*at] == id)
+        })?;
+        Ok(PartitionCheck { columns, condition })
+    }
+
+    /// Whether all rows belong to the partition.
+    pub fn holds(&self, batch: &RecordBatch) -> Result<bool> {
+        budget::scope(|| Ok(eval::holds(&self.condition, batch)?.true_count() == batch.num_rows()))
+    }
+}
+
+/// Whether a stored condition of a partitioned table means the same as one of its partition.
+pub fn is_same_condition(
+    (parent, wanted): (&Collection, &str),
+    (partition, own): (&Arc<Collection>, &str),
+    context: &BindContext<'_>,
+) -> Result<bool> {
+    let mut binder = Binder::new(context, &[]);
+    let (_, relation) = binder.scan_of(partition)?;
+    let wanted = binder.over(parent, &relation, wanted)?;
+    Ok(wanted.is_equivalent(&binder.over(partition, &relation, own)?))
+}
+
+/// A table's columns under their own names.
+pub(super) fn relation_over(table: &Collection, columns: &[ColumnId]) -> Result<NamedRelation> {
+    let column = |(at, column): (usize, &nodedb_types::Column)| NamedColumn {
+        name: column.name.clone(),
+        id: columns[at],
+        data_type: column.data_type.unrounded(),
+    };
+    named(
+        table.name.to_string(),
+        table.shown().map(column).collect(),
+        None,
+    )
+}
+
+fn bytes(key: Vec<u8>) -> Expr {
+    Expr::Constant(Value::Bytea(key), DataType::Bytea)
+}
+
+/// The condition that a row with this `key` is within a bound other than the default. It is never NULL.
+fn is_within(key: &[Expr], bound: &Bound<Vec<u8>>) -> Expr {
+    let call = |modulus: u32| {
+        let modulus = Expr::Constant(Value::Int8(modulus.into()), DataType::Int8);
+        Box::new(Expr::Call {
+            function: &PARTITION_KEY,
+            arguments: std::iter::once(modulus)
+                .chain(key.iter().cloned())
+                .collect(),
+            returns: DataType::Bytea,
+        })
+    };
+    let compare = |op, modulus, key| Expr::Compare(op, call(modulus), Box::new(bytes(key)));
+    let ranges = bound.ranges().into_iter();
+    match bound {
+        Bound::Default => Expr::bool(false),
+        Bound::Hash { modulus, remainder } => {
+            compare(CompareOp::Eq, *modulus, remainder_key(*remainder))
+        }
+        Bound::List(_) => Expr::InList(call(0), ranges.map(|(key, _)| bytes(key)).collect()),
+        Bound::Range(..) => {
+            let ends = |(from, to)| {
+                [
+                    compare(CompareOp::GtEq, 0, from),
+                    compare(CompareOp::Lt, 0, to),
+                ]
+            };
+            Expr::all(ranges.flat_map(ends).collect())
+        }
+    }
+}
+
+impl Binder<'_> {
+    /// Gives the scan of a partitioned table its tree. `is_only`: the tree is empty.
+    pub(super) fn add_partitions(
+        &mut self,
+        scan: &mut Scan,
+        relation: &mut NamedRelation,
+        is_only: bool,
+    ) -> Result<()> {
+        if !scan.collection.is_partitioned() {
+            return Ok(());
+        }
+        let (table, mut leaves) = (scan.collection.clone(), Vec::new());
+        let root = match is_only {
+            true => Level::new(table, Vec::new()),
+            false => self.level(table, scan, &mut leaves)?,
+        };
+        let oid = self.column_id();
+        scan.partitions = Some(Arc::new(Partitions { root, leaves, oid }));
+        relation.scan = Some(Arc::new(scan.clone()));
+        Ok(())
+    }
+
+    fn level(
+        &mut self,
+        table: Arc<Collection>,
+        root: &Scan,
+        leaves: &mut Vec<Leaf>,
+    ) -> Result<Level> {
+        let key = self.partition_key(&table, &relation_over(&root.collection, &root.columns)?)?;
+        let partitions = self.context.catalog.partitions(&table);
+        let mut level = Level::new(table, key);
+        for partition in partitions {
+            // Columns differ only within an ALTER TABLE that has not reached this partition yet. It validates each by itself.
+            let (Ok(positions), Some(bound)) =
+                (positions(&root.collection, &partition), partition.bound())
+            else {
+                continue;
+            };
+            let child = if partition.is_partitioned() {
+                Child::Level(self.nested(|binder| binder.level(partition.clone(), root, leaves))?)
+            } else {
+                let columns = partition.columns.iter().map(|_| self.column_id()).collect();
+                let scan = self.leaf_scan(&partition, columns)?;
+                let indexes = same_indexes(
+                    (&root.collection, &root.indexes),
+                    (&partition, scan.indexes.to_vec()),
+                );
+                leaves.push(Leaf {
+                    scan,
+                    positions,
+                    indexes,
+                });
+                Child::Leaf(leaves.len() - 1)
+            };
+            level.add(bound, child);
+        }
+        Ok(level.sorted())
+    }
+
+    /// A scan of a partition. It gets its id when it is planned, and does not count as a relation of the statement.
+    pub(super) fn leaf_scan(
+        &mut self,
+        table: &Arc<Collection>,
+        columns: Vec<ColumnId>,
+    ) -> Result<Scan> {
+        self.pin(table);
+        let mut indexes = self.context.catalog.indexes(table.id);
+        indexes.retain(|index| index.state == IndexState::Public);
+        let mut all = Vec::new();
+        for (id, column) in columns.iter().zip(&table.columns) {
+            self.declare_collation(*id, column.collation.as_ref());
+            self.catalog_types
+                .extend(column.shown_as.map(|shown| (*id, shown)));
+            all.push(NamedColumn {
+                name: column.name.clone(),
+                id: *id,
+                data_type: column.data_type.unrounded(),
+            });
+        }
+        let resolutions = self.resolutions.take();
+        let computed = self.computed_of(table, &all);
+        self.resolutions = resolutions;
+        Ok(Scan {
+            id: 0,
+            name: table.name.to_string(),
+            collection: table.clone(),
+            indexes: indexes.into(),
+            columns,
+            identity: std::array::from_fn(|_| self.column_id()),
+            extras: Vec::new(),
+            computed: computed?,
+            shards: None,
+            allowed: None,
+            is_fenced: false,
+            hints: Default::default(),
+            partitions: None,
+        })
+    }
+
+    /// The key of a partitioned table, over a relation that has the same columns.
+    fn partition_key(&mut self, table: &Collection, relation: &NamedRelation) -> Result<Vec<Expr>> {
+        let resolutions = self.resolutions.take();
+        let part = |at: &usize| {
+            let column = &table.columns[*at];
+            if let Some(text) = column.default.as_ref().filter(|_| column.is_hidden) {
+                let bound = self.over(table, relation, text)?;
+                return self.assigned(table, *at, bound);
+            }
+            let own = relation.columns.iter().find(|own| own.name == column.name);
+            let own =
+                own.ok_or_else(|| Failure::internal("a partition without the columns of the key"))?;
+            Ok(Expr::column(own.id, own.data_type))
+        };
+        let key = table.partition_key().iter().map(part).collect();
+        self.resolutions = resolutions;
+        key
+    }
+
+    /// What the rows of a table satisfy as a partition, over `columns`. True for any other table.
+    pub(super) fn partition_constraint(
+        &mut self,
+        table: &Arc<Collection>,
+        columns: &[ColumnId],
+    ) -> Result<Expr> {
+        let (relation, catalog) = (relation_over(table, columns)?, self.context.catalog.clone());
+        let (mut terms, mut table) = (Vec::new(), table.clone());
+        while let (Some(parent), Some(bound)) = (catalog.parent(&table), table.bound()) {
+            let key = self.partition_key(&parent, &relation)?;
+            match bound {
+                Bound::Default => {
+                    let others = catalog.partitions(&parent);
+                    let bounds = others
+                        .iter()
+                        .filter_map(|other| other.bound())
+                        .filter(|other| *other != bound);
+                    terms.extend(bounds.map(|other| is_within(&key, other).negate()));
+                }
+                bound => terms.push(is_within(&key, bound)),
+            }
+            table = parent;
+        }
+        Ok(Expr::all(terms))
+    }
+}

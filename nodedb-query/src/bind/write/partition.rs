@@ -1,0 +1,617 @@
+//! Writes to a partitioned table.
+//!
+//! The statement is bound against that table, with its privileges, policies and defaults. A write for each leaf is derived
+//! from it, with the leaf's constraints, indexes and row triggers. Corresponding columns have the same ids in both, so the
+//! statement's expressions serve unchanged.
+//!
+//! `UPDATE` and `DELETE` run on each leaf that their conditions leave. `INSERT` computes its rows first, and a [`Router`]
+//! divides them. An `UPDATE` that sets a part of a key does that too: a row that changes its leaf is deleted and inserted.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use arrow::array::{RecordBatch, new_null_array};
+use nodedb_bridge::plan::OutputColumn;
+use nodedb_types::arrow_map::arrow_type;
+use nodedb_types::trigger::{Event, Timing};
+use nodedb_types::{Collection, DataType, Failure, Result, Value};
+
+use super::check_query::Conditions;
+use super::conflict::{Action, Conflict};
+use super::{WriteKind, WriteTemplate, instantiate, with_generated};
+use crate::bind::Binder;
+use crate::bind::partition::relation_over;
+use crate::expr::fold::Given;
+use crate::expr::{ColumnId, Expr, eval};
+use crate::partition::{Child, Leaf, Level, Partitions, has_same_key, take};
+use crate::plan::trigger::{Input, Triggers};
+use crate::plan::{Command, Environment, Plan, ROW_IDENTITY, Returning, WritePlan, WriteSource};
+use crate::rel::Scan;
+use crate::rules::{self, partitions};
+
+/// The writes of the leaves of one statement.
+pub(super) struct LeafWrites {
+    /// That of the partitioned table.
+    scan: Scan,
+    tree: Arc<Partitions>,
+    /// One for each leaf.
+    writes: Vec<WriteTemplate>,
+    /// For an `UPDATE` that can move rows: the deletion and the insertion of each leaf. Otherwise empty.
+    moves: Vec<[WriteTemplate; 2]>,
+}
+
+/// One execution of a write to a partitioned table. Its steps run in the order of these fields, at one snapshot.
+pub struct PartitionedWrite {
+    pub plans: Vec<WritePlan>,
+    /// Leaves with the rows that an `UPDATE` finds there, for [`Router::separate`].
+    pub updated: Vec<(usize, Input)>,
+    /// For [`Router::route`], with the rows that are moved.
+    pub inserted: Option<Input>,
+    pub router: Router,
+}
+
+/// Divides rows among the leaves.
+#[derive(Clone)]
+pub struct Router {
+    leaves: Arc<LeafWrites>,
+    parameters: Arc<[Value]>,
+    environment: Arc<Environment>,
+}
+
+/// The insertion into one leaf.
+pub struct Routed {
+    pub plan: WritePlan,
+    /// The positions of its rows among all that were routed.
+    pub positions: Vec<usize>,
+}
+
+/// A leaf, and a scan of it that has the column ids of the statement.
+struct Destination<'a> {
+    root: &'a Scan,
+    leaf: &'a Leaf,
+    scan: Scan,
+}
+
+impl Destination<'_> {
+    fn position(&self, column: usize) -> Result<usize> {
+        self.leaf.positions[column]
+            .ok_or_else(|| Failure::internal("a hidden column of a partitioned table is written"))
+    }
+
+    /// An expression in which `tableoid` is that of the leaf.
+    fn own(&self, e: Expr) -> Expr {
+        let oid = self.root.partitions.as_ref().map(|tree| tree.oid);
+        let value = || {
+            Expr::Constant(
+                crate::table_oid(&self.scan.collection).into(),
+                DataType::Int8,
+            )
+        };
+        e.replace(&|part| matches!(part, Expr::Column { id, .. } if Some(*id) == oid).then(value))
+    }
+
+    fn assignments(&self, all: &[(usize, Expr)]) -> Result<Vec<(usize, Expr)>> {
+        all.iter()
+            .map(|(column, e)| Ok((self.position(*column)?, self.own(e.clone()))))
+            .collect()
+    }
+
+    fn returning(&self, of_root: &Returning) -> Result<Arc<Returning>> {
+        let column = |output: &OutputColumn| {
+            let OutputColumn::Column(at) = output else {
+                return Ok(output.clone());
+            };
+            // Columns of what the table is joined with follow the row.
+            let joined = at.checked_sub(self.root.columns.len());
+            joined
+                .map_or_else(|| self.position(*at), |at| Ok(self.scan.columns.len() + at))
+                .map(OutputColumn::Column)
+        };
+        Ok(Arc::new(Returning {
+            output: of_root.output.iter().map(column).collect::<Result<_>>()?,
+            projection: of_root.projection.clone(),
+            calls: of_root.calls.clone(),
+        }))
+    }
+
+    /// An `UPDATE` or a `DELETE` of this leaf.
+    fn change(&self, of_root: &WriteKind) -> Result<WriteKind> {
+        let WriteKind::Change {
+            rel,
+            scan: root,
+            assignments,
+            others,
+            alone,
+            ..
+        } = of_root
+        else {
+            return Err(Failure::internal("a write that changes no rows"));
+        };
+        let extras = root
+            .extras
+            .iter()
+            .map(|extra| partitions::leaf_extra(root, self.leaf, extra));
+        let (mut rel, scan) = (
+            rel.clone(),
+            Scan {
+                extras: extras.collect::<Result<_>>()?,
+                ..self.scan.clone()
+            },
+        );
+        rel.scans_mut(&mut |found| {
+            if found.id == root.id {
+                *found = scan.clone();
+            }
+        });
+        let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {
+            Ok(if matches!(e, Expr::Column { .. }) {
+                self.own(e)
+            } else {
+                e
+            })
+        });
+        let assignments = assignments
+            .as_deref()
+            .map(|all| self.assignments(all))
+            .transpose()?;
+        let condition =
+            instantiate::own_condition(&rel, &scan, assignments.as_deref()).filter(|_| *alone);
+        let key = condition.and_then(|all| rules::FixedKey::of(&scan, &all.conjuncts()));
+        Ok(WriteKind::Change {
+            rel,
+            scan,
+            assignments,
+            others: others.clone(),
+            alone: *alone,
+            key,
+        })
+    }
+}
+
+impl WriteKind {
+    /// The columns that it sets in existing rows.
+    fn assigned(&self) -> Vec<usize> {
+        match self {
+            WriteKind::Rows { conflict, .. } | WriteKind::Query { conflict, .. } => {
+                conflict.assigned()
+            }
+            WriteKind::Change { assignments, .. } => {
+                assignments.iter().flatten().map(|(at, _)| *at).collect()
+            }
+            WriteKind::Merge { .. } => Vec::new(),
+        }
+    }
+}
+
+/// Whether a key of the tree depends on one of these columns.
+fn depends_on(level: &Level, columns: &[ColumnId]) -> bool {
+    level
+        .key
+        .iter()
+        .flat_map(Expr::columns)
+        .any(|(id, _)| columns.contains(&id))
+        || level
+            .children
+            .iter()
+            .any(|child| matches!(child, Child::Level(below) if depends_on(below, columns)))
+}
+
+impl Binder<'_> {
+    /// Lets a write to a partition check its bounds. No row may be stored in a partitioned table itself.
+    pub(super) fn add_partition_constraint(&mut self, write: &mut WriteTemplate) -> Result<()> {
+        let table = &write.collection;
+        let condition = match write.command {
+            Command::Delete => return Ok(()),
+            _ if table.is_partitioned() => Expr::bool(false),
+            _ if table.bound().is_some() => self.partition_constraint(table, &write.columns)?,
+            _ => return Ok(()),
+        };
+        write.checks.push((String::new(), condition));
+        Ok(())
+    }
+
+    /// `queried`: the conditions of the write's check queries.
+    pub(super) fn leaf_writes(
+        &mut self,
+        of: &WriteTemplate,
+        root: &Scan,
+        queried: &Conditions,
+    ) -> Result<Arc<LeafWrites>> {
+        let tree = root
+            .partitions
+            .clone()
+            .ok_or_else(|| Failure::internal("a table without partitions"))?;
+        let assigned: Vec<ColumnId> = of
+            .kind
+            .assigned()
+            .into_iter()
+            .map(|at| root.columns[at])
+            .collect();
+        let may_move = of.command == Command::Update && depends_on(&tree.root, &assigned);
+        let (mut writes, mut moves) = (Vec::new(), Vec::new());
+        for leaf in &tree.leaves {
+            let columns = self.shared_ids(leaf, &root.columns);
+            let scan = Scan {
+                id: root.id,
+                identity: root.identity,
+                ..self.leaf_scan(&leaf.scan.collection, columns)?
+            };
+            let to = &Destination { root, leaf, scan };
+            let kind = match &of.kind {
+                WriteKind::Rows { conflict, .. } | WriteKind::Query { conflict, .. } => {
+                    WriteKind::Rows {
+                        rows: Vec::new(),
+                        conflict: self.leaf_conflict(conflict, to)?,
+                    }
+                }
+                change => to.change(change)?,
+            };
+            let mut write = self.leaf_write(of, to, (of.command, kind), queried.clone())?;
+            if may_move {
+                moves.push(self.leaf_moves(of, to, &mut write, queried)?);
+            }
+            writes.push(write);
+        }
+        Ok(Arc::new(LeafWrites {
+            scan: root.clone(),
+            tree,
+            writes,
+            moves,
+        }))
+    }
+
+    /// An id for each column of a leaf: the one in `of_root` where the root has that column.
+    fn shared_ids(&mut self, leaf: &Leaf, of_root: &[ColumnId]) -> Vec<ColumnId> {
+        let mut ids: Vec<ColumnId> = leaf.scan.columns.iter().map(|_| self.column_id()).collect();
+        for (at, id) in leaf.positions.iter().zip(of_root) {
+            at.iter().for_each(|at| ids[*at] = *id);
+        }
+        ids
+    }
+
+    fn leaf_write(
+        &mut self,
+        of: &WriteTemplate,
+        to: &Destination<'_>,
+        (command, kind): (Command, WriteKind),
+        queried: Conditions,
+    ) -> Result<WriteTemplate> {
+        let (scan, table) = (&to.scan, &to.scan.collection);
+        let relation = relation_over(table, &scan.columns)?;
+        let (generated, checks) = match command {
+            Command::Delete => (Vec::new(), Vec::new()),
+            _ => (
+                self.generated_of(table, &relation)?,
+                self.checks_of(table, &relation)?,
+            ),
+        };
+        let assigned = with_generated(kind.assigned(), &generated, scan);
+        let events: &[Event] = match command {
+            Command::Delete => &[Event::Delete],
+            Command::Update => &[Event::Update],
+            _ if assigned.is_empty() => &[Event::Insert],
+            _ => &[Event::Insert, Event::Update],
+        };
+        // Statement triggers fire only for the table that the statement names.
+        let triggers = self
+            .triggers(table, events, &assigned, false)?
+            .map(Arc::unwrap_or_clone);
+        let triggers = triggers.and_then(|mut own| {
+            own.all.retain(|trigger| trigger.definition.is_per_row);
+            (!own.all.is_empty()).then(|| Arc::new(own))
+        });
+        let mut write = WriteTemplate {
+            command,
+            collection: table.clone(),
+            returning: of
+                .returning
+                .as_deref()
+                .map(|own| to.returning(own))
+                .transpose()?,
+            generated,
+            checks,
+            policies: of.policies.clone(),
+            check_queries: self.check_queries(scan, queried)?,
+            columns: scan.columns.clone(),
+            watched: self.watched(table, assigned, command, triggers.as_deref()),
+            triggers,
+            kind,
+            partitions: None,
+        };
+        self.add_partition_constraint(&mut write)?;
+        Ok(write)
+    }
+
+    /// The deletion of rows that leave a leaf, and the insertion of those that come to it.
+    fn leaf_moves(
+        &mut self,
+        of: &WriteTemplate,
+        to: &Destination<'_>,
+        update: &mut WriteTemplate,
+        queried: &Conditions,
+    ) -> Result<[WriteTemplate; 2]> {
+        let mut kind = to.change(&of.kind)?;
+        if let WriteKind::Change { assignments, .. } = &mut kind {
+            *assignments = None;
+        }
+        let mut deletion =
+            self.leaf_write(of, to, (Command::Delete, kind), Conditions::default())?;
+        deletion.returning = None;
+        // Both get the same rows. Of two lists of watched columns, the longer one has the other's.
+        let watched =
+            std::cmp::max_by_key(&update.watched, &deletion.watched, |own| own.len()).clone();
+        (update.watched, deletion.watched) = (watched.clone(), watched);
+        let kind = WriteKind::Rows {
+            rows: Vec::new(),
+            conflict: Conflict::none(),
+        };
+        Ok([
+            deletion,
+            self.leaf_write(of, to, (Command::Insert, kind), queried.of_moved_rows())?,
+        ])
+    }
+
+    fn leaf_conflict(&mut self, of_root: &Conflict, to: &Destination<'_>) -> Result<Conflict> {
+        let (mut own, table) = (of_root.clone(), &to.scan.collection);
+        let missing = || {
+            Failure::unsupported(format!(
+                "ON CONFLICT while partition \"{}\" lacks the constraint",
+                table.name
+            ))
+        };
+        if !own.has_target {
+            if to
+                .scan
+                .indexes
+                .iter()
+                .any(|index| index.properties.exclusion.is_some())
+            {
+                return Err(Failure::unsupported(
+                    "ON CONFLICT for an exclusion constraint or a deferrable constraint",
+                ));
+            }
+            own.indexes = to
+                .scan
+                .indexes
+                .iter()
+                .filter(|index| index.unique.is_some())
+                .cloned()
+                .collect();
+        } else if !matches!(own.action, Action::Fail) {
+            if own.by_key && !has_same_key(&to.root.collection, table) {
+                return Err(missing());
+            }
+            let same = of_root.indexes.iter().map(|wanted| {
+                let at = to
+                    .root
+                    .indexes
+                    .iter()
+                    .position(|index| index.id == wanted.id);
+                at.and_then(|at| to.leaf.indexes[at].clone())
+                    .ok_or_else(missing)
+            });
+            own.indexes = same.collect::<Result<_>>()?;
+        }
+        if let Action::Update {
+            assignments,
+            columns,
+            ..
+        } = &mut own.action
+        {
+            *assignments = to.assignments(assignments)?;
+            if assignments.iter().any(|(at, _)| table.is_key(*at)) {
+                return Err(Failure::unsupported(
+                    "changing the primary key in ON CONFLICT DO UPDATE",
+                ));
+            }
+            let proposed = self.shared_ids(to.leaf, &columns[to.root.columns.len()..]);
+            *columns = [&to.scan.columns[..], &proposed].concat();
+        }
+        Ok(own)
+    }
+}
+
+fn write_of(plan: Plan) -> Result<WritePlan> {
+    match plan {
+        Plan::Write(plan) => Ok(*plan),
+        _ => Err(Failure::internal("a write became a read")),
+    }
+}
+
+impl WriteTemplate {
+    /// The plan of a write to a partitioned table. `rows`: those to insert in place of its `VALUES`.
+    pub(super) fn over_partitions(
+        &self,
+        leaves: &Arc<LeafWrites>,
+        given: &Given<'_>,
+        rows: Option<Vec<RecordBatch>>,
+    ) -> Result<Plan> {
+        let router = Router {
+            leaves: leaves.clone(),
+            parameters: given.parameters.into(),
+            environment: Arc::new(given.environment.clone()),
+        };
+        let mut write = PartitionedWrite {
+            plans: Vec::new(),
+            updated: Vec::new(),
+            inserted: None,
+            router,
+        };
+        if let WriteKind::Change { rel, scan, .. } = &self.kind {
+            let mut rel = rel.clone();
+            rel.map_expressions(&mut |e| given.fold_node(e))?;
+            for at in partitions::leaves_of(rel, scan.id)? {
+                match leaves.moves.is_empty() {
+                    true => write
+                        .plans
+                        .push(write_of(leaves.writes[at].instantiate(given)?)?),
+                    false => write.updated.push((at, leaves.writes[at].input(given)?)),
+                }
+            }
+        } else {
+            write.inserted =
+                Some(rows.map_or_else(|| self.input(given), |rows| Ok(Input::Ready(rows)))?);
+        }
+        let plan = write_of(self.plan(WriteSource::Partitions(Box::new(write)), None, given)?)?;
+        // All of these are about rows, which are the leaves'.
+        Ok(Plan::Write(Box::new(WritePlan {
+            returning: None,
+            check_queries: None,
+            watched: [].into(),
+            ..plan
+        })))
+    }
+}
+
+/// A row of `table` for each row of `batch`. `source`: where the batch has a column; others are NULL.
+fn rearranged(
+    batch: &RecordBatch,
+    table: &Collection,
+    source: impl Fn(usize) -> Option<usize>,
+) -> Result<RecordBatch> {
+    let columns = table.columns.iter().enumerate().map(|(at, column)| {
+        let absent = || new_null_array(&arrow_type(&column.data_type), batch.num_rows());
+        (
+            "",
+            source(at).map_or_else(absent, |at| batch.column(at).clone()),
+            true,
+        )
+    });
+    RecordBatch::try_from_iter_with_nullable(columns).map_err(eval::arrow_failure)
+}
+
+impl Router {
+    /// The constraints of all leaves for which the write has an `ON CONFLICT`.
+    pub(crate) fn takes_conflicts_of(&self) -> Vec<String> {
+        let mut names = Vec::new();
+        for write in &self.leaves.writes {
+            if let WriteKind::Rows { conflict, .. } = &write.kind
+                && !matches!(conflict.action, Action::Fail)
+            {
+                names.extend(conflict.by_key.then(|| write.collection.key_name()));
+                names.extend(conflict.indexes.iter().map(|index| index.name.to_string()));
+            }
+        }
+        names
+    }
+
+    /// The rows of a batch, which has the columns of the partitioned table, by their leaves.
+    fn by_leaf(&self, batch: &RecordBatch) -> Result<BTreeMap<usize, Vec<u32>>> {
+        let rows: Vec<u32> = (0..batch.num_rows() as u32).collect();
+        let (mut leaves, mut all) = (vec![0; rows.len()], BTreeMap::<_, Vec<_>>::new());
+        self.leaves.tree.root.route(
+            batch,
+            &|id| self.leaves.scan.position(id),
+            &rows,
+            &mut leaves,
+        )?;
+        for (leaf, row) in leaves.into_iter().zip(rows) {
+            all.entry(leaf).or_default().push(row);
+        }
+        Ok(all)
+    }
+
+    fn plan(&self, write: &WriteTemplate, batches: Vec<RecordBatch>) -> Result<WritePlan> {
+        let random_seed = (self.environment.row_ids)(1);
+        let environment = Environment {
+            random_seed,
+            ..Environment::clone(&self.environment)
+        };
+        write_of(write.with_input(batches, &Given::new(&self.parameters, &environment))?)
+    }
+
+    /// Plans the insertion of rows that have the columns of the partitioned table. Fails with 23514 for a row that no
+    /// partition takes.
+    pub fn route(&self, batches: &[RecordBatch]) -> Result<Vec<Routed>> {
+        let (mut all, mut before) = (BTreeMap::<_, (Vec<_>, Vec<_>)>::new(), 0);
+        for batch in batches {
+            for (at, rows) in self.by_leaf(batch)? {
+                let (leaf, (own, positions)) =
+                    (&self.leaves.tree.leaves[at], all.entry(at).or_default());
+                let source = |column| leaf.positions.iter().position(|own| *own == Some(column));
+                own.push(rearranged(
+                    &take(batch, &rows)?,
+                    &leaf.scan.collection,
+                    source,
+                )?);
+                positions.extend(rows.iter().map(|row| before + *row as usize));
+            }
+            before += batch.num_rows();
+        }
+        let routed = |(at, (batches, positions)): (usize, _)| {
+            let write = self
+                .leaves
+                .moves
+                .get(at)
+                .map_or(&self.leaves.writes[at], |[_, insertion]| insertion);
+            Ok(Routed {
+                plan: self.plan(write, batches)?,
+                positions,
+            })
+        };
+        all.into_iter().map(routed).collect()
+    }
+
+    /// Divides what an `UPDATE` has read in a leaf. Returns the deletion of the rows that leave it and the update of the
+    /// others, as far as there are any, and the new values of the first for [`Router::route`].
+    pub fn separate(
+        &self,
+        at: usize,
+        batches: &[RecordBatch],
+    ) -> Result<(Vec<WritePlan>, Vec<RecordBatch>)> {
+        let (leaf, update) = (&self.leaves.tree.leaves[at], &self.leaves.writes[at]);
+        let (mut staying, mut leaving, mut moved) = (Vec::new(), Vec::new(), Vec::new());
+        for batch in batches {
+            let source = |column: usize| Some(ROW_IDENTITY.len() + leaf.positions[column]?);
+            let new = rearranged(batch, &self.leaves.scan.collection, source)?;
+            for (to, rows) in self.by_leaf(&new)? {
+                if to == at {
+                    staying.push(take(batch, &rows)?);
+                } else {
+                    leaving.push(take(batch, &rows)?);
+                    moved.push(take(&new, &rows)?);
+                }
+            }
+        }
+        let mut plans = Vec::new();
+        if !leaving.is_empty() {
+            let [deletion, _] = &self.leaves.moves[at];
+            refuse_move(update, deletion)?;
+            plans.push(self.plan(deletion, leaving)?);
+        }
+        if !staying.is_empty() {
+            plans.push(self.plan(update, staying)?);
+        }
+        Ok((plans, moved))
+    }
+}
+
+/// Fails with 0A000 where deleting a row and inserting it again would not do what PostgreSQL does.
+fn refuse_move(update: &WriteTemplate, deletion: &WriteTemplate) -> Result<()> {
+    let decides = |triggers: &Triggers| {
+        triggers
+            .all
+            .iter()
+            .any(|own| own.definition.timing == Timing::Before)
+    };
+    let is_joined = |output: &OutputColumn| matches!(output, OutputColumn::Column(at) if *at >= update.columns.len());
+    let reason = if [update, deletion]
+        .iter()
+        .filter_map(|write| write.triggers.as_deref())
+        .any(decides)
+    {
+        "that has a BEFORE UPDATE or BEFORE DELETE trigger"
+    } else if update
+        .returning
+        .as_ref()
+        .is_some_and(|own| own.output.iter().any(is_joined))
+    {
+        "while RETURNING names another table"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::unsupported(format!(
+        "moving a row out of a partition {reason}"
+    )))
+}

@@ -1,0 +1,260 @@
+//! `pg_inherits`, `pg_partitioned_table`, and the definitions of partition keys and bounds.
+
+use std::sync::Arc;
+
+use nodedb_types::partition::{Bound, Limit, Strategy};
+use nodedb_types::{Collection, Value};
+
+use super::index::{self, Listed, Show};
+use super::lookup::table_oid;
+use super::pg_class::collation_of;
+use super::{Row, Snapshot, Table, built_in, named, numbers};
+use crate::catalog::Catalog;
+use crate::partition::{formatted, has_same_key, key_types, same_indexes};
+
+pub(super) static TABLES: &[Table] = &[
+    named("pg_inherits", inherits),
+    named("pg_partitioned_table", partitioned_tables),
+];
+
+/// Pairs of an index of a table and the one of its partition that corresponds to it.
+fn index_pairs(
+    catalog: &Arc<dyn Catalog>,
+    parent: &Arc<Collection>,
+    table: &Arc<Collection>,
+) -> Vec<(Listed, Listed)> {
+    let (above, below) = (
+        index::of_table(catalog, parent),
+        index::of_table(catalog, table),
+    );
+    let indexes = catalog.indexes(parent.id);
+    let same = same_indexes((parent, &indexes), (table, catalog.indexes(table.id)));
+    let pair = |listed: Listed| {
+        let at = indexes
+            .iter()
+            .position(|index| !listed.is_primary && index.id == listed.index.id);
+        let own = below.iter().find(|own| match at {
+            Some(at) => {
+                !own.is_primary
+                    && same[at]
+                        .as_ref()
+                        .is_some_and(|index| index.id == own.index.id)
+            }
+            None => own.is_primary && has_same_key(parent, table),
+        });
+        Some((listed, own?.clone()))
+    };
+    above.into_iter().filter_map(pair).collect()
+}
+
+impl Listed {
+    /// The index of a partitioned table that this one is a part of.
+    pub fn parent(&self, catalog: &Arc<dyn Catalog>) -> Option<Listed> {
+        let pairs = index_pairs(catalog, &catalog.parent(&self.table)?, &self.table);
+        pairs
+            .into_iter()
+            .find(|(_, own)| own.oid == self.oid)
+            .map(|(parent, _)| parent)
+    }
+
+    /// Whether each partition of its table has it.
+    pub fn is_complete(&self, catalog: &Arc<dyn Catalog>) -> bool {
+        catalog.partitions(&self.table).iter().all(|table| {
+            index_pairs(catalog, &self.table, table)
+                .iter()
+                .any(|(parent, own)| parent.oid == self.oid && own.is_complete(catalog))
+        })
+    }
+}
+
+fn inherits(snapshot: &Snapshot) -> Vec<Row> {
+    let (catalog, mut rows) = (&snapshot.catalog, Vec::new());
+    let row = |parent: i64, own: i64| row! { inhrelid: own, inhparent: parent, inhseqno: 1 };
+    for table in catalog.collections() {
+        if let Some(parent) = catalog.parent(&table) {
+            rows.push(row(table_oid(&parent), table_oid(&table)));
+            rows.extend(
+                index_pairs(catalog, &parent, &table)
+                    .iter()
+                    .map(|(parent, own)| row(parent.oid, own.oid)),
+            );
+        }
+    }
+    rows
+}
+
+fn partitioned_tables(snapshot: &Snapshot) -> Vec<Row> {
+    let row = |table: Arc<Collection>| {
+        let own = table.properties.partitioning.as_ref()?;
+        let (partitions, key) = (snapshot.catalog.partitions(&table), || {
+            own.key.iter().map(|at| &table.columns[*at])
+        });
+        let default = partitions
+            .iter()
+            .find(|other| other.bound() == Some(&Bound::Default));
+        let method = if own.strategy == Strategy::Hash {
+            "hash"
+        } else {
+            "btree"
+        };
+        let expressions: Vec<_> = key()
+            .filter(|column| column.is_hidden)
+            .map(|column| snapshot.expression(&column.name))
+            .collect();
+        Some(row! {
+            partrelid: table_oid(&table),
+            partstrat: own.strategy.name()[..1].to_lowercase(),
+            partnatts: own.key.len() as i16,
+            partdefid: default.map_or(0, |own| table_oid(own)),
+            partattrs: numbers(own.key.iter().map(|at| if table.columns[*at].is_hidden { 0 } else { at + 1 })),
+            partclass: numbers(key().map(|column| built_in::class_oid(method, None, column.data_type))),
+            partcollation: numbers(key().map(collation_of)),
+            partexprs: (!expressions.is_empty()).then(|| expressions.join(", ")),
+        })
+    };
+    snapshot
+        .catalog
+        .collections()
+        .into_iter()
+        .filter_map(row)
+        .collect()
+}
+
+fn key_parts(table: &Collection, show: Show<'_>) -> Vec<String> {
+    table
+        .partition_key()
+        .iter()
+        .map(|at| index::value(table, *at, show))
+        .collect()
+}
+
+/// What follows `PARTITION BY`.
+pub(super) fn key_definition(table: &Collection, show: Show<'_>) -> Option<String> {
+    let strategy = table.properties.partitioning.as_ref()?.strategy;
+    Some(format!(
+        "{} ({})",
+        strategy.name(),
+        key_parts(table, show).join(", ")
+    ))
+}
+
+/// A bound with its values as literals.
+fn literals(parent: &Collection, bound: &Bound<Vec<u8>>) -> Option<Bound<String>> {
+    let literal = |_, value: &Value| {
+        Ok(match value {
+            Value::Int4(number @ 0..) => number.to_string(),
+            Value::Bool(truth) => truth.to_string(),
+            other => format!("'{}'", formatted(other).replace('\'', "''")),
+        })
+    };
+    bound
+        .decoded(&key_types(parent))
+        .ok()?
+        .try_map(literal)
+        .ok()
+}
+
+fn limit_text(limit: &Limit<String>) -> &str {
+    match limit {
+        Limit::Min => "MINVALUE",
+        Limit::Value(literal) => literal,
+        Limit::Max => "MAXVALUE",
+    }
+}
+
+/// `FOR VALUES …` or `DEFAULT`.
+pub(super) fn bound_definition(catalog: &Arc<dyn Catalog>, table: &Collection) -> Option<String> {
+    let limits = |all: &[Limit<String>]| all.iter().map(limit_text).collect::<Vec<_>>().join(", ");
+    Some(match literals(&*catalog.parent(table)?, table.bound()?)? {
+        Bound::Default => "DEFAULT".to_owned(),
+        Bound::List(all) => {
+            let all: Vec<&str> = all
+                .iter()
+                .map(|item| item.as_deref().unwrap_or("NULL"))
+                .collect();
+            format!("FOR VALUES IN ({})", all.join(", "))
+        }
+        Bound::Range(from, to) => {
+            format!("FOR VALUES FROM ({}) TO ({})", limits(&from), limits(&to))
+        }
+        Bound::Hash { modulus, remainder } => {
+            format!("FOR VALUES WITH (modulus {modulus}, remainder {remainder})")
+        }
+    })
+}
+
+/// The condition that the rows of a partition satisfy.
+pub(super) fn constraint_definition(
+    catalog: &Arc<dyn Catalog>,
+    table: &Collection,
+    show: Show<'_>,
+) -> Option<String> {
+    let parent = catalog.parent(table)?;
+    let condition = |of: &Collection| {
+        condition(
+            &parent,
+            &key_parts(&parent, show),
+            literals(&parent, of.bound()?)?,
+        )
+    };
+    let own = condition(table).or_else(|| {
+        let others: Vec<String> = catalog
+            .partitions(&parent)
+            .iter()
+            .filter_map(|other| condition(other))
+            .collect();
+        (!others.is_empty()).then(|| format!("(NOT ({}))", others.join(" OR ")))
+    });
+    match (constraint_definition(catalog, &parent, show), own) {
+        (Some(above), Some(own)) => Some(format!("({above} AND {own})")),
+        (above, own) => above.or(own),
+    }
+}
+
+/// `None` for the default partition.
+fn condition(parent: &Collection, key: &[String], bound: Bound<String>) -> Option<String> {
+    let mut terms: Vec<String> = key
+        .iter()
+        .map(|part| format!("({part} IS NOT NULL)"))
+        .collect();
+    match bound {
+        Bound::Default => return None,
+        Bound::Hash { modulus, remainder } => {
+            let (oid, key) = (table_oid(parent), key.join(", "));
+            return Some(format!(
+                "satisfies_hash_partition('{oid}'::oid, {modulus}, {remainder}, {key})"
+            ));
+        }
+        Bound::List(all) => {
+            let values: Vec<String> = all.iter().flatten().cloned().collect();
+            terms.push(if values.is_empty() {
+                "false".to_owned()
+            } else {
+                format!("({} IN ({}))", key[0], values.join(", "))
+            });
+            if all.contains(&None) {
+                return Some(format!("(({} IS NULL) OR {})", key[0], terms[1]));
+            }
+        }
+        Bound::Range(from, to) => {
+            for (limits, operators) in [(from, [">=", ">"]), (to, ["<", "<="])] {
+                let values: Vec<&str> = limits
+                    .iter()
+                    .take_while(|own| matches!(own, Limit::Value(_)))
+                    .map(limit_text)
+                    .collect();
+                let operator = operators[usize::from(limits.contains(&Limit::Max))];
+                terms.extend(match &values[..] {
+                    [] => None,
+                    [only] => Some(format!("({} {operator} {only})", key[0])),
+                    _ => Some(format!(
+                        "(({}) {operator} ({}))",
+                        key[..values.len()].join(", "),
+                        values.join(", ")
+                    )),
+                });
+            }
+        }
+    }
+    Some(format!("({})", terms.join(" AND ")))
+}
