@@ -5,8 +5,15 @@ use nodedb_types::quote::quoted;
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 
-/// A name in lower case, unless it is quoted.
+/// A name in lower case unless it is quoted, cut to [`NAME_BYTES_MAX`] as PostgreSQL does.
 pub fn lowered(ident: &Ident) -> String {
+    let mut name = field(ident);
+    name.truncate(name.floor_char_boundary(NAME_BYTES_MAX));
+    name
+}
+
+/// The same for a field of a document, whose name can have any length.
+pub fn field(ident: &Ident) -> String {
     match ident.quote_style {
         Some(_) => ident.value.clone(),
         None => ident.value.to_lowercase(),
@@ -21,19 +28,13 @@ pub fn ident(name: &str) -> Ident {
     }
 }
 
-/// The name of an object, folded like [`lowered`]. Fails with 42601 if it is empty and with 54000 if it is too long.
+/// The name of an object, folded like [`lowered`].  Fails with 42601 if it is empty.
 pub fn fold(ident: &Ident) -> Result<String> {
     let name = lowered(ident);
     if name.is_empty() {
         return Err(Failure::new(
             SqlState::SyntaxError,
             "zero-length delimited identifier",
-        ));
-    }
-    if name.len() > NAME_BYTES_MAX {
-        return Err(Failure::new(
-            SqlState::ProgramLimitExceeded,
-            format!("the name \"{name}\" is longer than {NAME_BYTES_MAX} bytes"),
         ));
     }
     Ok(name)

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Dagster, a data orchestrator: its schema and migrations, two runs of a job, and their events.
 . "$(dirname "$0")/common.bash"
-from_pypi dagster==1.9.6 dagster-postgres==0.25.6 'sqlalchemy<2.1' 'pydantic<2.11' 'setuptools<80'
+from_pypi dagster==1.9.6 dagster-postgres==0.25.6 six 'sqlalchemy<2.1' 'pydantic<2.11' 'setuptools<80'
 export DAGSTER_HOME=$WORK
 printf 'storage:\n  postgres:\n    postgres_url: %s\ntelemetry:\n  enabled: false\n' "$URL" >dagster.yaml
 dagster instance migrate

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Wagtail, a content management system: its migrations, a page with revisions, its text search and its admin pages.
 . "$(dirname "$0")/common.bash"
-from_pypi wagtail==6.3.1 psycopg2-binary==2.9.10
+from_pypi wagtail==6.3.1 django==5.1.4 psycopg2-binary==2.9.10
 wagtail start site1 . >/dev/null
 cat >>site1/settings/dev.py <<PY
 DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": "$PGDATABASE", "USER": "$PGUSER",

@@ -11,7 +11,7 @@ TRIGGER = "CREATE TRIGGER reading AFTER INSERT OR UPDATE OR DELETE ON {} FOR EAC
 
 
 def create(round_):
-    for sql in [FUNCTION] + [TRIGGER.format(table.sql) for table in round_.schema.tables]:
+    for sql in [FUNCTION] + [TRIGGER.format(table.sql) for table in round_.schema.tables if not table.is_partitioned]:
         round_.log(sql)
         round_.node.connection.must(sql, OWNER)
 

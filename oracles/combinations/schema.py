@@ -144,6 +144,7 @@ class Relation:
     # Its policies apply to its owner too.
     is_forced: bool = False
     reads_view: bool = False
+    is_partitioned: bool = False
 
     @property
     def sql(self):
@@ -180,11 +181,13 @@ RELATIONS = """
                         FROM pg_attribute WHERE attrelid = i.oid ORDER BY attnum),
                   pg_get_expr(indpred, indrelid))
               FROM pg_index JOIN pg_class i ON i.oid = indexrelid WHERE indrelid = c.oid
-                  AND NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = i.oid AND contype <> 'f') ORDER BY i.relname),
+                  AND NOT EXISTS (SELECT FROM pg_constraint WHERE conindid = i.oid AND contype <> 'f')
+                  AND NOT i.relispartition ORDER BY i.relname),
         array(SELECT polname FROM pg_policy WHERE polrelid = c.oid ORDER BY 1),
         c.relforcerowsecurity,
         EXISTS (SELECT FROM pg_rewrite r JOIN pg_depend d ON d.objid = r.oid JOIN pg_class v ON v.oid = d.refobjid
-                WHERE r.ev_class = c.oid AND v.oid <> c.oid AND v.relkind = 'v'))
+                WHERE r.ev_class = c.oid AND v.oid <> c.oid AND v.relkind = 'v'),
+        c.relkind = 'p')
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
     WHERE c.oid >= 16384 AND (c.relkind IN ('r', 'p', 'v', 'm') OR c.relkind = 'S' AND c.relname LIKE 'sequence %')
     ORDER BY n.nspname, c.relname

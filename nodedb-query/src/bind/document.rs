@@ -136,14 +136,15 @@ impl Binder<'_> {
         written: &[Ident],
     ) -> Result<Option<Expr>> {
         let mut qualifiers = 0;
-        let parts: Vec<String> = written.iter().map(fold_case).collect();
-        let is_named = |r: &&NamedRelation| parts.len() > 1 && r.is_called(None, &parts[0]);
+        let parts: Vec<String> = written.iter().map(nodedb_sql::name::field).collect();
+        let qualifier = |at: usize| fold_case(&written[at]);
+        let is_named = |r: &&NamedRelation| parts.len() > 1 && r.is_called(None, &qualifier(0));
         let is_elsewhere = || {
             let mut relations = self.scopes.iter().flat_map(|scope| &scope.relations);
             relations.any(|r| is_named(&r))
         };
         let has_schema =
-            |r: &&NamedRelation| parts.len() > 2 && r.is_called(Some(&parts[0]), &parts[1]);
+            |r: &&NamedRelation| parts.len() > 2 && r.is_called(Some(&qualifier(0)), &qualifier(1));
         let found = if let Some(relation) = scope.relations.iter().find(is_named) {
             qualifiers = 1;
             within(relation, &parts[1..])

@@ -355,7 +355,10 @@ impl Binder<'_> {
                     .target_column(collection, &name)
                     .map_err(|f| self.at(f, span))?,
             };
-            let field = (field.is_some() && name != DOCUMENT).then_some(name.clone());
+            let last = column.0.last().and_then(ast::ObjectNamePart::as_ident);
+            let field = last
+                .filter(|_| field.is_some() && name != DOCUMENT)
+                .map(nodedb_sql::name::field);
             let mut before = targets.iter().zip(&fields);
             if before.any(|(known, other)| *known == position && *other == field) {
                 let failure = Failure::new(

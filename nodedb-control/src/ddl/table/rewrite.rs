@@ -37,8 +37,8 @@ use crate::node::job::Job;
 use crate::persist::cores::everywhere;
 use crate::persist::{boot, store};
 
-/// The old collection's name in the private catalog of the copy. It is longer than a name of a user may be.
-const SOURCE: &str = "the table as it was before the rewrite, whose rows are copied to the new one";
+/// The old collection's name in the private catalog of the copy. No name of a user has a NUL.
+const SOURCE: &str = "\0the table before the rewrite";
 
 /// Columns and the SQL of their values in terms of the old rows; other columns get their defaults.
 pub type Values = Vec<(usize, Sql)>;

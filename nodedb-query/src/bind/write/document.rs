@@ -7,7 +7,7 @@ use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
-use crate::bind::name::{fold_case, name_parts};
+use crate::bind::name::name_parts;
 use crate::bind::sequence::is_default;
 use crate::bind::{Binder, document, type_of};
 use crate::expr::{Expr, Unknown};
@@ -200,7 +200,7 @@ impl Binder<'_> {
         let Some(at) = collection.document() else {
             return Ok(None);
         };
-        let parts = name_parts(name)?.into_iter().map(fold_case);
+        let parts = name_parts(name)?.into_iter().map(nodedb_sql::name::field);
         let mut parts: Vec<String> = parts.collect();
         let column = match collection.column(&parts[0]) {
             Some(_) if parts.len() == 1 => return Ok(None),

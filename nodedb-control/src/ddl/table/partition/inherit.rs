@@ -288,24 +288,18 @@ pub(super) fn column_operation(
     Ok(match operation {
         Operation::AddColumn { column, .. } => {
             let at = crate::ddl::table::columns::require(source, &fold(&column.name)?)?;
-            let mut column = Copied {
+            let column = Copied {
                 source,
                 name: partition,
                 options: &["defaults", "generated"],
                 ddl,
             }
             .column(at)?;
-            // Existing rows get their numbers from the table's sequence.
-            if let Some(default) = source.columns[at]
-                .default
-                .as_ref()
-                .filter(|_| source.columns[at].identity.is_some())
-            {
-                column
-                    .clauses
-                    .push(nodedb_sql::statement::table::ColumnClause::Default(
-                        nodedb_sql::parse::expression(default)?,
-                    ));
+            if source.columns[at].identity.is_some() {
+                return Err(Failure::new(
+                    SqlState::InvalidTableDefinition,
+                    "cannot recursively add identity column to table that has child tables",
+                ));
             }
             Some(Operation::AddColumn {
                 column,
