@@ -70,6 +70,11 @@ pub trait Catalog: Send + Sync {
     /// Every user collection, by name.
     fn collections(&self) -> Vec<Arc<Collection>>;
 
+    /// Where results that depend only on this catalog are kept.
+    fn cache(&self) -> Option<&crate::CatalogCache> {
+        None
+    }
+
     /// The partitions of a table, oldest first.
     fn partitions(&self, _table: &Collection) -> Vec<Arc<Collection>> {
         Vec::new()

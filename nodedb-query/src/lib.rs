@@ -57,7 +57,7 @@ pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_
 pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutions};
 pub use bind::{async_trigger, trigger_condition, truncate_triggers};
 pub use bind::{graph_of, is_policy_shadowed, is_view_shadowed};
-pub use catalog_tables::table_oid;
+pub use catalog_tables::{CatalogCache, table_oid};
 pub use collation::checked_collation;
 pub use executor::{
     Executor, ExecutorConfig, Outline, RelationalPlan, Reports, RowStream, RunContext, ScanItem,

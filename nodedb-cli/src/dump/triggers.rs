@@ -7,12 +7,13 @@ use tokio_postgres::Client;
 
 use super::{Dump, ask_definitions, literal};
 
-/// The table or view, the name, the definition, the state, the comment and the owner of the table.
+/// The table or view, the name, the definition, the state, the comment and the owner of the table. Last, whether it is the copy
+/// that a partition has; these follow their originals.
 const TRIGGERS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), quote_ident(t.tgname), \
      pg_get_triggerdef(t.oid), t.tgenabled, obj_description(t.oid, 'pg_trigger'), \
-     quote_ident(pg_get_userbyid(c.relowner)) \
+     quote_ident(pg_get_userbyid(c.relowner)), t.tgparentid <> 0 \
      FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
-     WHERE t.tgparentid = 0 ORDER BY 1, 2";
+     ORDER BY 7, cardinality(partition_ancestors(c.oid)), 1, 2";
 
 /// `is_dumped`: whether the dump has the relation of this name.
 ///
@@ -34,7 +35,9 @@ pub async fn write(
         let (definition, owner) = (trigger.text(2), trigger.text(5));
         let is_async = definition.contains(" ASYNC EXECUTE FUNCTION ");
         let out = if is_async { &mut late } else { &mut *early };
+        let is_copy = trigger.text(6) == "t";
         match (is_async, dump.no_owner) {
+            _ if is_copy => {}
             (false, _) => writeln!(out, "{definition};\n")?,
             (true, false) => writeln!(
                 out,
@@ -46,11 +49,15 @@ pub async fn write(
             }
         }
         let states = [
+            ("O", "ENABLE"),
             ("D", "DISABLE"),
             ("R", "ENABLE REPLICA"),
             ("A", "ENABLE ALWAYS"),
         ];
-        if let Some((_, words)) = states.iter().find(|(letter, _)| *letter == trigger.text(3)) {
+        if let Some((_, words)) = states
+            .iter()
+            .find(|(letter, _)| *letter == trigger.text(3) && (is_copy || *letter != "O"))
+        {
             writeln!(out, "ALTER TABLE {table} {words} TRIGGER {name};\n")?;
         }
         if !trigger.text(4).is_empty() {

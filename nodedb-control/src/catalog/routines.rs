@@ -261,6 +261,9 @@ impl Search<'_> {
                         .indexes_of(table.id)
                         .filter(|i| i.columns.contains(&at));
                     match column.is_hidden {
+                        true if table.partition_key().contains(&at) => {
+                            all.push(Address::Table(table.name.clone()))
+                        }
                         true => all.extend(indexes.map(|index| part(Part::Index, &index.name))),
                         false => all.push(part(Part::Column, &column.name)),
                     }

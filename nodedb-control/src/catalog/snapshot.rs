@@ -59,6 +59,8 @@ pub struct Snapshot {
     database: DatabaseId,
     shared: Arc<shared::Shared>,
     objects: Arc<Objects>,
+    /// Each change starts a new one.
+    cache: Arc<nodedb_query::CatalogCache>,
     path: Arc<SearchPath>,
     /// Who looks names up; `None`: the node itself.
     role: Option<RoleId>,
@@ -99,6 +101,7 @@ impl Default for Snapshot {
             database: DatabaseId::DEFAULT,
             shared: Arc::default(),
             objects: Arc::default(),
+            cache: Arc::default(),
             path: Arc::default(),
             role: None,
         }
@@ -116,6 +119,7 @@ impl Deref for Snapshot {
 /// Others that share the objects keep theirs.
 impl DerefMut for Snapshot {
     fn deref_mut(&mut self) -> &mut Objects {
+        self.cache = Arc::default();
         Arc::make_mut(&mut self.objects)
     }
 }
@@ -296,6 +300,7 @@ impl Snapshot {
 
     fn next(mut self) -> Snapshot {
         self.version += 1;
+        self.cache = Arc::default();
         self
     }
 
@@ -742,6 +747,10 @@ impl Catalog for SessionCatalog {
 
     fn collections(&self) -> Vec<Arc<Collection>> {
         self.snapshot.all_collections().cloned().collect()
+    }
+
+    fn cache(&self) -> Option<&nodedb_query::CatalogCache> {
+        Some(&self.snapshot.cache)
     }
 
     fn partitions(&self, table: &Collection) -> Vec<Arc<Collection>> {

@@ -269,32 +269,41 @@ async fn new_id(ddl: &DdlContext, stop: &mut Stop) -> Result<CollectionId> {
         .map(CollectionId)
 }
 
-/// Replaces the copies that a locked partition has of row triggers of its table. `removed`: their names. Fails with 42710
-/// if it has a trigger of its own with the name of one of `added`.
+/// Replaces the copies that a locked partition has of row triggers of its table. A trigger that has changed is among both
+/// `removed` and `added`. Fails with 42710 if the partition has a trigger of its own with a new one's name.
 pub(super) async fn replace_copies(
     ddl: &DdlContext,
     (parent, table): (&Collection, Arc<Collection>),
-    (removed, added): (&[Arc<str>], &[&Trigger]),
+    (removed, added): (&[Arc<Trigger>], &[Arc<Trigger>]),
     stop: &mut Stop,
 ) -> Result<()> {
     let (subject, mut copies) = (Subject { table, view: None }, Vec::new());
+    let is_removed = |name: &str| removed.iter().any(|old| *old.name == *name);
     for trigger in added {
-        if subject.find(&trigger.name).is_ok() && !removed.contains(&trigger.name) {
+        if subject.find(&trigger.name).is_ok() && !is_removed(&trigger.name) {
             return Err(subject.taken(&trigger.name));
         }
         let columns = trigger
             .columns
             .iter()
             .filter_map(|at| subject.table.column(&parent.columns[*at].name));
+        // A copy keeps its state unless that is what has changed.
+        let old = removed
+            .iter()
+            .find(|old| (old.id, old.state) == (trigger.id, trigger.state));
+        let state = old
+            .and_then(|old| subject.find(&old.name).ok())
+            .map_or(trigger.state, |at| subject.table.triggers[at].state);
         copies.push(Arc::new(Trigger {
             id: new_id(ddl, stop).await?,
             columns: columns.collect(),
             comment: None,
+            state,
             ..Trigger::clone(trigger)
         }));
     }
     let replace = |all: &mut Triggers| {
-        all.retain(|known| !removed.contains(&known.name));
+        all.retain(|known| !is_removed(&known.name));
         all.extend(copies);
         Ok(())
     };

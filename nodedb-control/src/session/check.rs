@@ -126,8 +126,20 @@ impl Session {
         collection: &ast::ObjectName,
         limits: &Deadline,
     ) -> Result<Execution> {
-        let catalog = self.catalog();
-        let collection = catalog.require(&catalog.relation(collection)?)?;
+        let (catalog, mut batches) = (self.catalog(), Vec::new());
+        let table = catalog.require(&catalog.relation(collection)?)?;
+        for table in std::iter::once(table).chain(catalog.descendants(table)) {
+            batches.extend(self.problems_of(&catalog, table, limits).await?);
+        }
+        Ok(Execution::ready(columns(), Tag::Rows("CHECK"), batches))
+    }
+
+    async fn problems_of(
+        &self,
+        catalog: &crate::catalog::Snapshot,
+        collection: &Arc<Collection>,
+        limits: &Deadline,
+    ) -> Result<Vec<RecordBatch>> {
         let caller = self.caller([(collection.id, collection.version)].into(), limits);
         let (statement, _guard) = caller.snapshot();
         let dispatcher = &self.worker.dispatcher;
@@ -163,7 +175,7 @@ impl Session {
             }
         }
         batches.extend(utility::rows(&columns(), problems)?);
-        Ok(Execution::ready(columns(), Tag::Rows("CHECK"), batches))
+        Ok(batches)
     }
 
     /// Fails with 0A000 in a session on a follower. `what`: the command.

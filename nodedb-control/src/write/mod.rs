@@ -84,7 +84,7 @@ pub async fn write(
     again: impl AsyncFn() -> Result<WritePlan>,
 ) -> Result<Done> {
     if let Some(command) = &caller.command {
-        table::enter_planned(caller, first.collection.id).await?;
+        enter(caller, &first).await?;
         return Box::pin(staged::write(caller, command, first, again)).await;
     }
     // Only a transaction can write several collections, time its lock waits and keep a read set.
@@ -141,6 +141,18 @@ pub async fn write(
             return Box::pin(staged::autocommit(&caller, plan, again)).await;
         }
     }
+}
+
+/// Takes the shared locks of the tables that a write in a transaction can change. If the catalog has changed, it fails so
+/// that the session binds the statement again. So it must not be called inside a loop that only plans again.
+async fn enter(caller: &StatementContext, plan: &WritePlan) -> Result<()> {
+    table::enter_planned(caller, plan.collection.id).await?;
+    if let WriteSource::Partitions(write) = &plan.source {
+        for leaf in write.leaves() {
+            table::enter_planned(caller, leaf).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Runs a nested write as a complete statement, with its own retries and constraint checks.

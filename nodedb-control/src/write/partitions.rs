@@ -1,7 +1,8 @@
 //! The write stage for a partitioned table: one write for each leaf that is affected.
 //!
 //! All of them have the statement's command number and snapshot, so none sees what another has written, and a row that
-//! moves is not updated again. They share the statement's pipeline.
+//! moves is not updated again. They share the statement's pipeline. The statement holds the locks of all
+//! leaves that it can reach before it begins ([`super::enter`]).
 
 use arrow::array::RecordBatch;
 use arrow::compute::interleave_record_batch;
@@ -12,7 +13,7 @@ use nodedb_types::{Failure, Result};
 use super::Done;
 use super::pipeline::{Form, Pipeline};
 use super::trigger::row_by_row::read_all;
-use crate::transaction::locks::table;
+
 use crate::transaction::{Command, StatementContext};
 
 /// Rows of one batch of `RETURNING`.
@@ -87,7 +88,7 @@ impl Writer<'_> {
     /// Runs the write of a leaf, and gives the rows that it returns.
     async fn leaf(&mut self, plan: WritePlan) -> Result<Vec<RecordBatch>> {
         self.caller.limits.check()?;
-        table::enter_planned(self.caller, plan.collection.id).await?;
+
         let done = Box::pin(
             self.pipeline
                 .write(self.caller, self.command, plan, Form::Tracked),

@@ -19,7 +19,7 @@ use super::{Done, Drained, Target, autocommit, check_size, drain, pause, pipelin
 use crate::dispatch::route::{Pace, into_requests};
 use crate::node::Counters;
 use crate::transaction::deadlock::unless_deadlocked;
-use crate::transaction::locks::table;
+
 use crate::transaction::two_phase::staged_bytes;
 use crate::transaction::{Command, StatementContext};
 
@@ -108,7 +108,7 @@ pub async fn autocommit(
             None => Box::pin(again()).await?,
         };
         command.open.sorts_locks.set(tries > 0);
-        table::enter_planned(caller, plan.collection.id).await?;
+        super::enter(caller, &plan).await?;
         write(caller, command, plan, &again).await
     })
     .await

@@ -139,10 +139,10 @@ impl Bound {
                 let parts = parts.iter().map(|part| &part.template);
                 let all = parts
                     .chain([&**main])
-                    .filter_map(Template::written_collection);
+                    .flat_map(Template::written_collections);
                 all.collect()
             }
-            whole => whole.written_collection().into_iter().collect(),
+            whole => whole.written_collections(),
         }
     }
 
@@ -175,10 +175,10 @@ impl Bound {
 }
 
 impl Template {
-    fn written_collection(&self) -> Option<CollectionId> {
+    fn written_collections(&self) -> Vec<CollectionId> {
         match self {
-            Template::Write(write) => Some(write.collection()),
-            _ => None,
+            Template::Write(write) => write.collections(),
+            _ => Vec::new(),
         }
     }
 

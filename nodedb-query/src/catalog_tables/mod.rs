@@ -12,6 +12,7 @@ macro_rules! row {
 
 mod access;
 mod built_in;
+mod cache;
 mod constraint;
 mod definitions;
 mod depend;
@@ -44,6 +45,7 @@ use nodedb_types::{DataType, Failure, Result, Value};
 
 use crate::catalog::{Catalog, CatalogType, Registry, ResultColumn, SessionInfo, VirtualTable};
 pub use crate::function::quoted;
+pub use cache::CatalogCache;
 pub use index::index_definition;
 use layout::Layout;
 pub(crate) use lookup::{
@@ -163,6 +165,20 @@ impl VirtualTable for Bound {
     }
 
     fn rows(&self) -> Result<RecordBatch> {
+        cache::rows(&self.snapshot, &self.layout.name, || self.compute())
+    }
+
+    fn is_always_empty(&self) -> bool {
+        self.rows.is_none()
+    }
+
+    fn oid(&self) -> Option<i64> {
+        Some(self.layout.oid)
+    }
+}
+
+impl Bound {
+    fn compute(&self) -> Result<RecordBatch> {
         let columns = &self.layout.columns;
         let fields: Vec<(String, DataType)> = columns
             .iter()
@@ -200,14 +216,6 @@ impl VirtualTable for Bound {
             builder.end_row();
         }
         builder.finish()
-    }
-
-    fn is_always_empty(&self) -> bool {
-        self.rows.is_none()
-    }
-
-    fn oid(&self) -> Option<i64> {
-        Some(self.layout.oid)
     }
 }
 

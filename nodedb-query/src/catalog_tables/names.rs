@@ -1,6 +1,6 @@
 //! What the functions of the catalog look up by OID or by name: names of objects, definitions and comments.
 //!
-//! Each map is built when the first call of a statement needs it.
+//! Each map is built when a call first needs it, and kept by [`super::cache`].
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
@@ -193,7 +193,8 @@ fn with_visibility(
 
 impl AccessLookup {
     fn names(&self, registry: Registry) -> &Names {
-        self.maps.names[registry as usize].get_or_init(|| Names::of(&self.snapshot, registry))
+        self.computed.maps.names[registry as usize]
+            .get_or_init(|| Names::of(&self.snapshot, registry))
     }
 
     /// The name of an object, or its number if there is none.
@@ -279,7 +280,7 @@ impl AccessLookup {
 
     /// `class`: the catalog's table that has the object. `column`: 0 for the object itself.
     pub(crate) fn comment(&self, oid: i64, class: Option<&str>, column: i32) -> Option<&str> {
-        let all = self.maps.comments.get_or_init(|| {
+        let all = self.computed.maps.comments.get_or_init(|| {
             let mut all: HashMap<i64, Comments> = HashMap::new();
             for one in descriptions(&self.snapshot.catalog) {
                 all.entry(one.object)
@@ -304,7 +305,7 @@ impl AccessLookup {
                 .map(|own| (super::table_oid(&own), own))
                 .collect()
         };
-        self.maps.tables.get_or_init(all).get(&oid)
+        self.computed.maps.tables.get_or_init(all).get(&oid)
     }
 
     /// The OIDs of a table and of those that it is a partition of. None unless it is partitioned or a partition.
@@ -319,7 +320,7 @@ impl AccessLookup {
 
     /// `None` if there is no such object.
     pub(crate) fn definition(&self, what: Definition, oid: i64, is_pretty: bool) -> Option<String> {
-        let (snapshot, maps) = (&self.snapshot, &self.maps);
+        let (snapshot, maps) = (&self.snapshot, &self.computed.maps);
         let (catalog, show) = (&snapshot.catalog, &|text: &str| snapshot.expression(text));
         let index = || {
             maps.indexes

@@ -4,7 +4,7 @@
 //! was bound against. Relations are listed when the first call asks for one.
 
 use std::collections::HashMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
 use nodedb_types::database::Database;
@@ -12,6 +12,7 @@ use nodedb_types::schema::View;
 use nodedb_types::sequence::Sequence;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState, Value};
 
+use super::cache::Computed;
 use super::lookup::{PG_CATALOG, collection_oid, namespace_names, no_relation, relation_name};
 use super::sequence::sequence_oid;
 use super::table_oid;
@@ -134,7 +135,7 @@ pub(super) fn relations(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Relation)> {
     all
 }
 
-struct Relations {
+pub(super) struct Relations {
     by_oid: HashMap<i64, Relation>,
     oids: HashMap<RelationName, i64>,
 }
@@ -142,8 +143,7 @@ struct Relations {
 /// The catalog that a statement with such functions was bound against.
 pub(crate) struct AccessLookup {
     pub(super) snapshot: Snapshot,
-    relations: OnceLock<Relations>,
-    pub(super) maps: super::names::Maps,
+    pub(super) computed: Arc<Computed>,
 }
 
 /// The 42704 for a role that there is not.
@@ -158,13 +158,13 @@ fn role_of_oid(oid: i64) -> RoleId {
 
 impl AccessLookup {
     pub(crate) fn new(catalog: &Arc<dyn Catalog>, session: &SessionInfo) -> AccessLookup {
+        let snapshot = Snapshot {
+            catalog: catalog.clone(),
+            session: session.clone(),
+        };
         AccessLookup {
-            snapshot: Snapshot {
-                catalog: catalog.clone(),
-                session: session.clone(),
-            },
-            relations: OnceLock::new(),
-            maps: Default::default(),
+            computed: Computed::of(&snapshot),
+            snapshot,
         }
     }
 
@@ -208,7 +208,7 @@ impl AccessLookup {
     }
 
     fn relations(&self) -> &Relations {
-        self.relations.get_or_init(|| {
+        self.computed.relations.get_or_init(|| {
             let all = relations(&self.snapshot.catalog);
             let names = all.iter().map(|(oid, one)| (one.name.clone(), *oid));
             Relations {

@@ -135,6 +135,21 @@ static FUNCTIONS: &[SetFunction] = &[
     set(OPTION_VALUE, &[TEXTS], T, |v| {
         options(v, |_, value| value.into())
     }),
+    set(KEYWORD, &[], T, |_| Ok(keywords(|word, _| word))),
+    set(KEYWORD_CODE, &[], T, |_| {
+        Ok(keywords(
+            |_, is_reserved| if is_reserved { "R" } else { "U" },
+        ))
+    }),
+    set(KEYWORD_KIND, &[], T, |_| {
+        Ok(keywords(|_, is_reserved| {
+            if is_reserved {
+                "reserved"
+            } else {
+                "unreserved"
+            }
+        }))
+    }),
     // The binder gives it the ancestors.
     set(
         ANCESTORS,
@@ -149,6 +164,9 @@ static FUNCTIONS: &[SetFunction] = &[
 
 /// Names that no call can have.
 const EACH_KEY: &str = "jsonb_each.key";
+const KEYWORD: &str = "pg_get_keywords.word";
+const KEYWORD_CODE: &str = "pg_get_keywords.catcode";
+const KEYWORD_KIND: &str = "pg_get_keywords.catdesc";
 const EACH_VALUE: &str = "jsonb_each.value";
 const EACH_TEXT: &str = "jsonb_each_text.value";
 const JSON_KEY: &str = "json_each.key";
@@ -175,6 +193,11 @@ pub(crate) fn record(name: &str) -> Option<Columns> {
             Some(&[("option_name", OPTION_NAME), ("option_value", OPTION_VALUE)])
         }
         EXPAND_ARRAY => Some(&[("x", "unnest"), ("n", EXPAND_POSITION)]),
+        "pg_get_keywords" => Some(&[
+            ("word", KEYWORD),
+            ("catcode", KEYWORD_CODE),
+            ("catdesc", KEYWORD_KIND),
+        ]),
         "jsonb_fields" => Some(&[("path", FIELD_PATH), ("type", FIELD_TYPE)]),
         "st_dump" => Some(&[("path", DUMP_PATH), ("geom", DUMP_SHAPE)]),
         _ => super::text_search::rows::record(name),
@@ -276,6 +299,16 @@ fn string_to_table(values: &[Value]) -> Result<Vec<Value>> {
 }
 
 /// A part of each `name=value` in an array.
+/// A value for each word that the parser knows. `part` also gets whether a name must be quoted for it.
+fn keywords(part: fn(&str, bool) -> &str) -> Vec<Value> {
+    let words = sqlparser::keywords::ALL_KEYWORDS
+        .iter()
+        .map(|word| word.to_lowercase());
+    words
+        .map(|word| part(&word, super::quoted(&word) != word).into())
+        .collect()
+}
+
 fn options(values: &[Value], part: fn(&str, Option<&str>) -> Value) -> Result<Vec<Value>> {
     let of = |item: Value| match item {
         Value::Text(option) => option.split_once('=').map_or_else(

@@ -354,6 +354,21 @@ impl Ids {
             .chain((width..extras).map(column))
             .chain([oid])
             .chain((extras..own.len()).map(column));
+        let values: Vec<Expr> = values.collect();
+        // With these, no other condition is evaluated on a row that policies hide.
+        let of_root = root.visible();
+        let own = |part: &Expr| {
+            Some(
+                values[of_root
+                    .iter()
+                    .position(|(own, _)| matches!(part, Expr::Column { id, .. } if id == own))?]
+                .clone(),
+            )
+        };
+        (scan.allowed, scan.is_fenced) = (
+            root.allowed.clone().map(|allowed| allowed.replace(&own)),
+            root.is_fenced,
+        );
         let expressions = columns.iter().map(|(id, _)| *id).zip(values).collect();
         Ok(Rel::Project {
             input: Box::new(Rel::Scan(scan)),

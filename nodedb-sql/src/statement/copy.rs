@@ -59,7 +59,7 @@ pub(super) fn copy(parser: &mut Parser) -> ParseResult<Statement> {
             false => Sql::list(
                 columns
                     .iter()
-                    .map(|name| Sql::name(&crate::name::lowered(name))),
+                    .map(|name| Sql::name(&crate::name::field(name))),
             ),
         };
         let query = sql!("SELECT {} FROM {}", list, Sql::written(&relation)).tree()?;

@@ -175,6 +175,7 @@ impl Snapshot {
     #[must_use]
     pub fn sharing_with(mut self, other: &Snapshot) -> Snapshot {
         self.shared = other.shared.clone();
+        self.cache = Arc::default();
         self
     }
 

@@ -6,6 +6,7 @@ use nodedb_types::{Collection, Failure, Index, IndexId, RelationName, Result, Sq
 
 use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::stop::Stop;
+use crate::ddl::table::partition::inherit::counterparts;
 
 pub async fn run(ddl: &DdlContext, what: &Reindex, stop: &mut Stop) -> Result<Outcome> {
     let catalog = ddl.catalog();
@@ -63,19 +64,50 @@ pub async fn run(ddl: &DdlContext, what: &Reindex, stop: &mut Stop) -> Result<Ou
                 Ok(())
             }
         };
-        let table = ddl.table(name, may, stop).await?;
-        // A primary key is the order of the rows themselves.
-        for index in ddl.catalog().indexes_by_age(table.id) {
-            if only.as_ref().is_none_or(|only| *only == index.name)
-                && change::delete_index(ddl, index).await?
-            {
-                let index = Index {
-                    id: IndexId(0),
-                    ..Index::clone(index)
-                };
-                change::build_index(ddl, &table, index, stop).await?;
-            }
-        }
+        rebuild(
+            ddl,
+            &*ddl.table(name, may, stop).await?,
+            (only.as_ref(), is_named),
+            stop,
+        )
+        .await?;
     }
     Ok(Outcome::Done)
+}
+
+/// Builds the indexes of a locked table again, or `only` one. `has_partitions`: also those that correspond to them.
+async fn rebuild(
+    ddl: &DdlContext,
+    table: &Collection,
+    (only, has_partitions): (Option<&RelationName>, bool),
+    stop: &mut Stop,
+) -> Result<()> {
+    let catalog = ddl.catalog();
+    for partition in catalog.partitions(table).filter(|_| has_partitions) {
+        let partition = ddl.table(&partition.name, |_| Ok(()), stop).await?;
+        let same = counterparts(&ddl.catalog(), table, &partition)
+            .into_iter()
+            .find(|(index, _)| Some(&index.name) == only);
+        let own = same.and_then(|(_, own)| own);
+        if only.is_none() || own.is_some() {
+            Box::pin(rebuild(
+                ddl,
+                &partition,
+                (own.as_ref().map(|own| &own.name), true),
+                stop,
+            ))
+            .await?;
+        }
+    }
+    // A primary key is the order of the rows themselves.
+    for index in catalog.indexes_by_age(table.id) {
+        if only.is_none_or(|only| *only == index.name) && change::delete_index(ddl, index).await? {
+            let index = Index {
+                id: IndexId(0),
+                ..Index::clone(index)
+            };
+            change::build_index(ddl, table, index, stop).await?;
+        }
+    }
+    Ok(())
 }

@@ -18,6 +18,7 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::datatype::CatalogType;
 use nodedb_types::failure::Object;
 use nodedb_types::limits::ADDED_DEFAULT_BYTES_MAX;
+use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::schema::{Check, DOCUMENT};
 use nodedb_types::{
     Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value, row,
@@ -94,6 +95,13 @@ pub async fn add(
     if_not_exists: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
+    if collection.document().is_some()
+        && name::field(&definition.name) != name::lowered(&definition.name)
+    {
+        // The column would not take the values of the field of this name.
+        let message = format!("a column of documents has a name of at most {NAME_BYTES_MAX} bytes");
+        return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+    }
     let Some(added) = definition::with_column(collection, definition, &ddl.catalog())? else {
         let (name, table) = (name::fold(&definition.name)?, &collection.name);
         let message = format!("column \"{name}\" of relation \"{table}\" already exists");

@@ -29,9 +29,9 @@ use crate::execute::nested::RunAs;
 use crate::execute::read;
 use crate::write::staged;
 
-/// Names in the private catalogs of a refresh. They are longer than a name of a user may be.
-const QUERY: &str = "the query of the materialized view, which computes the rows of its refresh";
-const NEW_ROWS: &str = "the rows that the query of the materialized view returns for its refresh";
+/// Names in the private catalogs of a refresh. No name of a user has a NUL.
+const QUERY: &str = "\0the query of the materialized view";
+const NEW_ROWS: &str = "\0the new rows of the materialized view";
 
 /// Returns the number of rows, unless it is created without data or skipped.
 pub async fn create(

@@ -140,7 +140,9 @@ async fn referring(
             }
             let removed = removed(written, reference)?;
             if !removed.is_empty() {
-                Box::pin(table::share(caller, of.id)).await?;
+                for table in std::iter::once(of).chain(catalog.descendants(of)) {
+                    Box::pin(table::share(caller, table.id)).await?;
+                }
                 all.push((of.clone(), reference.clone(), removed));
             }
         }

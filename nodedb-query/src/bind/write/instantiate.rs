@@ -18,8 +18,13 @@ type Changed<'a> = (
 );
 
 impl WriteTemplate {
-    pub(in crate::bind) fn collection(&self) -> CollectionId {
-        self.collection.id
+    /// The table and its partitions.
+    pub(in crate::bind) fn collections(&self) -> Vec<CollectionId> {
+        let leaves = self
+            .partitions
+            .iter()
+            .flat_map(|leaves| leaves.collections());
+        std::iter::once(self.collection.id).chain(leaves).collect()
     }
 
     pub(in crate::bind) fn watched(&self) -> Arc<[usize]> {

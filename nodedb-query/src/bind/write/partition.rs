@@ -15,7 +15,7 @@ use arrow::array::{RecordBatch, new_null_array};
 use nodedb_bridge::plan::OutputColumn;
 use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::trigger::{Event, Timing};
-use nodedb_types::{Collection, DataType, Failure, Result, Value};
+use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, Value};
 
 use super::check_query::Conditions;
 use super::conflict::{Action, Conflict};
@@ -49,6 +49,22 @@ pub struct PartitionedWrite {
     /// For [`Router::route`], with the rows that are moved.
     pub inserted: Option<Input>,
     pub router: Router,
+}
+
+impl PartitionedWrite {
+    /// The leaves that it can change.
+    pub fn leaves(&self) -> Vec<CollectionId> {
+        match self.inserted.is_some() || !self.updated.is_empty() {
+            true => self.router.leaves.collections().collect(),
+            false => self.plans.iter().map(|plan| plan.collection.id).collect(),
+        }
+    }
+}
+
+impl LeafWrites {
+    pub(super) fn collections(&self) -> impl Iterator<Item = CollectionId> {
+        self.writes.iter().map(|write| write.collection.id)
+    }
 }
 
 /// Divides rows among the leaves.
@@ -141,7 +157,13 @@ impl Destination<'_> {
         );
         rel.scans_mut(&mut |found| {
             if found.id == root.id {
-                *found = scan.clone();
+                // With these, no other condition is evaluated on a row that policies hide.
+                let allowed = found.allowed.take().map(|allowed| self.own(allowed));
+                *found = Scan {
+                    allowed,
+                    is_fenced: found.is_fenced,
+                    ..scan.clone()
+                };
             }
         });
         let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {

@@ -30,6 +30,7 @@ use crate::ddl::trigger;
 #[derive(Default)]
 struct Parts {
     has_key: bool,
+    is_audited: bool,
     checks: Vec<Check>,
     references: Vec<Reference>,
     indexes: Vec<Arc<Index>>,
@@ -40,6 +41,7 @@ impl Parts {
     fn of(catalog: &Snapshot, table: &Collection) -> Parts {
         Parts {
             has_key: table.has_primary_key(),
+            is_audited: table.is_audited,
             checks: table.checks.clone(),
             references: table.references.clone(),
             indexes: catalog
@@ -63,6 +65,7 @@ impl Parts {
             ..key.clone()
         };
         self.has_key &= !other.has_key;
+        self.is_audited &= !other.is_audited;
         self.checks.retain(|own| {
             !other
                 .checks
@@ -93,7 +96,7 @@ impl Parts {
 }
 
 /// For each index of a table, that of its partition.
-fn counterparts(
+pub fn counterparts(
     catalog: &Snapshot,
     parent: &Collection,
     table: &Collection,
@@ -275,16 +278,16 @@ pub async fn change_trigger(
     }
 }
 
-/// What an operation on the columns of a table, which is done, means for a partition below it.
+/// What an operation on the columns of a table, which is done, means for a partition below it. `old`: the table before it.
 pub(super) fn column_operation(
     ddl: &DdlContext,
-    table: &RelationName,
+    old: &Arc<Collection>,
     partition: &RelationName,
     operation: &Operation,
     is_only: bool,
 ) -> Result<Option<Operation>> {
     let catalog = ddl.catalog();
-    let source = catalog.require(table)?;
+    let source = catalog.require(&old.name)?;
     Ok(match operation {
         Operation::AddColumn { column, .. } => {
             let at = crate::ddl::table::columns::require(source, &fold(&column.name)?)?;
@@ -306,6 +309,34 @@ pub(super) fn column_operation(
                 if_not_exists: false,
             })
         }
+        Operation::AlterColumn {
+            name,
+            change:
+                ColumnChange::SetType {
+                    to,
+                    collation,
+                    using: Some(using),
+                },
+        } => {
+            let copied = Copied {
+                source: old,
+                name: partition,
+                options: &[],
+                ddl,
+            };
+            let using = Some(copied.expression(&nodedb_sql::print::stored_expression(
+                &catalog.with_routine_schemas(using)?,
+            )?)?);
+            let change = ColumnChange::SetType {
+                to: to.clone(),
+                collation: collation.clone(),
+                using,
+            };
+            Some(Operation::AlterColumn {
+                name: name.clone(),
+                change,
+            })
+        }
         Operation::AlterColumn { change, .. } => match change {
             ColumnChange::AddIdentity(..)
             | ColumnChange::AlterIdentity(..)
@@ -322,7 +353,8 @@ pub(super) fn column_operation(
     })
 }
 
-/// Repeats in its partitions what has changed in a locked table since `before`. `is_only`: but for new indexes and keys.
+/// Repeats in its partitions what has changed in a locked table since `before`. `is_only`: but for new indexes and keys, and for
+/// the states of triggers.
 pub(super) async fn follow(
     ddl: &DdlContext,
     before: &Snapshot,
@@ -348,10 +380,27 @@ async fn repeat(
     let catalog = ddl.catalog();
     check_unique(&catalog, name)?;
     let (old, new) = (before.require(name)?, catalog.require(name)?);
-    let removed = Parts::of(before, old).without(&Parts::of(&catalog, new));
+    let mut removed = Parts::of(before, old).without(&Parts::of(&catalog, new));
     let mut added = Parts::of(&catalog, new).without(&Parts::of(before, old));
     if is_only {
+        let is_nullable = |table: &Collection, at: &usize| {
+            table
+                .column(&new.columns[*at].name)
+                .is_some_and(|at| !table.columns[at].not_null)
+        };
+        if added.has_key
+            && catalog
+                .partitions(new)
+                .any(|table| new.key.iter().any(|at| is_nullable(table, at)))
+        {
+            return Err(Failure::new(
+                SqlState::InvalidTableDefinition,
+                "constraint must be added to child tables too",
+            ));
+        }
         (added.has_key, added.indexes) = (false, Vec::new());
+        // Only the state of a trigger can have changed.
+        (added.triggers, removed.triggers) = (Vec::new(), Vec::new());
     }
     for partition in catalog.partitions(new).map(|own| &own.name) {
         remove(
@@ -362,7 +411,7 @@ async fn repeat(
             stop,
         )
         .await?;
-        add(ddl, new, partition, &added, stop).await?;
+        add(ddl, new, partition, (&added, &removed), stop).await?;
         Box::pin(repeat(ddl, before, partition, false, stop)).await?;
     }
     Ok(())
@@ -376,7 +425,14 @@ pub(super) async fn add_all(
     stop: &mut Stop,
 ) -> Result<()> {
     let before = ddl.catalog();
-    add(ddl, parent, name, &Parts::of(&before, parent), stop).await?;
+    add(
+        ddl,
+        parent,
+        name,
+        (&Parts::of(&before, parent), &Parts::default()),
+        stop,
+    )
+    .await?;
     repeat(ddl, &before, name, false, stop).await
 }
 
@@ -422,6 +478,9 @@ fn check_kept(
     if let Some(name) = checks.chain(keys.map(|key| &key.name)).next() {
         return refused(format!("constraint \"{name}\""));
     }
+    if removed.is_audited && parent.is_audited {
+        return refused("option audit".to_owned());
+    }
     if removed.has_key && has_same_key(parent, old) {
         return refused(format!("constraint \"{}\"", old.key_name()));
     }
@@ -460,7 +519,7 @@ fn check_kept(
     }
 }
 
-/// Drops what corresponds to parts that a table has lost. Both tables are as in `before`.
+/// Drops the constraints and indexes that correspond to those which a table has lost. Both tables are as in `before`.
 async fn remove(
     ddl: &DdlContext,
     before: &Snapshot,
@@ -497,20 +556,16 @@ async fn remove(
         };
         alter::alter(ddl, &table.name, operation, stop).await?;
     }
-    let names: Vec<_> = parts.triggers.iter().map(|own| own.name.clone()).collect();
-    if !names.is_empty() {
-        let table = ddl.catalog().require(&table.name)?.clone();
-        trigger::replace_copies(ddl, (parent, table), (&names, &[]), stop).await?;
-    }
+
     Ok(())
 }
 
-/// Gives a partition those of its parent's parts that it lacks.
+/// Gives a partition those of its parent's `parts` that it lacks. Triggers and options among `removed` go.
 async fn add(
     ddl: &DdlContext,
     parent: &Arc<Collection>,
     name: &RelationName,
-    parts: &Parts,
+    (parts, removed): (&Parts, &Parts),
     stop: &mut Stop,
 ) -> Result<()> {
     let (copied, now) = (
@@ -569,9 +624,21 @@ async fn add(
     for key in &parts.references {
         add_reference(ddl, (parent, now()?), key, stop).await?;
     }
-    if !parts.triggers.is_empty() {
-        let triggers: Vec<&Trigger> = parts.triggers.iter().map(|own| &**own).collect();
-        trigger::replace_copies(ddl, (parent, now()?), (&[], &triggers), stop).await?;
+    if parts.is_audited || removed.is_audited {
+        ddl.replace(Collection {
+            is_audited: parts.is_audited,
+            ..Collection::clone(&*now()?)
+        })
+        .await?;
+    }
+    if !(parts.triggers.is_empty() && removed.triggers.is_empty()) {
+        trigger::replace_copies(
+            ddl,
+            (parent, now()?),
+            (&removed.triggers, &parts.triggers),
+            stop,
+        )
+        .await?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Partitioned tables: their keys, `PARTITION OF`, `ATTACH` and `DETACH`, and `ALTER TABLE` on a tree.
 //!
 //! A partition is a table with a copy of its parent's columns, constraints, indexes and row triggers ([`inherit`]). A
-//! change locks the tables of a tree from the top, in the order in which writers do.
+//! change locks a table and all below it. A writer locks the table that it names and the leaves that it can reach.
 
 mod bound;
 pub mod inherit;
@@ -315,6 +315,11 @@ async fn detach(
             Err(Failure::new(SqlState::UndefinedTable, message))
         }
     };
+    // A deferred check that rows of the table refer to nothing would miss those of the partition.
+    parent
+        .references
+        .iter()
+        .try_for_each(|key| ddl.command.open.check_settled(key.to))?;
     let mut changed = Collection::clone(&*ddl.table(name, is_partition, stop).await?);
     changed.properties.partition = None;
     ddl.replace(changed).await?;
@@ -322,7 +327,7 @@ async fn detach(
         .triggers
         .iter()
         .filter(|own| own.is_per_row)
-        .map(|own| own.name.clone())
+        .cloned()
         .collect();
     for name in lock_tree(ddl, name, stop)
         .await?
@@ -419,7 +424,7 @@ pub async fn alter(
     }
     check_engine(ddl.catalog().require(name)?)?;
     for partition in &below {
-        if let Some(own) = inherit::column_operation(ddl, name, partition, &operation, is_only)? {
+        if let Some(own) = inherit::column_operation(ddl, &table, partition, &operation, is_only)? {
             super::alter::alter(ddl, partition, own, stop).await?;
         }
     }

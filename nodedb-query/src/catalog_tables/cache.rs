@@ -1,0 +1,94 @@
+//! Keeps what was computed from one catalog snapshot: the rows of its larger tables, and the maps of its functions.
+//!
+//! The snapshot owns the cache, so nothing is ever invalidated. What a reader sees also depends on its rights and on its
+//! search path, so each such pair has an entry.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use arrow::array::RecordBatch;
+use nodedb_types::Result;
+use nodedb_types::access::Authority;
+use nodedb_types::name::SearchPath;
+
+use super::Snapshot;
+use super::names::Maps;
+use super::privilege::Relations;
+
+/// The oldest entry makes room for a new one.
+const READERS_MAX: usize = 8;
+
+/// Tables that depend on nothing but the snapshot and the reader, and grow with the number of objects.
+const KEPT: &str = "columns key_column_usage pg_attrdef pg_attribute pg_class pg_constraint pg_depend pg_description \
+    pg_index pg_indexes pg_inherits pg_opclass pg_operator pg_proc pg_sequence pg_type table_constraints tables";
+
+/// See the module. A new one is empty.
+#[derive(Default)]
+pub struct CatalogCache(Mutex<VecDeque<(Reader, Arc<Computed>)>>);
+
+#[derive(PartialEq)]
+struct Reader {
+    who: Arc<Authority>,
+    role: nodedb_types::RoleId,
+    path: Arc<SearchPath>,
+}
+
+/// What was computed for one reader.
+#[derive(Default)]
+pub(super) struct Computed {
+    tables: Mutex<HashMap<&'static str, RecordBatch>>,
+    pub relations: OnceLock<Relations>,
+    pub maps: Maps,
+}
+
+impl std::fmt::Debug for CatalogCache {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("CatalogCache")
+    }
+}
+
+impl Computed {
+    /// A new one if the catalog has no cache.
+    pub fn of(snapshot: &Snapshot) -> Arc<Computed> {
+        let Some(cache) = snapshot.catalog.cache() else {
+            return Arc::default();
+        };
+        let reader = Reader {
+            who: snapshot.catalog.who(),
+            role: snapshot.session.role,
+            path: snapshot.session.path.clone(),
+        };
+        let mut all = cache.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, known)) = all.iter().find(|(own, _)| *own == reader) {
+            return known.clone();
+        }
+        let new = Arc::<Computed>::default();
+        all.truncate(READERS_MAX - 1);
+        all.push_front((reader, new.clone()));
+        new
+    }
+}
+
+/// The rows of a table. `compute` is called unless they are known.
+pub(super) fn rows(
+    snapshot: &Snapshot,
+    name: &'static str,
+    compute: impl FnOnce() -> Result<RecordBatch>,
+) -> Result<RecordBatch> {
+    if !KEPT.split_whitespace().any(|kept| kept == name) {
+        return compute();
+    }
+    let computed = Computed::of(snapshot);
+    let tables = || {
+        computed
+            .tables
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    };
+    if let Some(known) = tables().get(name) {
+        return Ok(known.clone());
+    }
+    let rows = compute()?;
+    tables().insert(name, rows.clone());
+    Ok(rows)
+}
