@@ -259,6 +259,28 @@ impl Charge {
     }
 }
 
+/// A charge that lasts until all clones are dropped. It takes no part in comparisons.
+#[derive(Clone, Debug, Default)]
+pub struct SharedCharge {
+    _charge: Option<Arc<Charge>>,
+}
+
+impl From<Charge> for SharedCharge {
+    fn from(charge: Charge) -> SharedCharge {
+        SharedCharge {
+            _charge: Some(Arc::new(charge)),
+        }
+    }
+}
+
+impl PartialEq for SharedCharge {
+    fn eq(&self, _: &SharedCharge) -> bool {
+        true
+    }
+}
+
+impl Eq for SharedCharge {}
+
 impl Drop for Charge {
     fn drop(&mut self) {
         self.account.release(self.bytes);

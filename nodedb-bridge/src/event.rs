@@ -8,6 +8,8 @@ use std::sync::atomic::AtomicU64;
 
 use nodedb_types::{ActorId, CollectionId, CommitTs, CoreId, Lsn, ShardId, Surrogate};
 
+use crate::account::SharedCharge;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EventOp {
     Insert,
@@ -43,6 +45,8 @@ pub struct EventBatch {
     pub part: u32,
     pub commit_ts: CommitTs,
     pub events: Vec<WriteEvent>,
+    /// The memory of its large rows.
+    pub memory: SharedCharge,
 }
 
 /// What a core sends: a batch, or word that batches were left out of the ring.

@@ -7,7 +7,7 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use nodedb_types::{CollectionId, CommitTs, Failure, ShardId};
+use nodedb_types::{CollectionId, CommitTs, Failure, ShardId, SqlState};
 
 /// A command. Its outcome depends on the rows and on the time alone, since it may run several times.
 pub trait KeyOperation: Send + Sync + Debug {
@@ -18,6 +18,12 @@ pub trait KeyOperation: Send + Sync + Debug {
     /// several key operations into the processor's cache at once.
     fn first_key(&self) -> Option<&[u8]> {
         None
+    }
+
+    /// Whether it may write more than `ROW_BYTES_MAX` even if the rows that it finds are small. A core then runs it on
+    /// another thread.
+    fn is_large(&self) -> bool {
+        false
     }
 }
 
@@ -36,6 +42,18 @@ impl From<Failure> for Stop {
     fn from(failure: Failure) -> Stop {
         Stop::Failed(failure)
     }
+}
+
+const NEEDS_TRANSACTION: &str = "a large row must be written in a transaction";
+
+/// Fails a request that commits by itself, if it has a large row: that may not fit one frame of the log.
+pub fn needs_transaction() -> Failure {
+    Failure::new(SqlState::SerializationFailure, NEEDS_TRANSACTION).retryable()
+}
+
+/// Whether the failure is [`needs_transaction`].
+pub fn asks_for_transaction(failure: &Failure) -> bool {
+    failure.retry() && failure.message() == NEEDS_TRANSACTION
 }
 
 /// A row that a key operation has read.

@@ -156,8 +156,8 @@ impl Governor for Supervisor {
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// The threads of one node. They end when this is dropped and their jobs have ended.
-#[derive(Debug)]
+/// The threads of one node. They end when all clones are dropped and their jobs have ended.
+#[derive(Clone, Debug)]
 pub struct Offload {
     jobs: SyncSender<Work>,
 }
@@ -206,6 +206,12 @@ impl Offload {
             Failure::new(SqlState::TooManyConnections, message)
         })?;
         Ok(job)
+    }
+
+    /// Drops a value on one of the threads. Freeing tens of megabytes takes milliseconds.
+    pub fn discard(&self, value: impl Send + 'static) {
+        // If too many jobs wait, it is dropped here.
+        let _ = self.jobs.try_send(Box::new(move || drop(value)));
     }
 }
 

@@ -20,6 +20,7 @@ use nodedb_types::{
     ActorId, Collection, CollectionId, CommitTs, DataType, Failure, Lsn, Result, ShardId, SqlState,
 };
 
+use crate::account::SharedCharge;
 use crate::event::EventBatch;
 use crate::expression::RowTest;
 
@@ -107,6 +108,8 @@ pub struct StreamEvent {
     /// The whole row after; `None` for a delete.
     pub after: Option<String>,
     pub actor: ActorId,
+    /// The memory of large rows.
+    pub memory: SharedCharge,
 }
 
 /// The columns of `SELECT * FROM STREAM`, in order.

@@ -205,6 +205,11 @@ impl ReplyWriter {
         self.ring.slots() > 0
     }
 
+    /// Whether the reader was told of frames and has not taken them yet.
+    pub fn has_backlog(&self) -> bool {
+        self.header.gathering.is_none() && self.ring.slots() < self.ring.buffer().capacity()
+    }
+
     /// The reader has gone; the work may stop.
     pub fn is_cancelled(&self) -> bool {
         self.header.cancelled.load(Ordering::Relaxed)

@@ -12,20 +12,26 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::datatypes::Int32Type;
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::expression::{BatchExpression, Input};
-use nodedb_bridge::key_operation::{KeyOperation, KeyRows, PlacedOperation, Run, Stop};
+use nodedb_bridge::key_operation::{
+    KeyOperation, KeyRows, PlacedOperation, Run, Stop, asks_for_transaction,
+};
 use nodedb_bridge::op::{IndexOp, ordered};
 use nodedb_bridge::plan::{Order, Output, OutputColumn, SetExpr, SetQuery, Source};
 use nodedb_bridge::request::Op;
 use nodedb_types::limits::EXPIRY_SKIPPED_MAX;
 use nodedb_types::schema::IndexState;
 use nodedb_types::{
-    Collection, CollectionId, CoreId, DataType, Failure, Result, ShardId, Value, arrow_map,
+    Collection, CollectionId, CoreId, DataType, Failure, Result, ShardId, SqlState, Value,
+    arrow_map,
 };
 
 use crate::background::{BackgroundJob, JobContext};
 use crate::catalog::Snapshot;
 use crate::node::Worker;
-use crate::node::activity::now_us;
+use crate::node::activity::{Origin, now_us};
+use crate::node::batches::OperationTables;
+use crate::session::Session;
+use crate::write::key_operation;
 
 /// Rows that are deleted at a time.
 const ROWS_MAX: usize = 256;
@@ -173,6 +179,13 @@ async fn collect(
             while let Some(part) = parts.pop() {
                 let operations = part.iter().map(&operation).collect::<Result<_>>()?;
                 match (run_on(worker, core, &collections, operations).await, part) {
+                    (Err(failure), [row]) if asks_for_transaction(&failure) => {
+                        if !run_in_transaction(context, catalog, &collections, operation(row)?)
+                            .await?
+                        {
+                            locked.insert(row.1.clone());
+                        }
+                    }
                     (Err(failure), [(_, key)]) if failure.retry() => {
                         locked.insert(key.clone());
                     }
@@ -206,6 +219,31 @@ async fn run_on(
     });
     let reader = worker.dispatcher.send(core, &statement, run).await;
     worker.dispatcher.answers(reader).await.map(drop)
+}
+
+/// Deletes a large row. False when it is locked.
+async fn run_in_transaction(
+    context: &JobContext,
+    catalog: &Snapshot,
+    collections: &Arc<[CollectionId]>,
+    operation: PlacedOperation,
+) -> Result<bool> {
+    let session = Session::of_node(&context.worker, Origin::default())?;
+    let tables = collections
+        .iter()
+        .filter_map(|id| catalog.collection_by_id(*id));
+    let versions = tables.map(|table| (table.id, table.version)).collect();
+    let caller = session.caller(versions, &session.limits());
+    let on = OperationTables {
+        collections: collections.clone(),
+        is_lazy: false,
+    };
+    match key_operation::run(&caller, &on, &[operation]).await {
+        Err(failure) if failure.retry() || failure.code() == SqlState::LockNotAvailable => {
+            Ok(false)
+        }
+        answers => answers.map(|_| true),
+    }
 }
 
 /// Up to `limit` rows of each core that have expired: their shards and keys.

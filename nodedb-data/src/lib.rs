@@ -6,6 +6,7 @@ pub mod core;
 pub mod emit;
 pub mod index;
 pub mod io;
+mod large;
 mod offload;
 pub mod pace;
 pub mod recover;

@@ -9,20 +9,30 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, RecordBatch};
 use nodedb_bridge::expression::{BatchExpression, Rewrite, RowRewrite};
 use nodedb_bridge::request::Statement;
+use nodedb_types::row::stub::is_stub;
 use nodedb_types::{Result, budget};
 
 use crate::core::reply::{cancelled, timed_out};
+use crate::large::{is_inline, is_large};
 use crate::set::Host;
 
 /// Time between two looks for a result, nanoseconds.
-const POLL_NS: u64 = 1_000_000;
+pub const POLL_NS: u64 = 1_000_000;
+
+/// The side that takes the reply of a request.
+pub trait Requester {
+    fn is_cancelled(&self) -> bool;
+
+    /// Whether frames wait for it.
+    fn has_backlog(&self) -> bool;
+}
 
 /// A request on its core, as far as a long computation needs it.
 #[derive(Clone, Copy)]
 pub struct Task<'a> {
     pub host: &'a dyn Host,
     pub statement: &'a Statement,
-    pub is_cancelled: &'a dyn Fn() -> bool,
+    pub requester: &'a dyn Requester,
 }
 
 impl Task<'_> {
@@ -32,7 +42,8 @@ impl Task<'_> {
         expression: &Arc<dyn BatchExpression>,
         batch: &RecordBatch,
     ) -> Result<ArrayRef> {
-        if let Some(values) = budget::attempt(|| expression.evaluate(batch)) {
+        let is_large = batch.num_rows() == 1 && batch.columns().iter().any(is_large);
+        if !is_large && let Some(values) = budget::attempt(|| expression.evaluate(batch)) {
             return values;
         }
         let (expression, batch) = (expression.clone(), batch.clone());
@@ -40,7 +51,7 @@ impl Task<'_> {
     }
 
     /// The outer failure says that the request has ended, the inner one is that of `work`.
-    async fn offload<T: Send + 'static>(
+    pub async fn offload<T: Send + 'static>(
         self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<Result<T>> {
@@ -49,23 +60,40 @@ impl Task<'_> {
         };
         let mut job = offload.start(self.statement.account.clone(), work)?;
         loop {
-            let next_ns = self.host.monotonic_ns() + POLL_NS;
-            self.host.sleep_until(next_ns).await;
-            if (self.is_cancelled)() {
-                return Err(cancelled());
-            }
-            if self.statement.deadline_ns.is_some_and(|ns| next_ns > ns) {
-                return Err(timed_out());
-            }
+            self.sleep(POLL_NS).await?;
             if let Some(result) = job.try_take() {
                 return Ok(result);
             }
         }
     }
+
+    /// Waits, and then fails if the request has ended.
+    pub async fn sleep(self, ns: u64) -> Result<()> {
+        self.host.sleep_until(self.host.monotonic_ns() + ns).await;
+        self.check()
+    }
+
+    /// Fails with 57014 when the reader has gone or the statement's time is up.
+    pub fn check(self) -> Result<()> {
+        if self.requester.is_cancelled() {
+            return Err(cancelled());
+        }
+        match self.statement.deadline_ns {
+            Some(ns) if self.host.monotonic_ns() > ns => Err(timed_out()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Frees a large value on another thread.
+    pub fn discard(self, value: impl Send + 'static) {
+        if let Some(offload) = self.host.offload() {
+            offload.discard(value);
+        }
+    }
 }
 
 /// A rewrite with its current and its proposed row.
-type Pending = (Arc<dyn RowRewrite>, Arc<[u8]>, Option<Box<[u8]>>);
+pub type Pending = (Arc<dyn RowRewrite>, Arc<[u8]>, Option<Box<[u8]>>);
 
 /// Computes the rewrite of one row. The row need not be locked while that is offloaded, so the writer reads it again
 /// afterwards, and the result counts only if the row is still the same.
@@ -73,10 +101,11 @@ type Pending = (Arc<dyn RowRewrite>, Arc<[u8]>, Option<Box<[u8]>>);
 pub struct Rewriter {
     pending: Option<Pending>,
     known: Option<(Arc<[u8]>, Result<Rewrite>)>,
+    has_offloaded: bool,
 }
 
 impl Rewriter {
-    /// Returns [`Rewrite::Keep`] if it takes too long; see [`Rewriter::is_pending`].
+    /// Returns [`Rewrite::Keep`] if it takes too long or involves a large value; see [`Rewriter::is_pending`].
     pub fn rewrite(
         &mut self,
         with: &Arc<dyn RowRewrite>,
@@ -88,7 +117,14 @@ impl Rewriter {
         {
             return result.clone();
         }
-        budget::attempt(|| with.rewrite(current, proposed)).unwrap_or_else(|| {
+        // A rewrite that needs an out-of-line value fails on the stub.
+        let is_final = |result: &Result<Rewrite>| match result {
+            Ok(Rewrite::Replace(row)) => is_inline(row),
+            Ok(_) => true,
+            Err(_) => !is_stub(current) && !proposed.is_some_and(is_stub),
+        };
+        let attempted = budget::attempt(|| with.rewrite(current, proposed));
+        attempted.filter(is_final).unwrap_or_else(|| {
             self.pending = Some((with.clone(), current.clone(), proposed.map(Box::from)));
             Ok(Rewrite::Keep)
         })
@@ -101,17 +137,17 @@ impl Rewriter {
 
     /// Whether a rewrite was offloaded before.
     pub fn has_offloaded(&self) -> bool {
-        self.known.is_some()
+        self.has_offloaded
     }
 
-    /// Computes the pending rewrite on another thread.
-    pub async fn resolve(&mut self, task: Task<'_>) -> Result<()> {
-        let Some((with, current, proposed)) = self.pending.take() else {
-            return Ok(());
-        };
-        let row = current.clone();
-        let work = move || with.rewrite(&row, proposed.as_deref());
-        self.known = Some((current, Box::pin(task.offload(work)).await?));
-        Ok(())
+    /// Takes the pending rewrite, to compute it on another thread.
+    pub fn take_pending(&mut self) -> Option<Pending> {
+        self.has_offloaded = true;
+        self.pending.take()
+    }
+
+    /// Notes what was computed from a row. A large result is a stub.
+    pub fn resolve(&mut self, current: Arc<[u8]>, result: Result<Rewrite>) {
+        self.known = Some((current, result));
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use nodedb_types::limits::MESSAGE_BYTES_MAX;
+use nodedb_types::limits::VALUE_BYTES_MAX;
 use nodedb_types::{Failure, Result, SqlState};
 
 /// A buffer up to this size is not counted, bytes.
@@ -26,11 +26,11 @@ pub struct Reservation {
 }
 
 impl Buffers {
-    /// `limit`: in bytes; it is raised to the size of one message.
+    /// `limit`: in bytes; it is raised to the size of the largest value.
     pub fn new(limit: usize) -> Arc<Buffers> {
         Arc::new(Buffers {
             used: AtomicUsize::new(0),
-            limit: limit.max(MESSAGE_BYTES_MAX),
+            limit: limit.max(VALUE_BYTES_MAX),
         })
     }
 
@@ -107,14 +107,12 @@ mod tests {
     fn only_large_buffers_are_limited() {
         let buffers = Buffers::new(0);
         let first = buffers
-            .reserve(2 * MESSAGE_BYTES_MAX)
+            .reserve(2 * VALUE_BYTES_MAX)
             .expect("it is the only one");
         assert!(buffers.reserve(UNCOUNTED_BYTES_MAX + 1).is_err());
         assert!(buffers.reserve(UNCOUNTED_BYTES_MAX).is_ok());
         drop(first);
-        let _half = buffers
-            .reserve(MESSAGE_BYTES_MAX / 2)
-            .expect("there is room");
-        assert!(buffers.reserve(MESSAGE_BYTES_MAX / 2).is_ok());
+        let _half = buffers.reserve(VALUE_BYTES_MAX / 2).expect("there is room");
+        assert!(buffers.reserve(VALUE_BYTES_MAX / 2).is_ok());
     }
 }

@@ -233,6 +233,7 @@ impl Planes {
             database: source.database,
             epoch: source.epoch,
             log_ends: source.log_ends.clone(),
+            memory: node.memory.clone(),
         };
         let events = EventPlane::start(ends, node.clock.clone(), open_log(log, self.io))
             .map_err(|e| cannot("cannot start the event plane", &e))?;

@@ -5,8 +5,21 @@ pub const SHARDS_MIN: u16 = 4;
 /// Most shards: a record per shard for each schema step must stay cheap.
 pub const SHARDS_MAX: u16 = 256;
 
-/// Largest encoded row, bytes. Below it a row fits a frame of the WAL beside its before image.
+/// Largest row that is stored in one piece, bytes: it fits a frame of the WAL beside its before image. The longest
+/// values of a larger row are stored out of line.
 pub const ROW_BYTES_MAX: usize = 480 << 10;
+/// Largest stored value, bytes. A statement that reads or writes it holds a few copies in memory.
+pub const VALUE_BYTES_MAX: usize = 64 << 20;
+/// Largest row with its out-of-line values, bytes.
+pub const LARGE_ROW_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + ROW_BYTES_MAX;
+/// Large rows that one transaction logs on one core, bytes, with before images. Its outcome record names each of their
+/// frames. Each chunk of a load counts by itself.
+pub const LARGE_COMMIT_BYTES_MAX: u64 = 2 << 30;
+/// How long a reader of an out-of-line value waits for memory to spare, milliseconds. Earlier values of its statement
+/// may be on their way to the client.
+pub const LARGE_READ_SPARE_WAIT_MS: u64 = 2_000;
+/// How long it waits for the memory of the value itself, milliseconds. Then it fails with 53200.
+pub const LARGE_READ_WAIT_MS_MAX: u64 = 10_000;
 /// Largest default that `ADD COLUMN` gives to existing rows without rewriting them, bytes. A rewrite checks that each
 /// row stays within [`ROW_BYTES_MAX`]; small defaults skip it, so that adding a column takes constant time.
 pub const ADDED_DEFAULT_BYTES_MAX: usize = 256;
@@ -122,8 +135,8 @@ pub const GEOMETRY_PAIRS_MAX: usize = 1 << 23;
 pub const H3_CELLS_MAX: usize = 1 << 20;
 /// Most parameters of a statement: the protocol counts them in 16 bits.
 pub const PARAMETERS_MAX: usize = 65_535;
-/// Longest message a client may send, bytes, before its body is read.
-pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// Longest message a client may send, bytes, before its body is read. The largest `bytea` fits in hexadecimal.
+pub const MESSAGE_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + (1 << 20);
 
 /// Requests that wait in the ring of one worker and one core.
 pub const REQUEST_RING: usize = 1024;
@@ -366,6 +379,7 @@ const _: () = assert!(REPLY_BYTES_MAX + 4096 <= ROW_BYTES_MAX);
 const _: () = assert!(REPLY_KEY_BYTES_MAX <= KEY_BYTES_MAX);
 const _: () = assert!(ROW_BYTES_MAX * 2 + 4096 <= WAL_FRAME_BYTES_MAX);
 const _: () = assert!(LOAD_CHUNKS_MAX * 50 < WAL_FRAME_BYTES_MAX);
+const _: () = assert!(LARGE_ROW_BYTES_MAX <= STATEMENT_BYTES_MAX);
 const _: () = assert!(ROW_BYTES_MAX <= STAGE_CHUNK_BYTES_MAX);
 const _: () = assert!(ROW_BYTES_MAX * 16 <= BUFFER_POOL_BYTES_MIN);
 const _: () = assert!(VECTOR_DIMENSIONS_MAX * 4 < ROW_BYTES_MAX);

@@ -8,7 +8,7 @@
 //!
 //! | offset | bytes | meaning |
 //! |---|---|---|
-//! | 0 | 1 | version, 1 |
+//! | 0 | 1 | version, 1; 2 for a [stub] |
 //! | 1 | 1 | width of an end offset: 2 or 4 bytes |
 //! | 2 | 2 | n, the number of columns |
 //! | 4 | ⌈n/8⌉ | NULL bits, column i at bit i mod 8 of byte i / 8; unused bits are 0 |
@@ -29,13 +29,15 @@
 //! | array | see [`Array`](crate::value::Array) |
 //! | row | another row like this one, see [`Record`](crate::value::Record) |
 
+pub mod stub;
 mod value_ref;
 
 use std::borrow::Cow;
 
+use crate::budget;
 use crate::datatype::Datum;
 use crate::failure::{Failure, Result};
-use crate::limits::{COLUMNS_MAX, ROW_BYTES_MAX};
+use crate::limits::{COLUMNS_MAX, LARGE_ROW_BYTES_MAX, ROW_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::simd::distance::bytes_of;
 use crate::sqlstate::SqlState;
 use crate::value::{DataType, Value, one_nan_f32, one_nan_f64};
@@ -47,12 +49,12 @@ const HEADER: usize = 4;
 const NARROW: usize = 2;
 const WIDE: usize = 4;
 
-const _: () = assert!(ROW_BYTES_MAX < u32::MAX as usize && COLUMNS_MAX < u16::MAX as usize);
+const _: () = assert!(LARGE_ROW_BYTES_MAX < u32::MAX as usize && COLUMNS_MAX < u16::MAX as usize);
 
 /// Encodes a row whose values have their columns' types already (see [`Value::coerce`]).
 ///
-/// Errors: 54000 above [`ROW_BYTES_MAX`], 54011 above [`COLUMNS_MAX`], XX000 for a value of
-/// another type than its column.
+/// Errors: 54000 above [`VALUE_BYTES_MAX`] or [`LARGE_ROW_BYTES_MAX`], 54011 above [`COLUMNS_MAX`], XX000 for a value
+/// of another type than its column.
 pub fn encode(values: &[Value], types: &[DataType]) -> Result<Vec<u8>> {
     let mut row = Vec::new();
     encode_into(values, types, &mut row)?;
@@ -80,7 +82,7 @@ pub fn encode_into(values: &[Value], types: &[DataType], row: &mut Vec<u8>) -> R
     let ends_at = HEADER + values.len().div_ceil(8);
     let data_at = ends_at + values.len() * width;
     if data > ROW_BYTES_MAX {
-        return Err(too_big(data_at + data));
+        admit_large(values.iter().map(length_bound), data_at + data)?;
     }
     row.clear();
     row.reserve_exact(data_at + data);
@@ -95,9 +97,32 @@ pub fn encode_into(values: &[Value], types: &[DataType], row: &mut Vec<u8>) -> R
         }
         put_end(row, ends_at + at * width, width, data_at);
     }
+    Ok(())
+}
+
+/// Checks the limits of a row of `bytes` with values of these lengths, and counts the work of building it.
+#[cold]
+fn admit_large(lengths: impl Iterator<Item = usize>, bytes: usize) -> Result<()> {
+    let longest = lengths.max().unwrap_or(0);
+    if longest > VALUE_BYTES_MAX {
+        return Err(Failure::new(
+            SqlState::ProgramLimitExceeded,
+            format!("value is too big: size {longest}, maximum size {VALUE_BYTES_MAX}"),
+        ));
+    }
+    if bytes > LARGE_ROW_BYTES_MAX {
+        return Err(too_big(bytes, LARGE_ROW_BYTES_MAX));
+    }
+    budget::scan(bytes);
+    budget::reserve(bytes);
+    Ok(())
+}
+
+/// Fails with 54000 for a row above [`ROW_BYTES_MAX`], where values cannot be stored out of line.
+pub fn check_inline(row: &[u8]) -> Result<()> {
     match row.len() <= ROW_BYTES_MAX {
         true => Ok(()),
-        false => Err(too_big(row.len())),
+        false => Err(too_big(row.len(), ROW_BYTES_MAX)),
     }
 }
 
@@ -108,10 +133,8 @@ pub fn encode_into(values: &[Value], types: &[DataType], row: &mut Vec<u8>) -> R
 pub fn project(row: &[u8], columns: &[usize]) -> Result<Box<[u8]>> {
     let view = RowView::new(row)?;
     let projected = assembled(columns.len(), |at| view.column_bytes(columns[at]))?;
-    match projected.len() <= ROW_BYTES_MAX {
-        true => Ok(projected.into_boxed_slice()),
-        false => Err(too_big(projected.len())),
-    }
+    check_inline(&projected)?;
+    Ok(projected.into_boxed_slice())
 }
 
 /// A row with the columns that `added`, another encoded row, has behind those of its own. One that is
@@ -124,9 +147,10 @@ pub fn extended<'a>(row: &'a [u8], added: &[u8]) -> Cow<'a, [u8]> {
         return Cow::Borrowed(row);
     }
     let all = assembled(more.columns(), |at| match at < own.columns() {
-        true => own.column_bytes(at),
+        true => own.inline().column_bytes(at),
         false => more.column_bytes(at),
     });
+    let all = all.map(|all| own.with_trailer(all));
     all.map_or(Cow::Borrowed(row), Cow::Owned)
 }
 
@@ -135,7 +159,7 @@ pub fn of_cells(cells: &[Option<&[u8]>]) -> Result<Vec<u8>> {
     assembled(cells.len(), |at| Ok(cells[at]))
 }
 
-/// The same for a row that is to be stored: 54000 above [`ROW_BYTES_MAX`].
+/// The same for a row that is to be stored: 54000 above the limits of [`encode`].
 pub fn encode_cells(cells: &[Option<&[u8]>]) -> Result<Vec<u8>> {
     let mut row = Vec::new();
     encode_cells_into(cells, &mut row)?;
@@ -144,11 +168,12 @@ pub fn encode_cells(cells: &[Option<&[u8]>]) -> Result<Vec<u8>> {
 
 /// The same into memory that is used for one row after another; what it holds is replaced.
 pub fn encode_cells_into(cells: &[Option<&[u8]>], row: &mut Vec<u8>) -> Result<()> {
-    assemble(cells.len(), |at| Ok(cells[at]), row)?;
-    match row.len() <= ROW_BYTES_MAX {
-        true => Ok(()),
-        false => Err(too_big(row.len())),
+    let lengths = || cells.iter().flatten().map(|cell| cell.len());
+    let data: usize = lengths().sum();
+    if data > ROW_BYTES_MAX {
+        admit_large(lengths(), header_bytes(cells.len(), data) + data)?;
     }
+    assemble(cells.len(), |at| Ok(cells[at]), row)
 }
 
 /// A row of so many columns, each with the bytes that `cell` gives for it.
@@ -207,10 +232,15 @@ fn width_for(data: usize) -> usize {
     }
 }
 
-fn too_big(bytes: usize) -> Failure {
+/// Bytes before the data of a row.
+fn header_bytes(columns: usize, data: usize) -> usize {
+    HEADER + columns.div_ceil(8) + columns * width_for(data)
+}
+
+fn too_big(bytes: usize, max: usize) -> Failure {
     Failure::new(
         SqlState::ProgramLimitExceeded,
-        format!("row is too big: size {bytes}, maximum size {ROW_BYTES_MAX}"),
+        format!("row is too big: size {bytes}, maximum size {max}"),
     )
 }
 
@@ -294,6 +324,8 @@ pub struct RowView<'a> {
     width: usize,
     columns: usize,
     data: &'a [u8],
+    /// What a [stub] says of its out-of-line values; empty for other rows.
+    trailer: &'a [u8],
 }
 
 #[cold]
@@ -309,7 +341,7 @@ impl<'a> RowView<'a> {
         let Some(([version, width, low, high], rest)) = row.split_first_chunk::<HEADER>() else {
             return Err(malformed("no header"));
         };
-        if *version != VERSION {
+        if *version != VERSION && *version != stub::VERSION {
             return Err(malformed("unknown version"));
         }
         let width = usize::from(*width);
@@ -330,8 +362,12 @@ impl<'a> RowView<'a> {
             width,
             columns,
             data,
+            trailer: &[],
         };
         let end = columns.checked_sub(1).map_or(0, |last| view.end(last));
+        if *version == stub::VERSION {
+            return view.split_trailer(end);
+        }
         if end != data.len() {
             return Err(malformed("another length than its columns"));
         }
@@ -344,8 +380,9 @@ impl<'a> RowView<'a> {
         self.columns
     }
 
+    /// Whether the column is NULL or out of line.
     #[inline(always)]
-    pub fn is_null(&self, column: usize) -> bool {
+    fn is_absent(&self, column: usize) -> bool {
         column >= self.columns() || self.nulls[column / 8] >> (column % 8) & 1 == 1
     }
 
@@ -359,10 +396,13 @@ impl<'a> RowView<'a> {
     }
 
     /// The bytes of one column as the table above has them; None for NULL. XX001 when its
-    /// offsets are out of bounds.
+    /// offsets are out of bounds, 54000 when it is out of line.
     #[inline(always)]
     pub fn column_bytes(&self, column: usize) -> Result<Option<&'a [u8]>> {
-        if self.is_null(column) {
+        if self.is_absent(column) {
+            if self.is_stub() {
+                self.check_not_out_of_line(column)?;
+            }
             return Ok(None);
         }
         let start = column.checked_sub(1).map_or(0, |before| self.end(before));
@@ -469,7 +509,7 @@ pub(crate) mod tests {
             let projected = project(&row, &order).unwrap();
             let backwards = RowView::new(&projected).unwrap();
             prop_assert_eq!(backwards.columns(), order.len());
-            prop_assert!(backwards.is_null(0));
+            prop_assert!(backwards.is_absent(0));
             for (at, data_type) in types.iter().enumerate().rev() {
                 let moved = backwards.column(types.len() - at, data_type).unwrap().to_owned();
                 prop_assert!(same(&moved, &values[at]));
@@ -547,7 +587,9 @@ pub(crate) mod tests {
                 .len(),
             ROW_BYTES_MAX
         );
-        let failure = encode(&row(ROW_BYTES_MAX - overhead + 1), &types).unwrap_err();
+        let large = encode(&row(ROW_BYTES_MAX - overhead + 1), &types).unwrap();
+        assert_eq!(check_inline(&large).unwrap_err().code().code(), "54000");
+        let failure = encode(&row(VALUE_BYTES_MAX + 1), &types).unwrap_err();
         assert_eq!(failure.code().code(), "54000");
     }
 

@@ -138,6 +138,16 @@ impl Class {
         }
     }
 
+    /// The only key of a value that is stored out of line. `None` if the index would have to read the value.
+    pub fn key_of_unread(self, at: usize, first_byte: u8) -> Option<Key> {
+        let is_enough = match self {
+            Class::Json => first_byte == b'{',
+            Class::Whole => false,
+            _ => true,
+        };
+        is_enough.then(|| Maker::new(at).key(Tag::TooLarge, &[]))
+    }
+
     /// Appends the keys of a value that is not NULL. `at`: the position of its column in the index.
     pub fn add_keys(self, at: usize, value: &Value, keys: &mut Vec<Key>) -> Result<()> {
         let maker = Maker::new(at);

@@ -120,7 +120,8 @@ impl RowRewrite for Edit {
             Edit::Forget(letters) => row.letters = row.letters.saturating_sub(*letters),
         }
         let values = row.values(values.swap_remove(0));
-        row::encode(&values, &types).map(Rewrite::Replace)
+        let row = row::encode(&values, &types)?;
+        row::check_inline(&row).map(|()| Rewrite::Replace(row))
     }
 }
 

@@ -89,7 +89,10 @@ fn named(key: &Value, action: RowAction) -> Result<RowWrite> {
 fn encode(collection: CollectionId, values: &[Value]) -> Result<Box<[u8]>> {
     let collection = system::collection(collection);
     let types: Vec<DataType> = collection.columns.iter().map(|c| c.data_type).collect();
-    Ok(row::encode(values, &types)?.into())
+    let row = row::encode(values, &types)?;
+    // Not every write of a system table can run in a transaction, as that of a large row must.
+    row::check_inline(&row)?;
+    Ok(row.into())
 }
 
 /// Inserts or replaces a row; durable when it returns.

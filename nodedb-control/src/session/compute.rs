@@ -60,7 +60,7 @@ pub(super) fn only_one(mut all: Vec<Parsed>) -> Result<Option<Arc<Parsed>>> {
 impl Session {
     /// Begins a statement's limits: forgets old cancels, starts the clock. In a routine they are those of the client's
     /// statement.
-    pub(super) fn limits(&self) -> Deadline {
+    pub(crate) fn limits(&self) -> Deadline {
         if let Some(limits) = self.inner.limits() {
             return limits;
         }

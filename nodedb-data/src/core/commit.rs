@@ -116,6 +116,8 @@ pub struct Part {
     pub effects: Vec<RowEffect>,
     /// New rows of a load. Only its chunks have them, and these have no other effects.
     pub loaded: Vec<Inserts>,
+    /// One of its rows or before images is a stub.
+    pub has_large: bool,
 }
 
 impl Part {
@@ -125,6 +127,7 @@ impl Part {
             schema,
             effects: Vec::new(),
             loaded: Vec::new(),
+            has_large: false,
         }
     }
 }
@@ -601,6 +604,7 @@ impl State {
         let has_events = |part: &&Part| !part.loaded.is_empty() && part.table.emits();
         for part in parts.iter().filter(has_events) {
             let mut copy = Part::new(part.table.clone(), part.schema);
+            copy.has_large = part.has_large;
             copy.effects.clone_from(&part.effects);
             copy.effects
                 .reserve(part.loaded.iter().map(Inserts::count).sum());
@@ -670,6 +674,10 @@ impl State {
         if !table.emits() || table.id.is_system() {
             return;
         }
+        // Only the log has their values in a form that other threads can read.
+        if part.has_large {
+            return self.emitter.leave_to_log(commit_ts);
+        }
         let lsn = lsns.iter().find(|(shard, _)| *shard == table.shard);
         let events = part.effects.iter().map(|effect| WriteEvent {
             collection: table.id,
@@ -688,6 +696,7 @@ impl State {
             part: 0,
             commit_ts,
             events: events.collect(),
+            memory: Default::default(),
         });
     }
 }

@@ -119,7 +119,9 @@ impl State {
                 effects: Vec::with_capacity(tables.list[at].1),
                 ..Part::new(row.table().clone(), row.schema())
             });
-            part.effects.push(row.effect());
+            let effect = row.effect();
+            part.has_large |= effect.is_large();
+            part.effects.push(effect);
             if rows.len() > FEW {
                 self.spend(ROW_UNITS).await;
             }

@@ -4,6 +4,7 @@
 //! [`rows`] runs one operation. A read-only one gets its rows from a [`snapshot`], any other by
 //! [`locking`] them.
 
+mod detached;
 mod list;
 mod locking;
 mod rows;
@@ -46,7 +47,7 @@ impl State {
             self.read_only.check()?;
             self.check_schema_versions(statement)?;
             let mut planning = Planning::new(self, run);
-            let answers = run_all(self, run, &mut planning).await;
+            let answers = run_all(self, self.task(statement, reply), run, &mut planning).await;
             let (plan, dependencies) = (planning.plan, planning.dependencies);
             if answers.is_ok() && plan.changes() {
                 let Some(logged) = self.log_plan(plan, &dependencies, statement).await? else {
@@ -90,7 +91,7 @@ impl State {
             state: self,
             writer,
         };
-        let answers = run_all(self, run, &mut source).await?;
+        let answers = run_all(self, self.task(statement, reply), run, &mut source).await?;
         reply.send(Frame::Answers(answers)).await
     }
 
@@ -103,7 +104,7 @@ impl State {
             run,
             reply,
         };
-        let answers = run_all(self, run, &mut source).await?;
+        let answers = run_all(self, self.task(statement, reply), run, &mut source).await?;
         reply.send(Frame::Answers(answers)).await
     }
 }

@@ -62,18 +62,19 @@ impl State {
     }
 
     /// Writes the dirty pages of all shards. On a full disk they stay in memory; any other failed
-    /// write makes the node read-only (W1).
-    pub async fn write_out(&self) {
+    /// write makes the node read-only (W1). False if the disk was full.
+    pub async fn write_out(&self) -> bool {
+        let mut has_space = true;
         let dir = self.checkpoint.store_dir.borrow().clone();
         for shard in self.shards.values() {
             if self.read_only.why().is_some() || !self.buffer_pool.wants_checkpoint() {
                 break;
             }
             let written = shard.write_out(&self.io, &dir, &self.budget).await;
-            if let Err(failure) = written
-                && failure.code() == SqlState::IoError
-            {
-                self.set_read_only(&failure);
+            match written {
+                Err(failure) if failure.code() == SqlState::IoError => self.set_read_only(&failure),
+                Err(failure) if failure.code() == SqlState::DiskFull => has_space = false,
+                _ => {}
             }
         }
         self.note_written();
@@ -81,6 +82,7 @@ impl State {
         if self.recovered.get() {
             self.want_checkpoint();
         }
+        has_space
     }
 
     /// All pages that can be written have just been.

@@ -24,6 +24,7 @@ pub mod executor;
 mod ffi;
 mod gather;
 mod key_operation;
+mod large;
 mod lock_waits;
 pub mod maintenance;
 pub mod memory;
@@ -447,8 +448,8 @@ impl Core {
                 let result = state.get_row(&statement, &get, &reply).await;
                 reply.finish(result.map(|()| None)).await;
             }),
-            Op::Write(batch) => Box::pin(async move {
-                let result = state.write(&statement, &batch, &reply).await;
+            Op::Write(mut batch) => Box::pin(async move {
+                let result = state.write(&statement, &mut batch, &reply).await;
                 reply.finish(result.map(|()| None)).await;
             }),
             Op::Run(run) => Box::pin(async move {
@@ -492,7 +493,7 @@ async fn answer_any(
     match op {
         Op::Query(query) => return state.query(statement, &query, reply).await,
         Op::GetRow(get) => state.get_row(statement, &get, reply).await,
-        Op::Write(batch) => state.write(statement, &batch, reply).await,
+        Op::Write(mut batch) => state.write(statement, &mut batch, reply).await,
         op => answer(state, statement, op, turns, reply).await,
     }
     .map(|()| None)

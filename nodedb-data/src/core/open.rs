@@ -170,7 +170,7 @@ impl State {
         &self,
         statement: &Statement,
         within: &TransactionRef,
-        batch: &WriteBatch,
+        batch: &mut WriteBatch,
         reply: &Reply,
     ) -> Result<()> {
         // Control counts on it that this core knows the transaction from now on.
@@ -179,8 +179,12 @@ impl State {
         self.check_schema_versions(statement)?;
         let mut output = None;
         let mut written = 0;
-        for row in &batch.rows {
+        for row in &mut batch.rows {
             let table = self.table(row.shard, batch.collection)?;
+            if let RowAction::Insert { row, .. } | RowAction::Put { row } = &mut row.action {
+                self.shrink(writer.task(), writer.transaction(), &table, row)
+                    .await?;
+            }
             if let Some(columns) = &batch.returning
                 && output.is_none()
             {
@@ -191,14 +195,13 @@ impl State {
             }
             if let Some(output) = &mut output
                 && output.is_full()
-                && let Some(batch) = output.take()?
             {
-                reply.send(Frame::Batch(batch)).await?;
+                output.send(self, statement, reply).await?;
             }
             self.spend(ROW_UNITS).await;
         }
-        if let Some(batch) = output.as_mut().map(Output::take).transpose()?.flatten() {
-            reply.send(Frame::Batch(batch)).await?;
+        if let Some(output) = &mut output {
+            output.send(self, statement, reply).await?;
         }
         reply.send(Frame::Written(written)).await
     }
@@ -214,8 +217,12 @@ impl State {
         let writer = self.writer(statement, within, reply);
         self.read_only.check()?;
         self.check_schema_versions(statement)?;
-        for row in chunk.rows {
+        for mut row in chunk.rows {
             let table = self.table(row.shard, chunk.collection)?;
+            if let Some(row) = &mut row.row {
+                self.shrink(writer.task(), writer.transaction(), &table, row)
+                    .await?;
+            }
             writer.stage(&table, row).await?;
             self.spend(ROW_UNITS).await;
         }
@@ -321,6 +328,10 @@ impl State {
 impl Writer<'_> {
     pub fn transaction(&self) -> &Rc<Transaction> {
         &self.busy.0
+    }
+
+    pub fn task(&self) -> Task<'_> {
+        self.state.task(self.statement, self.reply)
     }
 
     /// The statement's number.
@@ -661,11 +672,6 @@ impl Writer<'_> {
         // What becomes of it says how firmly it has to be held.
         let mut lock = Lock::NoKeyUpdate;
         let mut rewriter = Rewriter::default();
-        let task = Task {
-            host: self.state,
-            statement: self.statement,
-            is_cancelled: &|| self.reply.is_cancelled(),
-        };
         let (free, after) = loop {
             let free = self.free_for(table, &key, lock).await?;
             if self.within.keeps_snapshot && !free.is_own {
@@ -679,7 +685,11 @@ impl Writer<'_> {
                 if rewriter.has_offloaded() {
                     self.lock(table, &key, free.newest, false)?;
                 }
-                rewriter.resolve(task).await?;
+                Box::pin(
+                    self.state
+                        .resolve(self.task(), self.transaction(), table, &mut rewriter),
+                )
+                .await?;
                 continue;
             }
             let Some(after) = decided.map_err(|failure| self.noted(failure, &free))? else {

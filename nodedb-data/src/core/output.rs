@@ -3,13 +3,17 @@
 use std::sync::Arc;
 
 use arrow::array::{Array, BooleanArray, RecordBatch};
-use nodedb_bridge::expression::BatchExpression;
+use nodedb_bridge::expression::{BatchExpression, Input};
 use nodedb_bridge::plan::OutputColumn;
+use nodedb_bridge::reply::Frame;
+use nodedb_bridge::request::Statement;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::limits::FRAME_BYTES_MAX;
 use nodedb_types::row::{RowView, ValueRef};
 use nodedb_types::{Collection, CommitTs, DataType, Failure, Result, ShardId, Surrogate, Value};
 
+use super::reply::Reply;
+use super::state::State;
 use crate::offload::Task;
 
 /// A row to be sent.
@@ -21,11 +25,19 @@ pub struct OutputRow<'a> {
     pub row: &'a [u8],
 }
 
-/// Collects rows into batches of at most a frame.
+/// A row whose batch still lacks its out-of-line values.
+struct Stub {
+    shard: ShardId,
+    row: Vec<u8>,
+}
+
+/// Collects rows into batches of at most a frame. A row with a wanted out-of-line value is a batch by itself.
 pub struct Output {
     collection: Arc<Collection>,
     columns: Arc<[OutputColumn]>,
     builder: BatchBuilder,
+    /// Batches that come before the rows of the builder.
+    ended: Vec<(RecordBatch, Option<Stub>)>,
 }
 
 impl Output {
@@ -39,11 +51,17 @@ impl Output {
             builder: BatchBuilder::new(&fields),
             collection,
             columns,
+            ended: Vec::new(),
         })
     }
 
     pub fn push(&mut self, row: &OutputRow<'_>) -> Result<()> {
         let view = RowView::new(row.row)?;
+        let is_large = view.has_out_of_line(self.columns.iter().filter_map(position));
+        if is_large && self.builder.rows() > 0 {
+            self.ended.push((self.builder.finish()?, None));
+        }
+        let view = view.inline();
         for (n, column) in self.columns.iter().enumerate() {
             match column {
                 OutputColumn::Column(c) => {
@@ -67,20 +85,66 @@ impl Output {
             }
         }
         self.builder.end_row();
+        if is_large {
+            let (shard, row) = (row.shard, row.row.to_vec());
+            self.ended
+                .push((self.builder.finish()?, Some(Stub { shard, row })));
+        }
         Ok(())
     }
 
     /// True when the batch should be sent.
     pub fn is_full(&self) -> bool {
-        self.builder.bytes() >= FRAME_BYTES_MAX / 2
+        self.builder.bytes() >= FRAME_BYTES_MAX / 2 || !self.ended.is_empty()
     }
 
-    /// The rows collected since the last call; `None` when there are none.
-    pub fn take(&mut self) -> Result<Option<RecordBatch>> {
-        match self.builder.rows() {
-            0 => Ok(None),
-            _ => self.builder.finish().map(Some),
+    /// Sends the rows collected since the last call.
+    pub async fn send(
+        &mut self,
+        state: &State,
+        statement: &Statement,
+        reply: &Reply,
+    ) -> Result<()> {
+        if !self.ended.is_empty() {
+            Box::pin(self.send_ended(state, statement, reply)).await?;
         }
+        match self.builder.rows() {
+            0 => Ok(()),
+            _ => reply.send(Frame::Batch(self.builder.finish()?)).await,
+        }
+    }
+
+    async fn send_ended(
+        &mut self,
+        state: &State,
+        statement: &Statement,
+        reply: &Reply,
+    ) -> Result<()> {
+        let inputs: Vec<_> = self
+            .columns
+            .iter()
+            .map(|c| position(c).map(Input::column))
+            .collect();
+        for (mut batch, stub) in std::mem::take(&mut self.ended) {
+            if let Some(Stub { shard, row }) = stub {
+                let (table, task) = (
+                    state.table(shard, self.collection.id)?,
+                    state.task(statement, reply),
+                );
+                batch = task
+                    .complete(&*table, &RowView::new(&row)?, batch, &inputs)
+                    .await?;
+            }
+            reply.send(Frame::Batch(batch)).await?;
+        }
+        Ok(())
+    }
+}
+
+fn position(column: &OutputColumn) -> Option<usize> {
+    match column {
+        OutputColumn::Column(at) => Some(*at),
+        _ => None,
     }
 }
 
@@ -107,10 +171,11 @@ fn field(collection: &Collection, column: &OutputColumn) -> Result<(String, Data
 
 /// For each row whether the expression is true for it.
 pub async fn filter(
+    state: &State,
     task: Task<'_>,
     collection: &Collection,
     expression: &Arc<dyn BatchExpression>,
-    rows: &[&[u8]],
+    rows: &[OutputRow<'_>],
 ) -> Result<Vec<bool>> {
     let inputs = expression.inputs();
     let fields: Vec<(String, DataType)> = inputs
@@ -118,19 +183,40 @@ pub async fn filter(
         .map(|input| field(collection, &OutputColumn::Column(input.column)))
         .collect::<Result<_>>()?;
     let mut builder = BatchBuilder::new(&fields);
+    let mut kept = Vec::with_capacity(rows.len());
     for row in rows {
-        let view = RowView::new(row)?;
+        let view = RowView::new(row.row)?;
+        if view.has_out_of_line(inputs.iter().map(|input| input.column)) {
+            test(task, expression, &builder.finish()?, &mut kept).await?;
+            let table = state.table(row.shard, collection.id)?;
+            let batch = Box::pin(task.batch_of(&*table, row.row, &inputs, &fields)).await?;
+            test(task, expression, &batch, &mut kept).await?;
+            continue;
+        }
         for (n, input) in inputs.iter().enumerate() {
             builder.push_stored(n, input.stored(&view)?, &fields[n].1)?;
         }
         builder.end_row();
     }
-    let values = task.evaluate(expression, &builder.finish()?).await?;
+    test(task, expression, &builder.finish()?, &mut kept).await?;
+    Ok(kept)
+}
+
+/// Appends for each row of the batch whether the expression is true.
+async fn test(
+    task: Task<'_>,
+    expression: &Arc<dyn BatchExpression>,
+    batch: &RecordBatch,
+    kept: &mut Vec<bool>,
+) -> Result<()> {
+    if batch.num_rows() == 0 {
+        return Ok(());
+    }
+    let values = task.evaluate(expression, batch).await?;
     let values = values
         .as_any()
         .downcast_ref::<BooleanArray>()
         .ok_or_else(|| Failure::internal("a filter is not boolean"))?;
-    Ok((0..rows.len())
-        .map(|n| values.is_valid(n) && values.value(n))
-        .collect())
+    kept.extend((0..batch.num_rows()).map(|n| values.is_valid(n) && values.value(n)));
+    Ok(())
 }

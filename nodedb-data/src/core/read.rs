@@ -9,12 +9,13 @@ use nodedb_bridge::plan::{Get, GetRow, ScanReport, SetQuery};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
 use nodedb_types::limits::EXPRESSION_ROWS_MAX;
+use nodedb_types::row::RowView;
+use nodedb_types::row::stub::is_stub;
 use nodedb_types::{CollectionId, CommitTs, IndexId, Result, ShardId, Surrogate, row};
 
 use super::output::{Output, OutputRow, filter};
 use super::reply::Reply;
 use super::state::State;
-use crate::offload::Task;
 use crate::pace::ROW_READ;
 use crate::set::{self, Context, Rows};
 use crate::shard::table::Table;
@@ -85,13 +86,9 @@ impl State {
                 && !held.is_empty()
                 && (last || many)
             {
-                let rows: Vec<&[u8]> = held.iter().map(|h| &h.row[..]).collect();
-                let task = Task {
-                    host: self,
-                    statement,
-                    is_cancelled: &|| reply.is_cancelled(),
-                };
-                let kept = filter(task, &collection, expression, &rows).await?;
+                let rows: Vec<_> = held.iter().map(BufferedRow::output).collect();
+                let task = self.task(statement, reply);
+                let kept = filter(self, task, &collection, expression, &rows).await?;
                 self.spend(rows.len() as u32 * crate::pace::EXPRESSION_ROW)
                     .await;
                 for (held, _) in held.iter().zip(kept).filter(|(_, kept)| *kept) {
@@ -101,7 +98,7 @@ impl State {
                 held_bytes = 0;
             }
             if last || output.is_full() {
-                self.send_output(&mut output, reply).await?;
+                output.send(self, statement, reply).await?;
             }
         }
         Ok(())
@@ -115,11 +112,19 @@ impl State {
             .await?;
         let mut found = None;
         self.find(&table, &get.key, statement, |row| {
-            found = Some(row::project(row.row, &get.columns)?);
+            found = Some(match is_stub(row.row) {
+                true => row.row.into(),
+                false => row::project(row.row, &get.columns)?,
+            });
             Ok(())
         })
         .await?;
         match found {
+            Some(row) if is_stub(&row) => {
+                let (task, stub) = (self.task(statement, reply), RowView::new(&row)?);
+                let row = Box::pin(task.project(&*table, &stub, &get.columns)).await?;
+                reply.send(Frame::Row(row.into_vec().into())).await
+            }
             Some(row) => reply.send(Frame::Row(row)).await,
             None => Ok(()),
         }
@@ -139,13 +144,6 @@ impl State {
                 return Ok(());
             }
             self.wait_for(changed, statement, reply).await?;
-        }
-    }
-
-    async fn send_output(&self, output: &mut Output, reply: &Reply) -> Result<()> {
-        match output.take()? {
-            Some(batch) => reply.send(Frame::Batch(batch)).await,
-            None => Ok(()),
         }
     }
 

@@ -14,6 +14,7 @@ use nodedb_bridge::plan::ScanReport;
 use nodedb_bridge::reply::{Doorbell, Frame, ReplyWriter, Sent};
 use nodedb_types::{Failure, Result, SqlState};
 
+use crate::offload::Requester;
 use crate::set::Sink;
 
 /// Entries looked at per turn.
@@ -204,6 +205,16 @@ impl Reply {
     }
 }
 
+impl Requester for Reply {
+    fn is_cancelled(&self) -> bool {
+        Reply::is_cancelled(self)
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.stream.writer.borrow().has_backlog()
+    }
+}
+
 impl Drop for Reply {
     fn drop(&mut self) {
         if !self.finished {
@@ -252,5 +263,9 @@ impl Sink for ReplySink {
 
     fn is_cancelled(&self) -> bool {
         self.stream.writer.borrow().is_cancelled()
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.stream.writer.borrow().has_backlog()
     }
 }

@@ -337,8 +337,8 @@ fn build_row(table: &Table, index: &TableIndex, surrogate: Surrogate) -> Step<u3
     let row = table.latest(surrogate, |version| version.row.to_vec())?;
     let row = row.expect("a row alive has a version");
     let view = RowView::new(&row)?;
+    index.check_row(&view)?;
     let mut method = index.method.borrow_mut();
-    method.check_row(&view)?;
     method.pin(surrogate, None, Some(&view))?;
     method.pages().check_pinned()?;
     method.apply(surrogate, None, Some(&view))?;

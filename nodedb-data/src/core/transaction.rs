@@ -10,6 +10,7 @@
 //! phase.
 
 mod finish;
+mod large;
 mod load;
 mod log;
 mod record;
@@ -47,6 +48,7 @@ use crate::shard::intent::{
 };
 use crate::shard::own::{OwnRows, Undone};
 use crate::shard::table::Table;
+use crate::store::row_log::pieces::Reservation;
 use crate::wal::{ChainId, Position, RecordKind};
 use load::LoadState;
 pub use record::{PreparedAt, participants};
@@ -85,6 +87,8 @@ pub struct Transaction {
     loaded: LoadState,
     /// What waits for its Prepare records.
     tickets: RefCell<Vec<Rc<Ticket>>>,
+    /// The out-of-line values of the rows that it has written.
+    values: RefCell<Vec<Reservation>>,
     /// Its rows have left memory and are in the log.
     is_out: Cell<bool>,
     /// Requests that write for it now, and the end of them.
@@ -184,6 +188,7 @@ impl Transaction {
             held: RefCell::default(),
             loaded: LoadState::default(),
             tickets: RefCell::default(),
+            values: RefCell::default(),
             is_out: Cell::new(false),
             busy: Cell::new(0),
             idle: Signal::default(),
@@ -365,10 +370,12 @@ impl State {
                 "rows are staged for a transaction that is prepared",
             ));
         }
-        for row in chunk.rows {
+        for mut row in chunk.rows {
             let table = self.table(row.shard, chunk.collection)?;
             check_key(&row.key)?;
-            if let Some(bytes) = &row.row {
+            if let Some(bytes) = &mut row.row {
+                self.shrink(self.task(statement, reply), &transaction, &table, bytes)
+                    .await?;
                 check_row(&table, bytes)?;
             }
             let bytes = row.key.len() + row.row.as_ref().map_or(0, |r| r.len()) + 64;

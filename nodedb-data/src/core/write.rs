@@ -14,11 +14,13 @@ use std::sync::Arc;
 
 use nodedb_bridge::event::EventOp;
 use nodedb_bridge::expression::{Rewrite, RowRewrite};
+use nodedb_bridge::key_operation::needs_transaction;
 use nodedb_bridge::plan::{OnConflict, OutputColumn, RowAction, RowWrite, WriteBatch};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
 use nodedb_types::limits::{KEY_BYTES_MAX, ROW_BYTES_MAX};
 use nodedb_types::row::RowView;
+use nodedb_types::row::stub::is_stub;
 use nodedb_types::{CommitTs, Failure, Result, SchemaVersion, ShardId, SqlState, Surrogate};
 
 use super::commit::{Draft, Part, Ticket, WorkKind};
@@ -97,7 +99,7 @@ impl State {
     pub async fn write(
         &self,
         statement: &Statement,
-        batch: &WriteBatch,
+        batch: &mut WriteBatch,
         reply: &Reply,
     ) -> Result<()> {
         if let Some(within) = &statement.within {
@@ -111,7 +113,7 @@ impl State {
                 Ok(Some(plan)) if plan.changes() => {
                     let logged = self.log_plan(plan, &dependencies, statement);
                     match logged.await? {
-                        Some(logged) => return self.answer(logged, batch, reply).await,
+                        Some(logged) => return self.answer(logged, statement, batch, reply).await,
                         None => continue,
                     }
                 }
@@ -173,6 +175,12 @@ impl State {
                 }
                 KeyState::Own(_) => plan.own(row),
             };
+            // The values of a deleted row may be freed before they are sent.
+            if batch.returning.is_some()
+                && current.as_ref().is_some_and(|found| is_stub(&found.row))
+            {
+                return Err(needs_transaction());
+            }
             plan.row(&table, row, current)?;
             self.spend(CHECK_UNITS).await;
         }
@@ -200,6 +208,9 @@ impl State {
         let owner = plan.owner.clone();
         self.give_surrogates(&mut plan.rows, &owner).await?;
         let parts = self.parts_of(&plan.rows).await;
+        if parts.iter().any(|part| part.has_large) {
+            return Err(needs_transaction());
+        }
         let drafts = self.drafts(&parts, statement).await;
         self.reserve(drafts.iter().map(Draft::bytes).sum()).await?;
         // From here to the append one turn: what is checked now is true then.
@@ -226,7 +237,13 @@ impl State {
     }
 
     /// Answers a write that is logged, once it is durable and applied.
-    async fn answer(&self, logged: Logged<'_>, batch: &WriteBatch, reply: &Reply) -> Result<()> {
+    async fn answer(
+        &self,
+        logged: Logged<'_>,
+        statement: &Statement,
+        batch: &WriteBatch,
+        reply: &Reply,
+    ) -> Result<()> {
         let Logged {
             mut plan,
             commit_ts,
@@ -234,7 +251,7 @@ impl State {
         } = logged;
         self.finished(&ticket).await?;
         if let Some(columns) = &batch.returning {
-            plan.send_rows(columns, commit_ts, reply).await?;
+            plan.send_rows(columns, commit_ts, statement, reply).await?;
         }
         reply.send(Frame::Written(plan.rows.len() as u64)).await?;
         self.drop_map(plan.by_key.take().unwrap_or_default()).await;
@@ -332,6 +349,9 @@ impl Plan<'_> {
             return Ok(());
         };
         if let Some(new) = &after {
+            if new.len() > ROW_BYTES_MAX {
+                return Err(needs_transaction());
+            }
             check_row(table, new)?;
         }
         let at = seen.unwrap_or_else(|| {
@@ -404,6 +424,7 @@ impl Plan<'_> {
         &self,
         columns: &Arc<[OutputColumn]>,
         commit_ts: CommitTs,
+        statement: &Statement,
         reply: &Reply,
     ) -> Result<()> {
         let Some(first) = self.rows.first() else {
@@ -424,16 +445,11 @@ impl Plan<'_> {
                 row: bytes,
             })?;
             self.state.spend(crate::pace::ROW_READ).await;
-            if output.is_full()
-                && let Some(batch) = output.take()?
-            {
-                reply.send(Frame::Batch(batch)).await?;
+            if output.is_full() {
+                output.send(self.state, statement, reply).await?;
             }
         }
-        match output.take()? {
-            Some(batch) => reply.send(Frame::Batch(batch)).await,
-            None => Ok(()),
-        }
+        output.send(self.state, statement, reply).await
     }
 }
 
@@ -592,5 +608,5 @@ pub fn check_row(table: &Table, row: &[u8]) -> Result<()> {
     table
         .indexes()
         .iter()
-        .try_for_each(|index| index.method.borrow().check_row(&view))
+        .try_for_each(|index| index.check_row(&view))
 }

@@ -11,7 +11,8 @@
 //! are cached up to a limit; a reader whose cursor was evicted reads blocks again.
 //!
 //! A transaction's events are found by its outcome record, which names the frames of its Prepare.
-//! Those are read only when the events are returned.
+//! Those are read only when the events are returned. The values of a large row are in the records before its effect.
+//! Its images are charged to the statements' memory, and a reader waits for that as a query does.
 //!
 //! This runs on a thread of its own and may block. It shares only the durable end of the log with
 //! each core. If a segment is removed during a read, the page is built again from the rest, or
@@ -23,14 +24,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use nodedb_bridge::account::{Charge, MemoryAccount, MemoryPool, SharedCharge};
 use nodedb_bridge::event::{EventBatch, EventOp, WriteEvent};
 use nodedb_bridge::port::{EventLog, EventPosition, LogPage, LogQuery};
+use nodedb_types::limits::{
+    LARGE_READ_SPARE_WAIT_MS, LARGE_READ_WAIT_MS_MAX, STREAM_LOG_BYTES_PER_SECOND,
+};
 use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState};
 
+use super::image::{Image, large_bytes};
 use super::index::{Block, LogIndex, is_event};
 use crate::core::transaction::{PreparedAt, participants};
 use crate::io::{Io, IoHandle, drive};
-use crate::shard::effect::{self, RowEffect};
+use crate::shard::effect::{self, Piece, RowEffect};
 use crate::shard::fields::{Fields, malformed};
 use crate::wal::{ChainId, Frame, Position, Record, RecordHeader, RecordKind};
 
@@ -42,6 +48,11 @@ const CURSOR_BYTES_MAX: usize = 2 << 20;
 const FRAME_BYTES_MAX: usize = 2 << 20;
 /// What stands for the rows of a Prepare that have not been read.
 const PREPARED_BYTES: usize = 64;
+/// The pause of a reader that waits for memory, milliseconds.
+const PAUSE_MS: u64 = 10;
+
+/// The frames of a transaction's Prepare records in one shard.
+type Frames = Rc<[(ChainId, Position)]>;
 
 /// Where the logs are.
 #[derive(Clone, Debug)]
@@ -51,12 +62,15 @@ pub struct EventLogConfig {
     /// Number of this start; chains of it are read up to `log_ends`, by core.
     pub epoch: u32,
     pub log_ends: Vec<Arc<AtomicU64>>,
+    /// For the images of large rows.
+    pub memory: Arc<MemoryPool>,
 }
 
 /// See the module.
 pub struct LogReader {
     io: Rc<IoHandle>,
     log_ends: Vec<Arc<AtomicU64>>,
+    memory: Arc<MemoryPool>,
     index: LogIndex,
     /// The one used last is at the back.
     cursors: VecDeque<Cursor>,
@@ -75,13 +89,15 @@ struct Cursor {
     found: BTreeMap<EventPosition, LoggedCommit>,
     /// Bytes of their rows.
     bytes: usize,
+    /// How long the next event has waited for memory.
+    waited_ms: u64,
 }
 
 /// Changes of one commit in one shard, or where they are.
 enum LoggedCommit {
     Rows(RecordHeader, Vec<RowEffect>),
-    /// One frame of a Prepare, whose rows are still to be read.
-    Prepared(RecordHeader, ChainId, Position),
+    /// One of the frames of a Prepare, whose rows are still to be read.
+    Prepared(RecordHeader, Frames, usize),
 }
 
 impl LogReader {
@@ -93,6 +109,7 @@ impl LogReader {
             index: LogIndex::new(io.clone(), dir, database, config.epoch),
             io,
             log_ends: config.log_ends,
+            memory: config.memory,
             cursors: VecDeque::new(),
             frames: VecDeque::new(),
         })
@@ -157,6 +174,7 @@ impl LogReader {
                 read_to: BTreeMap::new(),
                 found: BTreeMap::new(),
                 bytes: 0,
+                waited_ms: 0,
             })
     }
 
@@ -219,18 +237,35 @@ impl LogReader {
         {
             let (position, found) = entry.remove_entry();
             cursor.bytes -= found.bytes();
-            let (header, effects) = match found {
-                LoggedCommit::Rows(header, effects) => (header, effects),
-                LoggedCommit::Prepared(header, chain, at) => {
-                    let (frame, bytes) = self.frame(chain, at, header.commit_ts).await?;
-                    page.bytes_read += bytes;
-                    (header, prepared_rows(&frame, &header, query)?)
+            let (header, effects, memory) = match found {
+                LoggedCommit::Rows(header, effects) => (header, effects, SharedCharge::default()),
+                LoggedCommit::Prepared(header, frames, at) => {
+                    let mut prepared = Prepared {
+                        outcome: &header,
+                        query,
+                        frames: &frames[..=at],
+                        bytes_read: 0,
+                    };
+                    let rows = self.prepared_rows(&mut prepared, cursor.waited_ms).await?;
+                    page.bytes_read += prepared.bytes_read;
+                    let Some((effects, memory)) = rows else {
+                        // The rate limit makes the pause.
+                        page.bytes_read += STREAM_LOG_BYTES_PER_SECOND * PAUSE_MS / 1000;
+                        cursor.waited_ms += PAUSE_MS;
+                        cursor.bytes += PREPARED_BYTES;
+                        cursor
+                            .found
+                            .insert(position, LoggedCommit::Prepared(header, frames, at));
+                        break;
+                    };
+                    cursor.waited_ms = 0;
+                    (header, effects, memory)
                 }
             };
             if !effects.is_empty() {
                 given += effects.iter().map(RowEffect::encoded_bytes).sum::<usize>();
                 page.batches
-                    .push(batch(query, &header, position.part, effects));
+                    .push(batch(query, &header, position.part, effects, memory));
             }
         }
         // What lies above the mark may have others before it that were not read.
@@ -239,6 +274,89 @@ impl LogReader {
         cursor.next = first.map_or(mark, |first| first.min(mark));
         page.next = (cursor.next < EventPosition::at(query.before)).then_some(cursor.next);
         Ok(page)
+    }
+
+    /// The rows that the last of the frames has prepared. `None`: there is no memory for its large rows yet.
+    async fn prepared_rows(
+        &mut self,
+        prepared: &mut Prepared<'_>,
+        waited_ms: u64,
+    ) -> Result<Option<(Vec<RowEffect>, SharedCharge)>> {
+        let frame = self
+            .prepared_frame(prepared, prepared.frames.len() - 1)
+            .await?;
+        let (mut effects, mut large, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for (number, mut fields) in prepared.records(&frame)?.into_iter().enumerate() {
+            if Piece::read(fields)?.is_some() {
+                continue;
+            }
+            effects.extend(effect::decode(&mut fields)?);
+            if let Some(effect) = effects.last().filter(|effect| effect.is_large()) {
+                bytes += large_bytes(&effect.after)?
+                    + effect.before.as_deref().map_or(Ok(0), large_bytes)?;
+                large.push((effects.len() - 1, number));
+            }
+        }
+        if large.is_empty() {
+            return Ok(Some((effects, SharedCharge::default())));
+        }
+        let limit = self.memory.limit();
+        let account = Arc::new(MemoryAccount::of(self.memory.clone(), limit));
+        if account.free() < (2 * bytes).min(limit / 2) && waited_ms < LARGE_READ_SPARE_WAIT_MS {
+            return Ok(None);
+        }
+        let mut charge = Charge::new(account);
+        match charge.add(bytes) {
+            Err(_) if bytes <= limit && waited_ms < LARGE_READ_WAIT_MS_MAX => return Ok(None),
+            charged => charged?,
+        }
+        for (at, number) in large {
+            self.complete(prepared, number, &mut effects[at]).await?;
+        }
+        Ok(Some((effects, charge.into())))
+    }
+
+    /// Replaces the stubs of an effect by whole rows. `number`: its record's position among those of the last frame.
+    async fn complete(
+        &mut self,
+        prepared: &mut Prepared<'_>,
+        number: usize,
+        effect: &mut RowEffect,
+    ) -> Result<()> {
+        let mut after = Image::new(effect.after.clone())?;
+        let mut before = effect.before.clone().map(Image::new).transpose()?;
+        let mut end = Some(number);
+        for at in (0..prepared.frames.len()).rev() {
+            let frame = self.prepared_frame(prepared, at).await?;
+            let mut records = prepared.records(&frame)?;
+            records.truncate(end.take().unwrap_or(usize::MAX));
+            for fields in records.into_iter().rev() {
+                let piece = Piece::read(fields)?
+                    .ok_or_else(|| malformed("a large row without its values"))?;
+                match before.as_mut().filter(|_| piece.is_before) {
+                    Some(before) => before.add(&piece)?,
+                    None => after.add(&piece)?,
+                }
+                if after.is_complete() && before.as_ref().is_none_or(Image::is_complete) {
+                    (effect.after, effect.before) = (after.into_row(), before.map(Image::into_row));
+                    return Ok(());
+                }
+            }
+        }
+        Err(malformed("a large row without its values"))
+    }
+
+    async fn prepared_frame(
+        &mut self,
+        prepared: &mut Prepared<'_>,
+        at: usize,
+    ) -> Result<Rc<Frame>> {
+        let (chain, position) = prepared.frames[at];
+        let (frame, bytes) = self
+            .frame(chain, position, prepared.outcome.commit_ts)
+            .await?;
+        prepared.bytes_read += bytes;
+        Ok(frame)
     }
 
     /// Collects the changes of one block, as far as it was not read before; gives the bytes read.
@@ -343,8 +461,9 @@ fn changes(record: &Record<'_>, collection: CollectionId) -> Result<Vec<LoggedCo
     let header = record.header;
     if header.kind == RecordKind::Decided {
         let prepared = PreparedAt::decode(header.shard, record.payload)?;
-        let found = |(chain, at)| LoggedCommit::Prepared(header, chain, at);
-        return Ok(prepared.frames.iter().copied().map(found).collect());
+        let frames: Frames = prepared.frames.into();
+        let found = |at| LoggedCommit::Prepared(header, frames.clone(), at);
+        return Ok((0..frames.len()).map(found).collect());
     }
     if header.collection != collection {
         return Ok(Vec::new());
@@ -354,26 +473,33 @@ fn changes(record: &Record<'_>, collection: CollectionId) -> Result<Vec<LoggedCo
     Ok(vec![LoggedCommit::Rows(header, effects)])
 }
 
-/// The rows of the collection that a frame has prepared for the transaction and shard.
-fn prepared_rows(
-    frame: &Frame,
-    outcome: &RecordHeader,
-    query: &LogQuery,
-) -> Result<Vec<RowEffect>> {
-    let mut effects = Vec::new();
-    for record in frame.records() {
-        let header = &record.header;
-        if header.kind == RecordKind::Prepare
-            && header.txn == outcome.txn
-            && header.shard == outcome.shard
-            && header.collection == query.collection
-        {
-            let mut fields = Fields::new(record.payload);
-            participants(&mut fields)?;
-            effects.extend(effect::decode(&mut fields)?);
+/// The Prepare records of an outcome that are read.
+struct Prepared<'a> {
+    outcome: &'a RecordHeader,
+    query: &'a LogQuery,
+    /// Up to the one whose rows are wanted.
+    frames: &'a [(ChainId, Position)],
+    bytes_read: u64,
+}
+
+impl Prepared<'_> {
+    /// The records of a frame that are of the transaction, shard and collection, each from behind its participants.
+    fn records<'f>(&self, frame: &'f Frame) -> Result<Vec<Fields<'f>>> {
+        let mut records = Vec::new();
+        for record in frame.records() {
+            let header = &record.header;
+            if header.kind == RecordKind::Prepare
+                && header.txn == self.outcome.txn
+                && header.shard == self.outcome.shard
+                && header.collection == self.query.collection
+            {
+                let mut fields = Fields::new(record.payload);
+                participants(&mut fields)?;
+                records.push(fields);
+            }
         }
+        Ok(records)
     }
-    Ok(effects)
 }
 
 fn batch(
@@ -381,6 +507,7 @@ fn batch(
     header: &RecordHeader,
     part: u32,
     effects: Vec<RowEffect>,
+    memory: SharedCharge,
 ) -> EventBatch {
     let event = |effect: RowEffect| WriteEvent {
         collection: query.collection,
@@ -399,6 +526,7 @@ fn batch(
         part,
         commit_ts: header.commit_ts,
         events: effects.into_iter().map(event).collect(),
+        memory,
     }
 }
 

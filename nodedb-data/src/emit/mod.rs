@@ -4,6 +4,7 @@
 //! is full, batches are skipped until an overflow notice fits; they can be read from the log.
 //! Nothing here waits, so a slow subscriber never slows a write.
 
+mod image;
 pub mod index;
 pub mod log;
 pub mod retention;
@@ -55,10 +56,15 @@ impl Emitter {
     pub fn emit(&self, batch: EventBatch) {
         let commit_ts = batch.commit_ts;
         if !self.report_overflow() || !self.push(Emitted::Batch(batch)) {
-            let first = self.left_out.get().map_or(commit_ts, |f| f.min(commit_ts));
-            self.left_out.set(Some(first));
-            self.left_to_log.set(self.left_to_log.get() + 1);
+            self.leave_to_log(commit_ts);
         }
+    }
+
+    /// Notes that a commit's changes must be read from the log.
+    pub fn leave_to_log(&self, commit_ts: CommitTs) {
+        let first = self.left_out.get().map_or(commit_ts, |f| f.min(commit_ts));
+        self.left_out.set(Some(first));
+        self.left_to_log.set(self.left_to_log.get() + 1);
     }
 
     /// Tries to say what was left out; true when nothing is left to be said.
@@ -134,6 +140,7 @@ mod tests {
         let log_end = Arc::new(AtomicU64::new(0));
         let emitter = Emitter::new(tx, Wake::new().unwrap(), low.clone(), log_end.clone());
         let batch = |ts| EventBatch {
+            memory: Default::default(),
             shard: ShardId(1),
             lsn: Lsn(ts),
             part: 0,

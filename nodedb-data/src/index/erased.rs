@@ -10,6 +10,7 @@ use std::task::Poll;
 use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_bridge::plan::{Direction, TextStatistics};
 use nodedb_types::row::RowView;
+use nodedb_types::row::stub::OutOfLine;
 use nodedb_types::{Result, Surrogate};
 
 use super::pages::Pages;
@@ -71,6 +72,7 @@ pub trait DynIndexMethod {
         after: Option<&RowView<'_>>,
     ) -> Result<()>;
     fn check_row(&self, row: &RowView<'_>) -> Result<()>;
+    fn takes_unread(&self, value: &OutOfLine) -> bool;
     fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()>;
     fn source(&self, op: &IndexOp) -> Result<Source>;
     fn estimate(&self, source: &Source) -> Estimate;
@@ -180,6 +182,10 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
 
     fn check_row(&self, row: &RowView<'_>) -> Result<()> {
         self.0.check_row(row)
+    }
+
+    fn takes_unread(&self, value: &OutOfLine) -> bool {
+        self.0.takes_unread(value)
     }
 
     fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()> {

@@ -42,6 +42,7 @@ use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_bridge::plan::{Direction, TextStatistics};
 use nodedb_types::limits::CHUNK_IDS;
 use nodedb_types::row::RowView;
+use nodedb_types::row::stub::OutOfLine;
 use nodedb_types::{Collection, Failure, Index, Result, SqlState, Surrogate};
 
 pub use entries::EntrySink;
@@ -185,6 +186,12 @@ pub trait IndexMethod: 'static {
     fn check_row(&self, row: &RowView<'_>) -> Result<()> {
         let _ = row;
         Ok(())
+    }
+
+    /// Whether the index can take an out-of-line value of one of its columns. It cannot read such a value.
+    fn takes_unread(&self, value: &OutOfLine) -> bool {
+        let _ = value;
+        false
     }
 
     /// Waits until the index can take another row. A busy core has no units left for

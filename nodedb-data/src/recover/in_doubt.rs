@@ -6,7 +6,7 @@ use nodedb_types::limits::CORE_BUFFER_BYTES;
 use nodedb_types::{ActorId, CollectionId, CommitTs, Lsn, Result, SchemaVersion, ShardId, TxnId};
 
 use crate::core::transaction::{PreparedAt, participants};
-use crate::shard::effect::{self, RowEffect};
+use crate::shard::effect::{self, Piece, RowEffect};
 use crate::shard::fields::Fields;
 use crate::wal::{ChainId, Position, Record, RecordHeader};
 
@@ -57,6 +57,10 @@ impl InDoubt {
             decision_entry: u64::MAX,
         });
         PreparedAt::note(&mut prepared.at, header.shard, header.lsn, chain, at);
+        let mut fields = Fields::new(payload);
+        participants(&mut fields)?;
+        // The values of large rows are stored when the rows are read again.
+        let may_hold = may_hold && Piece::read(fields)?.is_none();
         if prepared.is_out || !may_hold || self.held_bytes + payload.len() > HELD_BYTES_MAX {
             prepared.is_out = true;
             prepared.parts.clear();
@@ -65,8 +69,6 @@ impl InDoubt {
         }
         prepared.bytes += payload.len();
         self.held_bytes += payload.len();
-        let mut fields = Fields::new(payload);
-        participants(&mut fields)?;
         let effects = effect::decode(&mut fields)?;
         fields.end()?;
         prepared

@@ -49,6 +49,9 @@ pub async fn recover(state: Rc<State>) {
             state.watermarks.note_recovered();
             state.spawner.spawn(state.clone().compaction_loop());
             state.spawner.spawn(state.clone().columnar_loop());
+            for shard in state.shards.keys() {
+                state.spawner.spawn(state.clone().free_pieces_loop(*shard));
+            }
             state.spawner.spawn(after_beginning(state.clone()));
         }
         Err(failure) => state.break_with(failure),

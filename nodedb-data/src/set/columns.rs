@@ -113,7 +113,8 @@ impl Part {
     }
 
     /// The wanted columns of the first of these rows, as of the snapshot: of as many as make a batch of
-    /// bounded size. The ids ascend, and each of the rows is visible.
+    /// bounded size. A row with a wanted out-of-line value is a batch by itself. The ids ascend, and each of the rows is
+    /// visible.
     pub(super) async fn columns(
         &self,
         cx: &Context,
@@ -124,7 +125,7 @@ impl Part {
             return columns.batch_of(Vec::new(), ids.len());
         }
         if columns.has_fields {
-            return self.columns_by_row(cx, ids, columns).await;
+            return self.columns_of_log(cx, ids, columns).await;
         }
         let mut reading = PendingRead::default();
         let stretch = cx.drive(|turn| {
@@ -133,13 +134,16 @@ impl Part {
                 .poll_columns(ids, wanted, snapshot, &mut reading, turn)
         });
         let Some(stretch) = stretch.await? else {
-            return self.columns_by_row(cx, ids, columns).await;
+            return self.columns_of_log(cx, ids, columns).await;
         };
         if stretch.others.is_empty() {
             return columns.batch_of(stretch.arrays, stretch.rows);
         }
         let others: Vec<u32> = stretch.others.iter().map(|at| ids[*at]).collect();
-        let apart = self.columns_by_row(cx, &others, columns).await?;
+        let (apart, stub) = self.columns_by_row(cx, &others, columns).await?;
+        if let Some(stub) = stub.filter(|_| stretch.others[0] == 0) {
+            return self.columns_of_stub(cx, &stub, columns).await;
+        }
         // Those that did not fit the batch end the stretch.
         let end = stretch.others.get(apart.num_rows()).copied();
         let end = end.unwrap_or(stretch.rows);
@@ -159,12 +163,39 @@ impl Part {
         columns.batch_of(merged, end)
     }
 
+    async fn columns_of_log(
+        &self,
+        cx: &Context,
+        ids: &[u32],
+        columns: &mut Columns,
+    ) -> Result<RecordBatch> {
+        match self.columns_by_row(cx, ids, columns).await? {
+            (batch, None) => Ok(batch),
+            (_, Some(stub)) => self.columns_of_stub(cx, &stub, columns).await,
+        }
+    }
+
+    async fn columns_of_stub(
+        &self,
+        cx: &Context,
+        stub: &[u8],
+        columns: &Columns,
+    ) -> Result<RecordBatch> {
+        let named = named(&self.collection, &columns.inputs)?;
+        Box::pin(
+            cx.task()
+                .batch_of(&*self.rows, stub, &columns.inputs, &named),
+        )
+        .await
+    }
+
+    /// The batch ends before a row with a wanted out-of-line value. If that is the first row, its stub is returned too.
     async fn columns_by_row(
         &self,
         cx: &Context,
         rows: &[u32],
         columns: &mut Columns,
-    ) -> Result<RecordBatch> {
+    ) -> Result<(RecordBatch, Option<Vec<u8>>)> {
         let Columns {
             inputs,
             wanted,
@@ -172,9 +203,14 @@ impl Part {
             ..
         } = columns;
         let (mut done, mut reading) = (0, PendingRead::default());
+        let mut stub = None;
         cx.drive(|turn| {
             let mut see = |version: Version<'_>| {
                 let row = RowView::new(version.row)?;
+                if row.has_out_of_line(inputs.iter().map(|input| input.column)) {
+                    stub = (batch.rows() == 0).then(|| version.row.to_vec());
+                    return Ok(false);
+                }
                 for (at, (input, wanted)) in inputs.iter().zip(&*wanted).enumerate() {
                     batch.push_stored(at, input.stored(&row)?, &wanted.data_type)?;
                     if input.path.is_some() {
@@ -190,6 +226,6 @@ impl Part {
                 .poll_each(rows, &mut done, snapshot, &mut reading, turn, &mut see)
         })
         .await?;
-        batch.finish()
+        Ok((batch.finish()?, stub))
     }
 }

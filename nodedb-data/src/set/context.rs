@@ -14,7 +14,7 @@ use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
 use nodedb_types::{CommitTs, CoreId, Failure, Result, SqlState};
 
-use crate::offload::Task;
+use crate::offload::{Requester, Task};
 use crate::pace::{Budget, Turn};
 
 /// The core as its tasks see it.
@@ -48,6 +48,11 @@ pub trait Sink {
 
     /// The reader has gone.
     fn is_cancelled(&self) -> bool;
+
+    /// Whether frames wait for the reader.
+    fn has_backlog(&self) -> bool {
+        false
+    }
 }
 
 /// All of it for one query.
@@ -56,6 +61,16 @@ pub struct Context {
     host: Rc<dyn Host>,
     sink: RefCell<Box<dyn Sink>>,
     cpu_ns: Cell<u64>,
+}
+
+impl Requester for Context {
+    fn is_cancelled(&self) -> bool {
+        self.sink.borrow().is_cancelled()
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.sink.borrow().has_backlog()
+    }
 }
 
 impl Context {
@@ -122,12 +137,15 @@ impl Context {
         expression: &Arc<dyn BatchExpression>,
         batch: &RecordBatch,
     ) -> Result<ArrayRef> {
-        let task = Task {
+        self.task().evaluate(expression, batch).await
+    }
+
+    pub(super) fn task(&self) -> Task<'_> {
+        Task {
             host: &*self.host,
             statement: &self.statement,
-            is_cancelled: &|| self.sink.borrow().is_cancelled(),
-        };
-        task.evaluate(expression, batch).await
+            requester: self,
+        }
     }
 
     /// Drives a pollable step to its end. Each turn begins with a look whether the work is still

@@ -1,5 +1,8 @@
 //! Builds the output batches of a query, in frames of bounded size.
 
+use std::sync::Arc;
+
+use nodedb_bridge::expression::Input;
 use nodedb_bridge::plan::OutputColumn;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::limits::FRAME_BYTES_MAX;
@@ -10,7 +13,7 @@ use arrow::array::RecordBatch;
 
 use super::context::Context;
 use super::part::{Expression, truth_at};
-use super::rows::Version;
+use super::rows::{Rows, Version};
 
 /// What a cell is filled from.
 enum Cell {
@@ -24,6 +27,15 @@ enum Cell {
     /// An expression answers for many rows at a time.
     Deferred(usize),
     Score,
+}
+
+impl Cell {
+    fn column(&self) -> Option<usize> {
+        match self {
+            Cell::Column(column, _) => Some(*column),
+            _ => None,
+        }
+    }
 }
 
 /// Collects rows into one batch.
@@ -107,7 +119,15 @@ impl Batcher {
         self.batch.rows() > 0 && self.batch.bytes() + cells > FRAME_BYTES_MAX
     }
 
-    /// Appends a row of `shard`. `truth` answers for index sources. [`Batcher::evaluate_full`] must follow.
+    /// Whether the output needs an out-of-line value of the row. It must then be the only row of its batch.
+    pub(super) fn is_large(&self, row: &RowView<'_>) -> bool {
+        let shown = self.cells.iter().filter_map(Cell::column);
+        let tested = self.deferred.iter().flat_map(|d| d.expression.columns());
+        row.has_out_of_line(shown.chain(tested))
+    }
+
+    /// Appends a row of `shard`. `truth` answers for index sources. [`Batcher::evaluate_full`] must follow, or
+    /// [`Batcher::finish_large`] for a large row.
     pub(super) fn push(
         &mut self,
         shard: ShardId,
@@ -116,6 +136,7 @@ impl Batcher {
         score: Option<f64>,
         truth: impl Fn(usize) -> Result<Option<bool>>,
     ) -> Result<()> {
+        let (is_large, row) = (self.is_large(row), &row.inline());
         for (at, cell) in self.cells.iter().enumerate() {
             let value = match cell {
                 Cell::Column(column, data_type) => row.column(*column, data_type)?,
@@ -126,6 +147,7 @@ impl Batcher {
                 Cell::Shard => ValueRef::Int4(i32::from(shard.0)),
                 Cell::Truth(source) => truth(*source)?.map_or(ValueRef::Null, ValueRef::Bool),
                 Cell::Score => score.map_or(ValueRef::Null, ValueRef::Float8),
+                Cell::Deferred(_) if is_large => ValueRef::Null,
                 Cell::Deferred(slot) => {
                     let deferred = &mut self.deferred[*slot];
                     deferred.expression.push(&mut deferred.rows, row)?;
@@ -154,6 +176,30 @@ impl Batcher {
             deferred.evaluate_pending(cx, &mut self.batch).await?;
         }
         self.batch.finish()
+    }
+
+    /// The batch of one large row.
+    pub(super) async fn finish_large(
+        &mut self,
+        cx: &Context,
+        rows: &dyn Rows,
+        stub: &[u8],
+    ) -> Result<RecordBatch> {
+        let (schema, mut arrays, _) = self.batch.finish()?.into_parts();
+        for deferred in &self.deferred {
+            arrays[deferred.column] =
+                Arc::new(deferred.expression.evaluate_stub(cx, rows, stub).await?);
+        }
+        let batch = RecordBatch::try_new(schema, arrays)
+            .map_err(|error| Failure::internal(error.to_string()))?;
+        let inputs: Vec<_> = self
+            .cells
+            .iter()
+            .map(|cell| cell.column().map(Input::column))
+            .collect();
+        cx.task()
+            .complete(rows, &RowView::new(stub)?, batch, &inputs)
+            .await
     }
 }
 

@@ -110,6 +110,25 @@ impl Expression {
         Expression::truths(&cx.evaluate(&self.expression, &batch).await?, &batch)
     }
 
+    /// Positions of the columns that it reads.
+    pub(super) fn columns(&self) -> impl Iterator<Item = usize> {
+        self.inputs.iter().map(|input| input.column)
+    }
+
+    /// Its value for a row with out-of-line values.
+    pub(super) async fn evaluate_stub(
+        &self,
+        cx: &Context,
+        rows: &dyn Rows,
+        stub: &[u8],
+    ) -> Result<BooleanArray> {
+        let batch = cx
+            .task()
+            .batch_of(rows, stub, &self.inputs, &self.named)
+            .await?;
+        Expression::truths(&cx.evaluate(&self.expression, &batch).await?, &batch)
+    }
+
     /// The values that the expression has given for a batch of its columns.
     fn truths(array: &ArrayRef, batch: &RecordBatch) -> Result<BooleanArray> {
         match array.as_boolean_opt() {

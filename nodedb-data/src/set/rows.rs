@@ -5,6 +5,7 @@
 //! is *visible* at the statement's snapshot. [`Rows::changed_since`] names the rows for which they
 //! may differ.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
@@ -19,6 +20,7 @@ use crate::index::SharedIndex;
 use crate::pace::{ROW_SCANNED, Turn};
 use crate::store::buffer_pool::PendingRead;
 use crate::store::columns::scan::{ColumnBatch, ScanColumn};
+use crate::store::row_log::RowLog;
 
 /// One version of a row, lent for the length of a call.
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +61,11 @@ pub trait Rows {
     fn shard(&self) -> ShardId;
 
     fn collection(&self) -> Arc<Collection>;
+
+    /// Where the out-of-line values of its rows are.
+    fn row_log(&self) -> Option<&RefCell<RowLog>> {
+        None
+    }
 
     /// The index, if this shard has it. A reader may keep it beyond a drop: rows that change
     /// after that are in [`Rows::changed_since`].

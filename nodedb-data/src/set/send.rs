@@ -110,13 +110,15 @@ impl<'a> Sender<'a> {
         let surrogate = Surrogate::new(id).ok_or_else(|| Failure::internal("0 names no row"))?;
         loop {
             let (batcher, units) = (&mut self.batcher, self.units);
-            let mut full = false;
+            let (mut full, mut stub) = (false, None);
             let mut show = |version: Version<'_>| {
-                if batcher.is_full_for(&version) {
+                let row = RowView::new(version.row)?;
+                let is_large = batcher.is_large(&row);
+                if batcher.is_full_for(&version) || is_large && batcher.rows() > 0 {
                     full = true;
                     return Ok(());
                 }
-                let row = RowView::new(version.row)?;
+                stub = is_large.then(|| version.row.to_vec());
                 let truth = |at: usize| match part.leaf(at)?.form() {
                     Form::Index { method, source } => {
                         method.borrow().matches(&source.borrow(), &row)
@@ -134,6 +136,11 @@ impl<'a> Sender<'a> {
             });
             if !found.await? {
                 return Err(Failure::internal(format!("row {id} is no longer visible")));
+            }
+            if let Some(stub) = stub {
+                let batch =
+                    Box::pin(self.batcher.finish_large(self.cx, &*part.rows, &stub)).await?;
+                self.cx.send(Frame::Batch(batch)).await?;
             }
             self.batcher.evaluate_full(self.cx).await?;
             self.cx.spend(ROW_READ + units).await?;

@@ -106,7 +106,7 @@ impl Table {
     /// again, and fails at this row.
     fn reset_refusing_indexes(&self, effect: &RowEffect) -> Result<()> {
         let refuses = |index: &&TableIndex| {
-            let check = |row| index.method.borrow().check_row(&row);
+            let check = |row| index.check_row(&row);
             index.definition.state == IndexState::WriteOnly
                 && effect.op != EventOp::Delete
                 && index.covers(effect.surrogate)

@@ -13,6 +13,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use nodedb_types::limits::ROW_BYTES_MAX;
+use nodedb_types::row::stub::is_stub;
 use nodedb_types::{Collection, CommitTs, Result, Surrogate};
 use smallvec::SmallVec;
 
@@ -285,6 +286,10 @@ impl Table {
         let (mut bytes, mut next) = (0, end);
         for (ordinal, from, version) in found {
             debug_assert!(!version.deleted, "tombstones stay in the row log");
+            // Large rows stay in the row log.
+            if is_stub(version.row) {
+                continue;
+            }
             if version.commit_ts > oldest {
                 conversion.is_held_back = true;
                 continue;

@@ -18,14 +18,27 @@
 //!
 //! After images are whole rows as `nodedb_types::row` encodes them; replaying needs nothing else.
 //! Before images stand there only for collections whose changes are emitted as events.
+//!
+//! The image of a large row is its stub. Such an effect has a Prepare record of its own, which follows one record for
+//! each [`Piece`] of its images. In place of the effects, these have:
+//!
+//! | bytes | field |
+//! |---|---|
+//! | 4 | 0, the number of effects |
+//! | 1 | 0 for the after image, 1 for the before image |
+//! | 4 | bytes of all out-of-line values of the image |
+//! | 4 | the piece's offset among them, a multiple of 64 KiB |
+//! | | the piece |
 
 use std::sync::Arc;
 
 use nodedb_bridge::event::EventOp;
-use nodedb_types::limits::{KEY_BYTES_MAX, ROW_BYTES_MAX};
+use nodedb_types::limits::{KEY_BYTES_MAX, LARGE_ROW_BYTES_MAX, ROW_BYTES_MAX};
+use nodedb_types::row::stub::is_stub;
 use nodedb_types::{CommitTs, Result, Surrogate};
 
 use super::fields::{Fields, malformed};
+use crate::store::row_log::pieces::PIECE_BYTES;
 
 const HAS_BEFORE: u8 = 0x10;
 /// Bytes of an effect beside key and images, at the most.
@@ -46,12 +59,75 @@ pub struct RowEffect {
 }
 
 impl RowEffect {
+    /// Whether one of its images is a stub.
+    pub fn is_large(&self) -> bool {
+        is_stub(&self.after) || self.before.as_deref().is_some_and(is_stub)
+    }
+
+    pub fn borrowed(&self) -> EffectRef<'_> {
+        EffectRef {
+            op: self.op,
+            surrogate: self.surrogate,
+            birth: self.birth,
+            key: &self.key,
+            after: &self.after,
+            before: self.before.as_deref(),
+        }
+    }
+
     /// Bytes of the effect in a record.
     pub fn encoded_bytes(&self) -> usize {
         EFFECT_OVERHEAD
             + self.key.len()
             + self.after.len()
             + self.before.as_ref().map_or(0, |b| b.len())
+    }
+}
+
+/// A part of the out-of-line values of an image.
+pub struct Piece<'a> {
+    pub is_before: bool,
+    /// Bytes of all pieces of the image.
+    pub total: usize,
+    pub offset: usize,
+    pub bytes: &'a [u8],
+}
+
+impl<'a> Piece<'a> {
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        debug_assert!(
+            self.offset.is_multiple_of(PIECE_BYTES),
+            "replay accepts the piece"
+        );
+        encode_count(0, out);
+        out.push(self.is_before.into());
+        out.extend_from_slice(&(self.total as u32).to_le_bytes());
+        out.extend_from_slice(&(self.offset as u32).to_le_bytes());
+        out.extend_from_slice(self.bytes);
+    }
+
+    /// Reads the rest of a Prepare record. `None` if it has effects.
+    pub fn read(mut fields: Fields<'a>) -> Result<Option<Piece<'a>>> {
+        if fields.u32()? != 0 || fields.end().is_ok() {
+            return Ok(None);
+        }
+        let (image, total, offset) = (fields.u8()?, fields.u32()? as usize, fields.u32()? as usize);
+        if image > 1
+            || total > LARGE_ROW_BYTES_MAX
+            || offset >= total
+            || !offset.is_multiple_of(PIECE_BYTES)
+        {
+            return Err(malformed("an invalid piece of a large row"));
+        }
+        let bytes = fields.bytes(PIECE_BYTES.min(total - offset))?;
+        fields.end()?;
+        let is_before = image == 1;
+        Ok(Some(Piece {
+            is_before,
+            total,
+            offset,
+            bytes,
+        }))
     }
 }
 
@@ -115,15 +191,7 @@ impl EffectRef<'_> {
 
 /// Appends an effect to a payload.
 pub fn encode(effect: &RowEffect, out: &mut Vec<u8>) {
-    let effect = EffectRef {
-        op: effect.op,
-        surrogate: effect.surrogate,
-        birth: effect.birth,
-        key: &effect.key,
-        after: &effect.after,
-        before: effect.before.as_deref(),
-    };
-    effect.encode(out);
+    effect.borrowed().encode(out);
 }
 
 /// The effect that makes a new row.
@@ -161,7 +229,8 @@ pub fn read<'a>(fields: &mut Fields<'a>) -> Result<EffectRef<'a>> {
         0 => None,
         _ => Some(fields.u32()? as usize),
     };
-    if key_len > KEY_BYTES_MAX || after_len.max(before_len.unwrap_or(0)) > ROW_BYTES_MAX {
+    // A before image may be longer, by the defaults of columns that were added later.
+    if key_len > KEY_BYTES_MAX || after_len > ROW_BYTES_MAX {
         return Err(malformed("a row beyond the limits"));
     }
     Ok(EffectRef {

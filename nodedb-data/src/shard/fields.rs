@@ -7,6 +7,7 @@
 use nodedb_types::{Failure, Result, SqlState, Surrogate};
 
 /// The fields of a payload that are still to be read.
+#[derive(Clone, Copy)]
 pub struct Fields<'a>(&'a [u8]);
 
 /// What a payload that cannot be read is reported as.

@@ -35,7 +35,7 @@ pub struct Shard {
     pub id: ShardId,
     /// Its ids of every collection.
     share: ShardIds,
-    log: Rc<RefCell<RowLog>>,
+    pub log: Rc<RefCell<RowLog>>,
     tables: RefCell<BTreeMap<CollectionId, Rc<Table>>>,
     /// The last LSN given to a record.
     last_lsn: Cell<Lsn>,

@@ -23,6 +23,7 @@ use crate::index::SharedIndex;
 use crate::pace::{ROW_SCANNED, Turn};
 use crate::set::{BlockSet, KeyCursor, Mark, RowSet, Rows, Version, poll_next};
 use crate::store::buffer_pool::PendingRead;
+use crate::store::row_log::RowLog;
 
 /// A row as a statement has left it: `None` when it was deleted.
 type Content = Option<Arc<[u8]>>;
@@ -332,6 +333,10 @@ impl Rows for View {
 
     fn collection(&self) -> Arc<Collection> {
         Rows::collection(&*self.table)
+    }
+
+    fn row_log(&self) -> Option<&RefCell<RowLog>> {
+        self.table.row_log()
     }
 
     fn index(&self, index: IndexId) -> Option<SharedIndex> {

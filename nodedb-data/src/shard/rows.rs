@@ -1,5 +1,6 @@
 //! Implements the set queries' `Rows` interface for a table.
 
+use std::cell::RefCell;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::task::{Poll, ready};
@@ -14,7 +15,7 @@ use crate::pace::{BLOCK_OPERATION, CELLS_PER_UNIT, INDEX_STEP, ROW_SCANNED, Turn
 use crate::set::{BlockSet, KeyCursor, Mark, RowSet, Rows, Version, poll_next};
 use crate::store::buffer_pool::PendingRead;
 use crate::store::columns::scan::{ColumnBatch, ScanColumn};
-use crate::store::row_log::Location;
+use crate::store::row_log::{Location, RowLog};
 
 impl Rows for Table {
     fn shard(&self) -> ShardId {
@@ -23,6 +24,10 @@ impl Rows for Table {
 
     fn collection(&self) -> Arc<Collection> {
         Table::collection(self)
+    }
+
+    fn row_log(&self) -> Option<&RefCell<RowLog>> {
+        Some(&self.log)
     }
 
     fn index(&self, index: IndexId) -> Option<SharedIndex> {

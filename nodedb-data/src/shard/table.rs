@@ -9,6 +9,8 @@ use std::ops::Bound;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_types::limits::ROW_BYTES_MAX;
+use nodedb_types::row::RowView;
 use nodedb_types::schema::IndexState;
 use nodedb_types::{
     ActorId, Collection, CollectionId, CommitTs, Failure, Index, IndexId, Result, SchemaVersion,
@@ -43,6 +45,23 @@ impl TableIndex {
     pub fn covers(&self, surrogate: Surrogate) -> bool {
         surrogate.get() <= self.built.get()
     }
+
+    /// Fails with 54000 or the like for a row that the index cannot take.
+    pub fn check_row(&self, row: &RowView<'_>) -> Result<()> {
+        let method = self.method.borrow();
+        let mut own = row
+            .out_of_line()
+            .filter(|value| self.definition.columns.contains(&value.column));
+        match own.find(|value| !method.takes_unread(value)) {
+            None => method.check_row(row),
+            Some(value) => Err(Failure::new(
+                SqlState::ProgramLimitExceeded,
+                format!("a value of {} bytes is too big for index \"{}\"", value.bytes.len(), self.definition.name),
+            )
+            .with_detail(format!("The index cannot take a value that makes its row larger than {ROW_BYTES_MAX} bytes."))
+            .with_hint("Index a hash or a prefix of the value, or use a gin index.")),
+        }
+    }
 }
 
 /// A version that is in memory.
@@ -62,7 +81,7 @@ pub struct Table {
     pub emit: Cell<Option<NonZeroU64>>,
     /// The last `SchemaStep::Watch`: its sequence number, and whether live queries read the table.
     watched: Cell<(u64, bool)>,
-    pub(super) log: Rc<RefCell<RowLog>>,
+    pub log: Rc<RefCell<RowLog>>,
     buffer_pool: Rc<BufferPool>,
     pub(super) pages: RefCell<PageStore>,
     pub(super) keys: RefCell<KeyIndex>,

@@ -341,6 +341,13 @@ impl PageMiss {
         Fetch(load)
     }
 
+    /// Starts to read a page that will be needed soon, unless many reads are under way.
+    pub fn fetch_ahead(self) {
+        if self.0.buffer_pool().may_read_ahead() {
+            drop(self.fetch());
+        }
+    }
+
     /// [`PageMiss::fetch`] for a reader that keeps nothing between its tries. A read that has
     /// failed stays with its page, and the next such reader takes the failure.
     pub fn poll(self, waker: &Waker) -> Poll<Result<()>> {

@@ -12,6 +12,8 @@
 //! A [`Location`] includes the length of its version, so versions are superseded and released
 //! without being read. Reading one may cause a [`PageMiss`].
 //!
+//! The out-of-line values of a large row take segments of their own ([`pieces`]).
+//!
 //! A version in its segment, little-endian, padded to 8 bytes:
 //!
 //! | offset | bytes | content |
@@ -30,9 +32,12 @@
 //! | 49 | 7 | zero |
 //! | 56 | | key, then row |
 
+pub mod pieces;
+
 use std::cell::Ref;
 use std::rc::Rc;
 
+use nodedb_types::row::stub::is_stub;
 use nodedb_types::simd::cache::prefetch;
 use nodedb_types::{ActorId, CollectionId, CommitTs, SchemaVersion, ShardId, Surrogate};
 
@@ -274,6 +279,7 @@ pub struct RowLog {
     fills: Fills,
     /// The number of the next segment.
     next: u32,
+    unused: Rc<pieces::Unused>,
 }
 
 /// A version as compaction finds it.
@@ -296,8 +302,12 @@ impl RowLog {
         for number in dead.collect::<Vec<_>>() {
             segments.remove(number);
         }
+        pieces::remove_orphans(&mut segments);
         let mut fills = Fills::default();
-        for number in segments.numbers() {
+        for number in segments
+            .numbers()
+            .filter(|n| !pieces::is_piece(&segments, *n))
+        {
             let used = segments.extent(number).map_or(0, |extent| extent.bytes);
             let live = segments.note(number).unwrap_or(0);
             fills.add(number, Fill { used, live });
@@ -307,6 +317,7 @@ impl RowLog {
             segments,
             fills,
             next,
+            unused: Rc::default(),
         }
     }
 
@@ -328,10 +339,7 @@ impl RowLog {
             if used.is_some_and(|used| used > SEGMENT_BYTES / 2) && len < SEGMENT_BYTES / 8 {
                 capacity = SEGMENT_BYTES;
             }
-            match self.fills.get(last).live {
-                0 => self.remove(last),
-                _ => self.fills.close(last),
-            }
+            self.close(last);
         }
         let number = self.next;
         assert!(
@@ -342,6 +350,14 @@ impl RowLog {
         let segment = Segment(Vec::with_capacity(capacity));
         self.segments.put(number, segment, 0);
         number
+    }
+
+    /// No more versions are appended to the segment.
+    fn close(&mut self, number: u32) {
+        match self.fills.get(number).live {
+            0 => self.remove(number),
+            _ => self.fills.close(number),
+        }
     }
 
     fn last(&self) -> Option<u32> {
@@ -357,11 +373,15 @@ impl RowLog {
             );
             self.segments.remove(number);
             self.fills.remove(number);
+            self.release_pieces(number);
         }
     }
 
     /// Appends a version and counts it as live, and as current unless it deletes its row.
     pub fn append(&mut self, version: &Version<'_>) -> Location {
+        if is_stub(version.row) {
+            return self.put_stub(version);
+        }
         self.put(version.stored_bytes(), version.deleted, |out| {
             version.encode(out);
         })
@@ -375,12 +395,18 @@ impl RowLog {
     ) {
         let mut versions = versions.peekable();
         while let Some(first) = versions.peek() {
+            if is_stub(first.row) {
+                locations.push(self.put_stub(first));
+                versions.next();
+                continue;
+            }
             let number = self.open_segment(first.stored_bytes());
             let mut segment = self.segments.change(number);
             let begun = segment.0.len();
             while let Some(version) = versions.next_if(|version| {
                 let used = segment.0.len();
-                used == begun || used + version.stored_bytes() <= SEGMENT_BYTES
+                used == begun
+                    || used + version.stored_bytes() <= SEGMENT_BYTES && !is_stub(version.row)
             }) {
                 debug_assert!(!version.deleted);
                 let (offset, len) = (segment.0.len(), version.stored_bytes());

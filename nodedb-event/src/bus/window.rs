@@ -110,6 +110,7 @@ mod tests {
     fn a_read_goes_on_behind_all_parts_of_a_place() {
         let other = CollectionId(COLLECTION.0 + 1);
         let batch = |ts: u64, part: u32, collection| EventBatch {
+            memory: Default::default(),
             shard: ShardId(0),
             lsn: Lsn(ts),
             part,

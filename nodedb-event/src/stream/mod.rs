@@ -269,9 +269,10 @@ impl<'a> Reader<'a> {
                     self.counted = (event.commit_ts, has_table_event.into());
                 }
                 self.counted.1 += 1;
-                let Some(made) = self.render.event(event, self.counted.1)? else {
+                let Some(mut made) = self.render.event(event, self.counted.1)? else {
                     continue;
                 };
+                made.memory = batch.memory.clone();
                 let image = |image: &Option<String>| image.as_ref().map_or(0, String::len);
                 bytes += image(&made.key) + image(&made.before) + image(&made.after);
                 piece.push(made);

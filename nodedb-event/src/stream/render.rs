@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use nodedb_bridge::account::SharedCharge;
 use nodedb_bridge::event::{EventOp, WriteEvent};
 use nodedb_bridge::expression::RowTest;
 use nodedb_bridge::port::{StreamEvent, TableVersion};
@@ -18,6 +19,7 @@ pub fn table_event(version: &TableVersion) -> Option<StreamEvent> {
         before: None,
         after: None,
         actor: ActorId::SYSTEM,
+        memory: SharedCharge::default(),
     })
 }
 
@@ -70,6 +72,7 @@ impl Render {
             before,
             after,
             actor: event.actor,
+            memory: SharedCharge::default(),
         }))
     }
 

@@ -85,6 +85,7 @@ impl Log {
         let mut batches = self.batches.lock().unwrap();
         for (part, events) in batch.events.chunks(PART_ROWS).enumerate() {
             let part = EventBatch {
+                memory: Default::default(),
                 part: part as u32,
                 events: events.to_vec(),
                 ..*batch
@@ -183,6 +184,7 @@ impl Node {
     pub fn finish(&mut self, core: usize, commit_ts: CommitTs, events: Vec<WriteEvent>) {
         self.lsn += 1;
         let batch = EventBatch {
+            memory: Default::default(),
             shard: ShardId(core as u16),
             lsn: Lsn(self.lsn),
             part: 0,

@@ -39,7 +39,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::channel::oneshot;
 use nodedb_types::DatabaseId;
-use nodedb_types::limits::STATEMENT_TEXT_BYTES_MAX;
+use nodedb_types::limits::MESSAGE_BYTES_MAX;
 use nodedb_types::role::{OWNER, Right, Role};
 use nodedb_types::{Failure, SqlState};
 use tokio::net::TcpListener;
@@ -70,7 +70,7 @@ const PIECES: usize = 4;
 /// Names the database of a request.
 const DATABASE_HEADER: &str = "database";
 /// Largest body: a statement and its parameters.
-const BODY_BYTES_MAX: usize = 2 * STATEMENT_TEXT_BYTES_MAX;
+const BODY_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
 
 #[derive(Clone)]
 struct Server {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use nodedb_bridge::key_operation::{KeyOperation, KeyRow, KeyRows, ListedRow, Stop};
+use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::{Failure, SqlState};
 use smallvec::{SmallVec, smallvec};
 
@@ -282,6 +283,18 @@ impl Step {
 impl KeyOperation for Step {
     fn first_key(&self) -> Option<&[u8]> {
         self.place.as_deref()
+    }
+
+    fn is_large(&self) -> bool {
+        let call = &self.call;
+        let is = |name: &[u8]| call.word(0).eq_ignore_ascii_case(name);
+        // These two fill a value up to an offset.
+        let filled = match (is(b"setrange"), is(b"setbit")) {
+            (true, _) => call.integer(2).unwrap_or(0),
+            (_, true) => call.integer(2).unwrap_or(0) / 8,
+            _ => 0,
+        };
+        filled > ROW_BYTES_MAX as i64 || call.words.iter().any(|word| word.len() > ROW_BYTES_MAX)
     }
 
     fn run(&self, rows: &mut dyn KeyRows) -> Result<Box<[u8]>, Stop> {

@@ -27,7 +27,7 @@ pub const KNOWN: Limits = Limits {
     bytes: 16 << 20,
 };
 /// Bytes of a request, whatever its words.
-pub const REQUEST_BYTES_MAX: usize = 64 << 20;
+pub const REQUEST_BYTES_MAX: usize = nodedb_types::limits::VALUE_BYTES_MAX + (1 << 20);
 /// Bytes of a line.
 const LINE_MAX: usize = 64 << 10;
 

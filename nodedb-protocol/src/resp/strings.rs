@@ -326,10 +326,11 @@ pub fn set_range(keys: &mut Keys<'_>, call: &Call) -> Answer {
 
 /// Makes a value at least so long.
 fn grow(value: &mut Vec<u8>, length: i64) -> Answer<()> {
-    if length as usize > nodedb_types::limits::ROW_BYTES_MAX {
-        return fail("ERR the value is too long for a row, the limit is 480 kB");
+    if length as usize > nodedb_types::limits::VALUE_BYTES_MAX {
+        return fail("ERR the value is too long, the limit is 64 MB");
     }
     if value.len() < length as usize {
+        nodedb_types::budget::reserve(length as usize);
         value.resize(length as usize, 0);
     }
     Ok(())

@@ -109,6 +109,10 @@ impl KeyOperation for Observed {
     fn first_key(&self) -> Option<&[u8]> {
         self.operation.first_key()
     }
+
+    fn is_large(&self) -> bool {
+        self.operation.is_large()
+    }
 }
 
 /// Notes whether the row of a key is written.

@@ -4,7 +4,7 @@ use nodedb_sql::plpgsql::{
     Diagnostic, Raise, RaiseOption, SqlId, Target, is_sqlstate, sqlstates_of,
 };
 use nodedb_types::failure::{Names, Object};
-use nodedb_types::limits::MESSAGE_BYTES_MAX;
+use nodedb_types::limits::VALUE_BYTES_MAX;
 use nodedb_types::notice::Level;
 use nodedb_types::{Failure, Result, SqlState, Value};
 
@@ -14,7 +14,7 @@ use super::machine::Machine;
 const OPTIONS: usize = RaiseOption::Schema as usize + 1;
 
 /// Most bytes of the texts of one `RAISE`, so that it fits into a message of any protocol.
-const RAISE_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4;
+const RAISE_BYTES_MAX: usize = VALUE_BYTES_MAX / 4;
 
 /// Counts a text of a `RAISE`. Fails with 54000 when they are too long together.
 fn count(bytes: &mut usize, text: &str) -> Result<()> {

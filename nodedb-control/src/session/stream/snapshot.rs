@@ -131,6 +131,7 @@ impl TableScan {
             _ => return Err(Failure::internal("a row without a key or an id")),
         };
         Ok(Some(StreamEvent {
+            memory: Default::default(),
             commit_ts: self.snapshot.snapshot(),
             ordinal: 0,
             op: OP,

@@ -14,7 +14,7 @@ use super::rows::{ROW_UNITS, Read, Source, committed, written_now};
 use crate::chunks::KeyHasher;
 use crate::core::open::Writer;
 use crate::core::state::State;
-use crate::core::transaction::locked;
+use crate::core::transaction::{Transaction, locked};
 use crate::core::write::{Plan, PlannedRow, check_key, check_row};
 use crate::shard::intent::{Dependencies, KeyState};
 use crate::shard::table::Table;
@@ -115,6 +115,10 @@ impl Source for Planning<'_> {
     /// The row's position in the plan.
     type Handle = usize;
 
+    fn may_detach(&self) -> bool {
+        false
+    }
+
     fn try_read(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Poll<Result<Read<Self>>> {
         match self.newest(table, key) {
             Ok(found) => Poll::Ready(self.hold(table, key, found)),
@@ -169,6 +173,14 @@ pub struct InTransaction<'a> {
 
 impl Source for InTransaction<'_> {
     type Handle = (Rc<Table>, Arc<[u8]>);
+
+    fn may_detach(&self) -> bool {
+        true
+    }
+
+    fn transaction(&self) -> Option<Rc<Transaction>> {
+        Some(self.writer.transaction().clone())
+    }
 
     fn try_read(&mut self, _: &Rc<Table>, _: &Arc<[u8]>) -> Poll<Result<Read<Self>>> {
         Poll::Pending

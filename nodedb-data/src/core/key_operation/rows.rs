@@ -4,17 +4,28 @@
 //! they are in memory and not locked. That is the usual case, and the operation runs once. For any
 //! other row it stops. The row is then read, over several turns if necessary, and the operation
 //! runs again from its start.
+//!
+//! An operation that fails on the stub of a large row, or writes a large row, runs again on another thread
+//! ([`super::detached`]).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use nodedb_bridge::key_operation::{KeyRow, KeyRows, ListedRow, PlacedOperation, Run, Stop};
+use nodedb_bridge::account::Charge;
+use nodedb_bridge::key_operation::{
+    KeyRow, KeyRows, ListedRow, PlacedOperation, Run, Stop, needs_transaction,
+};
+use nodedb_types::row::stub::is_stub;
 use nodedb_types::{CollectionId, CommitTs, Failure, Result, ShardId};
 use smallvec::SmallVec;
 
+use super::detached::{self, Inputs, Loaded};
 use crate::core::state::State;
+use crate::core::transaction::Transaction;
+use crate::large::{LargeBytes, is_inline};
+use crate::offload::Task;
 use crate::shard::hints::PREFETCHED_MAX;
 use crate::shard::intent::NewestVersion;
 use crate::shard::table::Table;
@@ -26,12 +37,20 @@ pub const ROW_UNITS: u32 = 5;
 const FEW: usize = 8;
 
 /// Where a row stands: its table, by position in the request, and its key.
-type RowKey = (usize, Arc<[u8]>);
+pub type RowKey = (usize, Arc<[u8]>);
 
 /// Where key operations get their rows from.
 pub trait Source {
     /// Names a row that was read, so that it can be written.
     type Handle;
+
+    /// Whether the request may wait for large values.
+    fn may_detach(&self) -> bool;
+
+    /// The transaction that keeps the large values that are written.
+    fn transaction(&self) -> Option<Rc<Transaction>> {
+        None
+    }
 
     /// Reads a row. `Pending` when that needs a wait; nobody is woken then.
     fn try_read(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Poll<Result<Read<Self>>>;
@@ -63,6 +82,7 @@ struct CachedRow<H> {
 /// What a key operation sees. The key operations of a request use it one after the other.
 struct RowCache<'a, S: Source> {
     state: &'a State,
+    task: Task<'a>,
     source: &'a mut S,
     collections: &'a [CollectionId],
     shard: ShardId,
@@ -74,12 +94,22 @@ struct RowCache<'a, S: Source> {
     lists: Vec<(RowKey, Arc<[ListedRow]>)>,
     unread: Vec<RowKey>,
     unlisted: Option<RowKey>,
+    /// The operation has tried to write a large row.
+    puts_large: bool,
+    /// The memory of the answers of detached operations.
+    answers: Option<Charge>,
 }
 
 /// Runs the key operations of a request in their order, and returns their answers.
-pub async fn run_all(state: &State, run: &Run, source: &mut impl Source) -> Result<Vec<Box<[u8]>>> {
+pub async fn run_all(
+    state: &State,
+    task: Task<'_>,
+    run: &Run,
+    source: &mut impl Source,
+) -> Result<Vec<Box<[u8]>>> {
     let mut seen = RowCache {
         state,
+        task,
         source,
         collections: &run.collections,
         shard: ShardId::default(),
@@ -89,6 +119,8 @@ pub async fn run_all(state: &State, run: &Run, source: &mut impl Source) -> Resu
         lists: Vec::new(),
         unread: Vec::new(),
         unlisted: None,
+        puts_large: false,
+        answers: None,
     };
     let mut answers = Vec::with_capacity(run.operations.len());
     for operations in run.operations.chunks(PREFETCHED_MAX) {
@@ -118,14 +150,20 @@ fn prefetch_first_rows(state: &State, run: &Run, operations: &[PlacedOperation])
 impl<S: Source> RowCache<'_, S> {
     async fn run(&mut self, placed: &PlacedOperation) -> Result<Box<[u8]>> {
         self.shard = placed.shard;
+        let mut is_detached = placed.operation.is_large();
         let answer = loop {
-            let stop = match placed.operation.run(self) {
+            let result = match is_detached {
+                true => Box::pin(self.run_detached(placed)).await?,
+                false => placed.operation.run(self),
+            };
+            let stop = match result {
                 Ok(answer) => break answer,
                 Err(stop) => stop,
             };
             self.rows.iter_mut().for_each(|known| known.written = None);
             match stop {
                 Stop::Refused(answer) => break answer,
+                Stop::Failed(_) if !is_detached && self.meets_large() => is_detached = true,
                 Stop::Failed(failure) => return Err(failure),
                 Stop::Unread => Box::pin(self.read_more()).await?,
             }
@@ -139,6 +177,78 @@ impl<S: Source> RowCache<'_, S> {
         }
         self.state.spend(RUN_UNITS).await;
         Ok(answer)
+    }
+
+    /// Whether a large row may be why the operation has failed.
+    fn meets_large(&mut self) -> bool {
+        let found = self.rows.iter().filter_map(|known| known.row.as_ref());
+        let listed = self
+            .lists
+            .iter()
+            .flat_map(|(_, rows)| rows.iter().map(|(_, row)| row));
+        std::mem::take(&mut self.puts_large) || found.chain(listed).any(|row| is_stub(&row.row))
+    }
+
+    /// The rows that were read so far, with their out-of-line values.
+    async fn inputs(&self) -> Result<Inputs> {
+        let (mut rows, mut lists) = (Vec::new(), Vec::new());
+        for known in &self.rows {
+            let row = match &known.row {
+                Some(row) => Some(Loaded::of(self.task, &*self.table(known.place.0)?, row).await?),
+                None => None,
+            };
+            rows.push((known.place.clone(), row));
+            self.state.spend(1).await;
+        }
+        for (place, listed) in &self.lists {
+            let (table, mut items) = (self.table(place.0)?, Vec::new());
+            for (key, row) in listed.iter() {
+                items.push((key.clone(), Loaded::of(self.task, &table, row).await?));
+                self.state.spend(1).await;
+            }
+            lists.push((place.clone(), items));
+        }
+        Ok(Inputs {
+            now_us: self.now_us,
+            rows,
+            lists,
+        })
+    }
+
+    /// Runs the operation once, on another thread. The large rows that it writes become stubs.
+    async fn run_detached(&mut self, placed: &PlacedOperation) -> Result<Result<Box<[u8]>, Stop>> {
+        if !self.source.may_detach() {
+            return Err(needs_transaction());
+        }
+        let (task, operation, inputs) = (self.task, placed.operation.clone(), self.inputs().await?);
+        let (result, outputs) = task
+            .offload(move || Ok(detached::run(&*operation, inputs)))
+            .await??;
+        (self.unread, self.unlisted) = (outputs.unread, outputs.unlisted);
+        let account = &task.statement.account;
+        let answers = self
+            .answers
+            .get_or_insert_with(|| Charge::new(account.clone()));
+        answers.add(result.as_ref().map_or(0, |answer| answer.len()))?;
+        for ((at, key), row) in outputs.written {
+            let row = match (row, self.source.transaction()) {
+                (Some(row), Some(transaction)) if !is_inline(&row) => {
+                    let (row, table) = (LargeBytes::new(task, row)?, self.table(at)?);
+                    Some(
+                        self.state
+                            .store_large(task, &transaction, &table, row.as_ref())
+                            .await?,
+                    )
+                }
+                (row, _) => row,
+            };
+            let position = self.position(at, &key);
+            let position =
+                position.ok_or_else(|| Failure::internal("a key operation wrote an unread row"))?;
+            self.rows[position].written = Some(row.map(Arc::from));
+            self.state.spend(ROW_UNITS).await;
+        }
+        Ok(result)
     }
 
     /// Reads what the operation has stopped for.
@@ -248,6 +358,10 @@ impl<S: Source> KeyRows for RowCache<'_, S> {
 
     fn put(&mut self, table: usize, key: &[u8], row: Option<Vec<u8>>) -> Result<(), Stop> {
         let position = self.find(table, key)?.ok_or(Stop::Unread)?;
+        if row.as_deref().is_some_and(|row| !is_inline(row)) {
+            self.puts_large = true;
+            return Err(needs_transaction().into());
+        }
         self.rows[position].written = Some(row.map(Arc::from));
         Ok(())
     }

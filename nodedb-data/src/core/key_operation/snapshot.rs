@@ -59,6 +59,10 @@ impl Snapshot<'_> {
 impl Source for Snapshot<'_> {
     type Handle = ();
 
+    fn may_detach(&self) -> bool {
+        !self.run.is_batch
+    }
+
     fn try_read(&mut self, table: &Rc<Table>, key: &Arc<[u8]>) -> Poll<Result<Read<Self>>> {
         table.check_snapshot(self.statement.snapshot)?;
         match self.row(table, key) {

@@ -2,12 +2,16 @@
 
 use nodedb_bridge::replica::{Digest, FromCore};
 use nodedb_types::Result;
+use nodedb_types::row::RowView;
+use nodedb_types::row::stub::{is_stub, with_place};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Replication;
 use crate::core::state::State;
+use crate::large::read_piece;
 use crate::shard::Shard;
 use crate::shard::table::Table;
+use crate::store::row_log::pieces::PIECE_BYTES;
 
 /// Rows that are listed at a time.
 const PIECE: usize = 128;
@@ -51,12 +55,23 @@ impl State {
                     table.latest(surrogate, |version| {
                         // Not the commit timestamp: a columnar row forgets it.
                         let seed = xxh3_64_with_seed(version.key, surrogate.get().into());
-                        (xxh3_64_with_seed(version.row, seed), version.row.len())
+                        let stub = is_stub(version.row).then(|| (version.row.to_vec(), seed));
+                        (
+                            xxh3_64_with_seed(version.row, seed),
+                            version.row.len(),
+                            stub,
+                        )
                     })
                 });
-                let Ok(Some((hash, bytes))) = read.await else {
+                let Ok(Some((mut hash, bytes, stub))) = read.await else {
                     continue;
                 };
+                if let Some((stub, seed)) = stub {
+                    let Ok(whole) = self.hash_large(table, &stub, seed).await else {
+                        continue;
+                    };
+                    hash = whole;
+                }
                 digest.rows += 1;
                 digest.hash = digest.hash.wrapping_add(hash);
                 self.spend_large(ROW_UNITS + (bytes / HASH_BYTES_PER_UNIT) as u32)
@@ -64,5 +79,21 @@ impl State {
             }
         }
         digest
+    }
+
+    /// The hash of a stub and its values. Their place differs from node to node.
+    async fn hash_large(&self, table: &Table, stub: &[u8], seed: u64) -> Result<u64> {
+        let (view, mut hash) = (
+            RowView::new(stub)?,
+            xxh3_64_with_seed(&with_place(stub, 0)?, seed),
+        );
+        for at in 0..view.out_of_line_bytes().div_ceil(PIECE_BYTES) {
+            let piece = (view.place().unwrap_or_default(), at);
+            hash = read_piece(table, &self.budget, piece, |bytes| {
+                xxh3_64_with_seed(bytes, hash)
+            })
+            .await?;
+        }
+        Ok(hash)
     }
 }

@@ -80,11 +80,14 @@ struct Size {
     /// Keys and contents.
     bytes: usize,
     keys: usize,
+    /// Out-of-line values, which are in pages.
+    large: usize,
 }
 
 impl Size {
-    fn of(rows: &RowList) -> Size {
+    fn of(rows: &RowList, large: usize) -> Size {
         Size {
+            large,
             rows: rows.len(),
             bytes: rows.bytes(),
             keys: rows.key_bytes(),
@@ -96,6 +99,7 @@ impl Size {
             rows: self.rows + other.rows,
             bytes: self.bytes + other.bytes,
             keys: self.keys + other.keys,
+            large: self.large + other.large,
         }
     }
 
@@ -157,17 +161,18 @@ impl LoadState {
         tables.entry((table.shard, table.id)).or_insert_with(new);
     }
 
-    fn keep(&self, table: &Rc<Table>, new: Inserts) {
+    fn keep(&self, table: &Rc<Table>, new: Inserts, has_large: bool) {
         let mut rows = self.rows.borrow_mut();
         let empty = || Part::new(table.clone(), table.collection().version);
         let part = rows.entry((table.shard, table.id)).or_insert_with(empty);
         part.loaded.push(new);
+        part.has_large |= has_large;
     }
 
     /// Whether the rows that are not logged yet are enough for a chunk of at least `bytes_min`.
     fn is_chunk(&self, bytes_min: usize) -> bool {
         let grown = self.logged_bytes.get() / CHUNKS_OF_A_SIZE;
-        self.size.get().bytes >= bytes_min.max(grown)
+        self.size.get().bytes + self.size.get().large >= bytes_min.max(grown)
     }
 }
 
@@ -237,13 +242,16 @@ impl State {
         let relation = &load.relation;
         for (shard, rows) in load.shards {
             let table = self.table(shard, load.collection)?;
-            let size = Size::of(&rows);
+            let (rows, large) = self
+                .shrink_all(writer.task(), (&transaction, &table), relation, rows)
+                .await?;
+            let size = Size::of(&rows, large);
             self.make_room(&transaction, size.held()).await?;
             self.await_earlier_loads(&transaction, reply).await?;
             transaction.charge(size.held())?;
             loaded.enter(&table);
             let accepted = self.lock_new_rows(&writer, &table, relation, rows).await?;
-            loaded.keep(&table, accepted);
+            loaded.keep(&table, accepted, large > 0);
             loaded.size.set(loaded.size.get().add(size));
         }
         // What all cores hold of rows that are not logged is a small part of what the statement may hold.
@@ -370,7 +378,7 @@ impl State {
             command: loaded.command.get(),
             size,
         });
-        let logged = loaded.logged_bytes.get() + size.bytes;
+        let logged = loaded.logged_bytes.get() + size.bytes + size.large;
         loaded.logged_bytes.set(logged);
         let parts = chunk.parts();
         let mut growth = loaded.growth.get();
@@ -579,6 +587,7 @@ impl State {
                 break;
             };
             let parts = self.rows_of(&chunk).await?;
+            transaction.values.borrow_mut().extend(chunk.values.take());
             let command = loaded.chunks.borrow()[0].command;
             self.materialize_rows(&transaction, &parts, command, within)
                 .await;

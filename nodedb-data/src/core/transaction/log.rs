@@ -5,13 +5,15 @@ use std::rc::Rc;
 
 use nodedb_bridge::event::EventOp;
 use nodedb_bridge::plan::{LoadRow, RowList};
+use nodedb_types::row::stub::is_stub;
 use nodedb_types::{CollectionId, Result, ShardId};
 
+use super::large::{Incoming, LargeRows};
 use super::record::{fitting, put_participants, room_for_effects};
 use super::{Transaction, locked, participants};
 use crate::core::commit::{Draft, Part, WorkKind};
 use crate::core::state::State;
-use crate::shard::effect::{self, EFFECT_OVERHEAD, RowEffect};
+use crate::shard::effect::{self, EFFECT_OVERHEAD, Piece, RowEffect};
 use crate::shard::fields::{Fields, malformed};
 use crate::shard::insert::{Inserts, RUN_ROWS_MAX};
 use crate::shard::intent::{Dependencies, DependencyState};
@@ -39,9 +41,21 @@ impl State {
             payload
         };
         let room = room_for_effects(participants.len());
+        let mut large = LargeRows {
+            state: self,
+            transaction,
+            dependencies,
+            participants,
+            bytes: 0,
+        };
         for part in parts {
             let mut rest = &part.effects[..];
-            while !rest.is_empty() {
+            while let Some(first) = rest.first() {
+                if first.is_large() {
+                    Box::pin(large.log(part, first.borrowed())).await?;
+                    rest = &rest[1..];
+                    continue;
+                }
                 let (now, later) = rest.split_at(fitting(rest, room));
                 rest = later;
                 let mut payload = begin(now.iter().map(RowEffect::encoded_bytes).sum());
@@ -53,13 +67,17 @@ impl State {
             let bytes = part.loaded.iter().map(bytes).sum::<usize>().min(room);
             let mut rows = part.loaded.iter().flat_map(Inserts::rows).peekable();
             while rows.peek().is_some() {
+                if let Some((id, row)) = rows.next_if(|(_, row)| is_stub(row.row)) {
+                    Box::pin(large.log(part, effect::insert(id, row.key, row.row))).await?;
+                    continue;
+                }
                 let mut payload = begin(bytes);
                 let (count_at, mut count) = (payload.len(), 0_u32);
                 effect::encode_count(0, &mut payload);
                 let (mut looked, end) = (payload.len(), payload.len() + room);
                 while let Some((id, row)) = rows.next_if(|(_, row)| {
                     let bytes = EFFECT_OVERHEAD + row.key.len() + row.row.len();
-                    count == 0 || payload.len() + bytes <= end
+                    count == 0 || payload.len() + bytes <= end && !is_stub(row.row)
                 }) {
                     effect::insert(id, row.key, row.row).encode(&mut payload);
                     count += 1;
@@ -77,7 +95,7 @@ impl State {
         Ok(())
     }
 
-    async fn append_prepare(
+    pub(super) async fn append_prepare(
         &self,
         transaction: &Rc<Transaction>,
         dependencies: &Dependencies,
@@ -104,13 +122,15 @@ impl State {
         Ok(())
     }
 
-    /// Reads the rows of a prepared transaction from the log.
+    /// Reads the rows of a prepared transaction from the log. Their out-of-line values are stored anew, and kept by the
+    /// transaction.
     pub async fn read_back(&self, transaction: &Transaction) -> Result<Vec<Part>> {
         let dir = self.config.data_dir.join("wal");
         let prepared = transaction.prepared_at.borrow().clone();
         let frames = prepared.iter().flat_map(|p| p.frames.iter().copied());
         let frames: BTreeSet<_> = frames.collect();
-        let mut parts: BTreeMap<(ShardId, CollectionId), Part> = BTreeMap::new();
+        let mut parts: BTreeMap<(ShardId, CollectionId), (Part, Option<Incoming>)> =
+            BTreeMap::new();
         for (id, at) in frames {
             let chain = Chain {
                 id,
@@ -134,22 +154,38 @@ impl State {
                     continue;
                 };
                 let part = parts.entry((header.shard, header.collection));
-                let part = part.or_insert_with(|| Part::new(table, header.schema_version));
-                self.decode_prepare(record.payload, part).await?;
+                let (part, incoming) =
+                    part.or_insert_with(|| (Part::new(table, header.schema_version), None));
+                self.decode_prepare(record.payload, transaction, part, incoming)
+                    .await?;
             }
         }
-        Ok(parts.into_values().collect())
+        Ok(parts.into_values().map(|(part, _)| part).collect())
     }
 
     /// Adds the rows of a Prepare record to a part.
-    async fn decode_prepare(&self, payload: &[u8], part: &mut Part) -> Result<()> {
+    async fn decode_prepare(
+        &self,
+        payload: &[u8],
+        transaction: &Transaction,
+        part: &mut Part,
+        incoming: &mut Option<Incoming>,
+    ) -> Result<()> {
         let mut fields = Fields::new(payload);
         // Only the chunks of a load name no participants.
         let is_chunk = participants(&mut fields)?.is_empty();
+        if let Some(piece) = Piece::read(fields)? {
+            return Incoming::add(incoming, self, &part.table, piece).await;
+        }
         let (mut rows, mut ids) = (RowList::default(), Vec::<IdRun>::new());
         let (share, mut bytes) = (part.table.share(), 0);
         for _ in 0..fields.u32()? {
-            let effect = effect::read(&mut fields)?;
+            let (mut effect, stub) = (effect::read(&mut fields)?, &mut Vec::new());
+            part.has_large |= is_stub(effect.after) || effect.before.is_some_and(is_stub);
+            if is_stub(effect.after) {
+                *stub = Incoming::finish(incoming.take(), transaction, effect.after)?;
+                effect.after = stub;
+            }
             bytes += EFFECT_OVERHEAD + effect.key.len() + effect.after.len();
             if is_chunk && effect.op == EventOp::Insert && effect.birth.is_none() {
                 let (key, row) = (effect.key, effect.after);

@@ -89,7 +89,7 @@ pub(super) fn fits_a_frame(parts: &[Part], participants: usize) -> bool {
     };
     parts.iter().all(|part| {
         let head = crate::wal::codec::RECORD_HEADER_BYTES + 4;
-        takes(head) && part.effects.iter().all(|e| takes(e.encoded_bytes()))
+        !part.has_large && takes(head) && part.effects.iter().all(|e| takes(e.encoded_bytes()))
     })
 }
 
@@ -98,12 +98,12 @@ pub(super) fn room_for_effects(participants: usize) -> usize {
     RECORDS_BYTES_MAX - (crate::wal::codec::RECORD_HEADER_BYTES + 2 + participants * 2 + 4)
 }
 
-/// How many of the effects fit so many bytes; at least one.
+/// How many of the effects fit so many bytes; at least one. They end before a large one.
 pub(super) fn fitting(effects: &[RowEffect], mut room: usize) -> usize {
     let fits = |effect: &&RowEffect| match room.checked_sub(effect.encoded_bytes()) {
         Some(left) => {
             room = left;
-            true
+            !effect.is_large()
         }
         None => false,
     };

@@ -9,6 +9,7 @@ use std::task::Poll;
 use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::op::inverted::{Class, Key, Keys};
 use nodedb_types::row::RowView;
+use nodedb_types::row::stub::OutOfLine;
 use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate, Value, key};
 
 use self::formula::Formula;
@@ -58,6 +59,11 @@ impl Inverted {
     fn keys(&self, row: &RowView<'_>) -> Result<(Vec<Key>, bool)> {
         let (mut keys, mut is_null) = (Vec::new(), false);
         for (at, (column, data_type, class)) in self.columns.iter().enumerate() {
+            let unread = row.out_of_line_at(*column);
+            if let Some(key) = unread.and_then(|value| class.key_of_unread(at, value.first_byte)) {
+                keys.push(key);
+                continue;
+            }
             match row.column(*column, data_type)?.to_owned() {
                 Value::Null => is_null |= at == 0,
                 value => class.add_keys(at, &value, &mut keys)?,
@@ -109,6 +115,14 @@ impl IndexMethod for Inverted {
         let orders = |row: Option<&RowView<'_>>| row.map_or(Ok(Vec::new()), |row| self.orders(row));
         let (before, after) = (orders(before)?, orders(after)?);
         self.entries.change(surrogate.get(), &before, &after)
+    }
+
+    fn takes_unread(&self, value: &OutOfLine) -> bool {
+        let mut own = self
+            .columns
+            .iter()
+            .filter(|(column, ..)| *column == value.column);
+        own.all(|(_, _, class)| class.key_of_unread(0, value.first_byte).is_some())
     }
 
     fn source(&self, op: &IndexOp) -> Result<InvertedSource> {

@@ -28,6 +28,7 @@ use super::columns::{Columns, ROWS_MAX};
 use super::context::Context;
 use super::part::Part;
 use super::send::MemoryCharge;
+use crate::large::is_large;
 use crate::pace::{EXPRESSION_CALL, ROWS_PER_UNIT};
 
 /// What the groups of a statement may take on one core before they are sent, bytes.
@@ -303,6 +304,13 @@ impl<'a> Groups<'a> {
         }
         if computed_bytes > GROUPS_BYTES_MAX {
             self.batch_rows = (batch.num_rows() / computed_bytes.div_ceil(GROUPS_BYTES_MAX)).max(1);
+        }
+        if batch.num_rows() == 1 && values.iter().any(is_large) {
+            for set in &self.sets {
+                Box::pin(set.send_row(self.cx, &values)).await?;
+            }
+            self.cx.task().discard(values);
+            return Ok(());
         }
         for set in &mut self.sets {
             set.add(self.cx, &values, batch.num_rows()).await?;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, Int32Array, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute::{concat, take};
-use arrow::datatypes::{Field, Schema, SchemaRef};
-use nodedb_bridge::plan::PartialAggregate;
+use arrow::datatypes::{DataType as Arrow, Field, Schema, SchemaRef};
+use nodedb_bridge::plan::{Measure, PartialAggregate};
 use nodedb_bridge::reply::Frame;
 use nodedb_types::arrow_map::{arrow_type, field};
 use nodedb_types::limits::FRAME_BYTES_MAX;
@@ -118,6 +118,36 @@ impl GroupingSet {
         let calls = self.aggregates.len() + self.number.map_or(0, |_| self.keys.len());
         let units = rows * calls / (ROWS_PER_UNIT as usize * 4);
         cx.spend(units as u32).await
+    }
+
+    /// Sends one row as a group of its own, without a pass over its values. They are too large for a turn.
+    pub(super) async fn send_row(&self, cx: &Context, values: &[ArrayRef]) -> Result<()> {
+        let keys = self.keys.iter().map(|at| by_value(&values[*at]));
+        let mut columns = keys.collect::<Result<Vec<_>>>()?;
+        for (aggregate, _) in &self.aggregates {
+            let filter = aggregate.filter.map(|at| truth(&values[at])).transpose()?;
+            let counts = filter.as_ref().is_none_or(|filter| filter.value(0));
+            let of = aggregate.of.map(|at| &values[at]);
+            columns.push(match (aggregate.measure, of) {
+                (Measure::Least | Measure::Greatest, Some(value))
+                    if counts && *value.data_type() == Arrow::Utf8 =>
+                {
+                    value.clone()
+                }
+                _ => {
+                    let mut totals = Totals::new(aggregate.measure, of.map(|of| of.data_type()))?;
+                    totals.grow(1);
+                    totals.add(&[0], of, filter.as_ref())?;
+                    totals.values(0..1)?
+                }
+            });
+        }
+        if let Some(number) = self.number {
+            columns.push(Arc::new(Int32Array::from_value(number, 1)));
+        }
+        let options = RecordBatchOptions::new().with_row_count(Some(1));
+        let batch = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options);
+        cx.send(Frame::Batch(batch.map_err(arrow_failure)?)).await
     }
 
     /// Groups held.

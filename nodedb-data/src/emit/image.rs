@@ -1,0 +1,89 @@
+//! Assembles the image of a large row from its stub and the pieces in the log.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use nodedb_types::Result;
+use nodedb_types::row::RowView;
+use nodedb_types::row::stub::{Cell, header_of, is_stub};
+
+use crate::shard::effect::Piece;
+use crate::shard::fields::malformed;
+
+/// The length of an image with its out-of-line values; 0 unless it is a stub.
+pub fn large_bytes(image: &[u8]) -> Result<usize> {
+    match is_stub(image) {
+        true => Ok(image.len() + RowView::new(image)?.out_of_line_bytes()),
+        false => Ok(0),
+    }
+}
+
+/// A row whose out-of-line values are filled in, from the last piece to the first.
+pub struct Image {
+    row: Arc<[u8]>,
+    /// Each value's position among the out-of-line bytes, and its start in the row.
+    values: Vec<(Range<usize>, usize)>,
+    /// Out-of-line bytes that are still missing.
+    missing: usize,
+}
+
+impl Image {
+    /// An image that is no stub is complete.
+    pub fn new(image: Arc<[u8]>) -> Result<Image> {
+        let mut values = Vec::new();
+        if !is_stub(&image) {
+            return Ok(Image {
+                row: image,
+                values,
+                missing: 0,
+            });
+        }
+        let stub = RowView::new(&image)?;
+        let cells = (0..stub.columns()).map(|column| stub.cell(column));
+        let cells = cells.collect::<Result<Vec<_>>>()?;
+        let (header, length) = header_of(&cells)?;
+        let mut row: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
+        let bytes = Arc::get_mut(&mut row).expect("it was just made");
+        bytes[..header.len()].copy_from_slice(&header);
+        let mut start = header.len();
+        for cell in &cells {
+            match cell {
+                Cell::Null => {}
+                Cell::Inline(value) => bytes[start..][..value.len()].copy_from_slice(value),
+                Cell::OutOfLine(value) => values.push((value.clone(), start)),
+            }
+            start += cell.bytes();
+        }
+        let missing = stub.out_of_line_bytes();
+        Ok(Image {
+            row,
+            values,
+            missing,
+        })
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.missing == 0
+    }
+
+    /// Takes the last of the pieces that are missing.
+    pub fn add(&mut self, piece: &Piece<'_>) -> Result<()> {
+        if piece.offset + piece.bytes.len() != self.missing {
+            return Err(malformed("a piece of a large row is missing"));
+        }
+        let row = Arc::get_mut(&mut self.row).expect("an incomplete image is not shared");
+        for (value, start) in &self.values {
+            let (from, to) = (value.start.max(piece.offset), value.end.min(self.missing));
+            if from < to {
+                let part = &piece.bytes[from - piece.offset..to - piece.offset];
+                row[start + from - value.start..][..part.len()].copy_from_slice(part);
+            }
+        }
+        self.missing = piece.offset;
+        Ok(())
+    }
+
+    pub fn into_row(self) -> Arc<[u8]> {
+        self.row
+    }
+}

@@ -1,0 +1,312 @@
+//! Reads the out-of-line values of large rows (decision 0040).
+//!
+//! Tasks on a core see such a row as its [stub](nodedb_types::row::stub). One that needs a value copies its pieces
+//! into a buffer, one piece in each turn (P2). The buffer is charged to the statement until its last user drops it, and
+//! is freed on another thread. Whatever passes over a whole value at once is offloaded.
+
+use std::sync::Arc;
+
+use arrow::array::{
+    Array, ArrayRef, BinaryArray, RecordBatch, RecordBatchOptions, StringArray, new_null_array,
+};
+use arrow::buffer::{Buffer, OffsetBuffer};
+use arrow::datatypes::DataType as Arrow;
+use bytes::Bytes;
+use nodedb_bridge::account::Charge;
+use nodedb_bridge::expression::Input;
+use nodedb_bridge::offload::Offload;
+use nodedb_types::arrow_map::BatchBuilder;
+use nodedb_types::json::Path;
+use nodedb_types::limits::{LARGE_READ_SPARE_WAIT_MS, LARGE_READ_WAIT_MS_MAX, ROW_BYTES_MAX};
+use nodedb_types::row::RowView;
+use nodedb_types::row::stub::{self, Cell, is_stub};
+use nodedb_types::{DataType, Failure, Result, SqlState};
+
+use crate::offload::{POLL_NS, Task};
+use crate::pace::Budget;
+use crate::set::Rows;
+use crate::store::row_log::pieces::PIECE_BYTES;
+
+/// Units for copying a piece into new memory.
+pub const PIECE_UNITS: u32 = 400;
+/// Memory that a reader likes to leave to later steps of its statement, in multiples of the value.
+const SPARE_COPIES: usize = 2;
+/// The part of its memory up to which a statement reads values ahead of its client, as a divisor.
+const AHEAD_SHARE: usize = 16;
+/// Longest pause between two looks at the memory or the client, nanoseconds.
+const PAUSE_NS_MAX: u64 = 16 * POLL_NS;
+
+/// Whether a row is stored as it is.
+pub fn is_inline(row: &[u8]) -> bool {
+    row.len() <= ROW_BYTES_MAX && !is_stub(row)
+}
+
+/// Whether a pass over the array is too long for a turn.
+pub fn is_large(array: &ArrayRef) -> bool {
+    array.get_buffer_memory_size() > ROW_BYTES_MAX
+}
+
+/// A large buffer with its charge. The buffer is freed on another thread.
+pub struct LargeBytes {
+    bytes: Vec<u8>,
+    charge: Option<Charge>,
+    offload: Option<Offload>,
+}
+
+impl LargeBytes {
+    /// Takes over a buffer. Fails with 53200 if the statement has no memory for it.
+    pub fn new(task: Task<'_>, bytes: Vec<u8>) -> Result<LargeBytes> {
+        let mut charge = Charge::new(task.statement.account.clone());
+        let charged = charge.add(bytes.len());
+        let mut large = LargeBytes::uncharged(task, bytes);
+        large.charge = Some(charge);
+        charged.map(|()| large)
+    }
+
+    /// The same for a buffer that its sender is charged with.
+    pub fn uncharged(task: Task<'_>, bytes: Vec<u8>) -> LargeBytes {
+        let offload = task.host.offload().cloned();
+        LargeBytes {
+            bytes,
+            charge: None,
+            offload,
+        }
+    }
+
+    pub fn into_vec(mut self) -> Vec<u8> {
+        self.offload = None;
+        std::mem::take(&mut self.bytes)
+    }
+}
+
+impl AsRef<[u8]> for LargeBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for LargeBytes {
+    fn drop(&mut self) {
+        if let Some(offload) = &self.offload {
+            offload.discard(std::mem::take(&mut self.bytes));
+        }
+    }
+}
+
+/// Shows `see` one piece of the values at a place. Fails with 72000 if they were freed.
+pub async fn read_piece<T>(
+    rows: &dyn Rows,
+    budget: &Budget,
+    (place, at): (u32, usize),
+    mut see: impl FnMut(&[u8]) -> T,
+) -> Result<T> {
+    let log = rows.row_log().ok_or_else(freed)?;
+    budget.turn().await;
+    loop {
+        let found = log
+            .borrow()
+            .piece(place, at)
+            .map(|piece| piece.map(|piece| see(&piece)));
+        match found {
+            Ok(seen) => {
+                budget.spend(PIECE_UNITS);
+                return seen.ok_or_else(freed);
+            }
+            Err(miss) => {
+                let fetch = miss.fetch();
+                log.borrow().read_ahead(place, at + 1);
+                fetch.await?;
+            }
+        }
+    }
+}
+
+fn freed() -> Failure {
+    Failure::new(SqlState::SnapshotTooOld, "snapshot too old")
+        .with_hint("A large value was freed while the statement read it. Run the statement or transaction again.")
+}
+
+fn damaged(what: &str) -> Failure {
+    Failure::new(
+        SqlState::DataCorrupted,
+        format!("malformed out-of-line value: {what}"),
+    )
+}
+
+impl Task<'_> {
+    /// Charges the statement with a value that is about to be read.
+    ///
+    /// All cores read at a time, and each could send several values ahead. So this waits for the client to take what
+    /// was sent, and then for earlier values to be released.
+    async fn admit(self, bytes: usize) -> Result<Charge> {
+        let account = &self.statement.account;
+        let mut charge = Charge::new(account.clone());
+        let (mut pause_ns, mut waited_ns) = (POLL_NS, 0);
+        loop {
+            let waited_ms = waited_ns / 1_000_000;
+            let is_ahead = account.used() + bytes > account.limit() / AHEAD_SHARE;
+            if !(is_ahead && self.requester.has_backlog()) {
+                let has_spare = account.free() >= (1 + SPARE_COPIES) * bytes;
+                if has_spare || account.used() < bytes / 2 || waited_ms >= LARGE_READ_SPARE_WAIT_MS
+                {
+                    match charge.add(bytes) {
+                        Err(_)
+                            if bytes <= account.limit() && waited_ms < LARGE_READ_WAIT_MS_MAX => {}
+                        charged => return charged.map(|()| charge),
+                    }
+                }
+                waited_ns += pause_ns;
+            }
+            self.sleep(pause_ns).await?;
+            pause_ns = PAUSE_NS_MAX.min(2 * pause_ns);
+        }
+    }
+
+    /// `start`, followed by the bytes of cells of a stub.
+    async fn concatenate(
+        self,
+        rows: &dyn Rows,
+        stub: &RowView<'_>,
+        start: &[u8],
+        cells: &[Cell<'_>],
+    ) -> Result<LargeBytes> {
+        let length = start.len() + cells.iter().map(Cell::bytes).sum::<usize>();
+        let charge = self.admit(length).await?;
+        let mut large = LargeBytes::uncharged(self, Vec::with_capacity(length));
+        large.charge = Some(charge);
+        let (out, budget) = (&mut large.bytes, self.host.budget());
+        out.extend_from_slice(start);
+        for cell in cells {
+            let mut left = match cell {
+                Cell::Null => continue,
+                Cell::Inline(bytes) => {
+                    budget.turn().await;
+                    out.extend_from_slice(bytes);
+                    budget.spend(1 + (bytes.len() * PIECE_UNITS as usize / PIECE_BYTES) as u32);
+                    continue;
+                }
+                Cell::OutOfLine(bytes) => bytes.clone(),
+            };
+            let place = stub.place().ok_or_else(|| damaged("it has no place"))?;
+            while !left.is_empty() {
+                self.check()?;
+                let (at, from) = (left.start / PIECE_BYTES, left.start % PIECE_BYTES);
+                let wanted = from..PIECE_BYTES.min(from + left.len());
+                let copy = |piece: &[u8]| {
+                    piece
+                        .get(wanted.clone())
+                        .map(|part| out.extend_from_slice(part))
+                };
+                let copied = read_piece(rows, budget, (place, at), copy).await?;
+                copied.ok_or_else(|| damaged("a piece is too short"))?;
+                left.start += wanted.len();
+            }
+        }
+        Ok(large)
+    }
+
+    /// An ordinary row of some columns of a stub, in the order given.
+    pub async fn project(
+        self,
+        rows: &dyn Rows,
+        stub: &RowView<'_>,
+        columns: &[usize],
+    ) -> Result<LargeBytes> {
+        let cells = columns.iter().map(|column| stub.cell(*column));
+        let cells = cells.collect::<Result<Vec<_>>>()?;
+        let (header, _) = stub::header_of(&cells)?;
+        self.concatenate(rows, stub, &header, &cells).await
+    }
+
+    /// The row with all its values, whether or not it is a stub.
+    pub async fn whole(self, rows: &dyn Rows, row: &[u8]) -> Result<LargeBytes> {
+        let view = RowView::new(row)?;
+        self.project(rows, &view, &Vec::from_iter(0..view.columns()))
+            .await
+    }
+
+    /// Fills in the out-of-line values of a batch of one row, which has NULL in their place. `inputs` says which of the
+    /// batch's columns are from the row.
+    pub async fn complete(
+        self,
+        rows: &dyn Rows,
+        stub: &RowView<'_>,
+        batch: RecordBatch,
+        inputs: &[Option<Input>],
+    ) -> Result<RecordBatch> {
+        let (schema, mut arrays, _) = batch.into_parts();
+        for (at, input) in inputs.iter().enumerate() {
+            let Some((input, value)) = input
+                .as_ref()
+                .and_then(|i| Some((i, stub.out_of_line_at(i.column)?)))
+            else {
+                continue;
+            };
+            if let Some(same) = inputs[..at]
+                .iter()
+                .position(|other| other.as_ref() == Some(input))
+            {
+                arrays[at] = arrays[same].clone();
+                continue;
+            }
+            let bytes = self
+                .concatenate(rows, stub, &[], &[Cell::OutOfLine(value.bytes)])
+                .await?;
+            let (path, data_type) = (input.path.clone(), arrays[at].data_type().clone());
+            arrays[at] = self
+                .offload(move || array_of(bytes, path.as_deref(), &data_type))
+                .await??;
+        }
+        let options = RecordBatchOptions::new().with_row_count(Some(1));
+        RecordBatch::try_new_with_options(schema, arrays, &options)
+            .map_err(|error| Failure::internal(format!("a large row: {error}")))
+    }
+
+    /// The batch of some inputs of one stub. `named`: the name and type of each.
+    pub async fn batch_of(
+        self,
+        rows: &dyn Rows,
+        stub: &[u8],
+        inputs: &[Input],
+        named: &[(String, DataType)],
+    ) -> Result<RecordBatch> {
+        let (stub, mut builder) = (RowView::new(stub)?, BatchBuilder::new(named));
+        for (at, (input, (_, data_type))) in inputs.iter().zip(named).enumerate() {
+            builder.push_stored(at, input.stored(&stub.inline())?, data_type)?;
+        }
+        builder.end_row();
+        let inputs: Vec<_> = inputs.iter().cloned().map(Some).collect();
+        self.complete(rows, &stub, builder.finish()?, &inputs).await
+    }
+}
+
+/// The array of one value, or of the field at a path of a document. A long value is not copied.
+fn array_of(value: LargeBytes, path: Option<&Path>, data_type: &Arrow) -> Result<ArrayRef> {
+    let mut bytes = Bytes::from_owner(value);
+    if let Some(path) = path {
+        let span = path.span(&bytes);
+        bytes = match span.filter(|span| {
+            bytes
+                .get(span.clone())
+                .is_some_and(|field| field != b"null")
+        }) {
+            None => return Ok(new_null_array(data_type, 1)),
+            Some(span) if span.len() <= ROW_BYTES_MAX => Bytes::copy_from_slice(&bytes[span]),
+            Some(span) => bytes.slice(span),
+        };
+    }
+    let (offsets, values) = (
+        OffsetBuffer::from_lengths([bytes.len()]),
+        Buffer::from(bytes),
+    );
+    match data_type {
+        Arrow::Utf8 => match StringArray::try_new(offsets, values, None) {
+            Ok(text) => Ok(Arc::new(text)),
+            Err(_) => Err(damaged("text that is not UTF-8")),
+        },
+        Arrow::Binary => Ok(Arc::new(BinaryArray::new(offsets, values, None))),
+        other => Err(Failure::internal(format!(
+            "an out-of-line value of type {other}"
+        ))),
+    }
+}

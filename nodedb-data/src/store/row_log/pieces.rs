@@ -1,0 +1,173 @@
+//! The out-of-line values of large rows, as segments of the row log.
+//!
+//! The values of a row are one string of bytes, cut into *pieces* of 64 KiB. They take the segments behind one that is
+//! kept for the row's version, its *place*. The version holds a [stub](nodedb_types::row::stub), which names the place.
+//! Pieces are ordinary pages, so they are checkpointed, evicted and backed up like any other.
+//!
+//! 1. A transaction [reserves](RowLog::reserve) the segments and puts the pieces, long before its commit.
+//! 2. When the commit is applied, the version is put at the place. It is alone there, so compaction never moves it.
+//! 3. The pieces become unused when that segment is freed, or when the [`Reservation`] ends without a version.
+//! 4. A task of the core frees unused pieces, a few in each turn. A start drops all pieces without a version.
+
+use std::cell::{Ref, RefCell};
+use std::rc::Rc;
+
+use nodedb_types::row::RowView;
+
+use super::{Location, RowLog, SEGMENT_BYTES, Segment, Version};
+use crate::core::executor::Signal;
+use crate::store::buffer_pool::PageMiss;
+use crate::store::page_table::PageTable;
+
+/// Bytes of each piece but the last.
+pub const PIECE_BYTES: usize = SEGMENT_BYTES;
+/// The note of a segment that is a piece.
+const PIECE: u32 = u32::MAX;
+/// Pieces that are read ahead after a page miss.
+const READ_AHEAD: usize = 8;
+
+/// Places whose pieces may be unused.
+#[derive(Default)]
+pub struct Unused {
+    /// Each with the number of its pieces that are freed already.
+    places: RefCell<Vec<(u32, usize)>>,
+    pub added: Signal,
+}
+
+impl Unused {
+    fn add(&self, place: u32) {
+        self.places.borrow_mut().push((place, 0));
+        self.added.notify();
+    }
+}
+
+/// Keeps pieces that have no version yet.
+pub struct Reservation {
+    pub place: u32,
+    unused: Rc<Unused>,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.unused.add(self.place);
+    }
+}
+
+fn segment_of_piece(place: u32, at: usize) -> u32 {
+    place.saturating_add(1).saturating_add(at as u32)
+}
+
+pub(super) fn is_piece(segments: &PageTable<Segment>, number: u32) -> bool {
+    segments.note(number) == Some(PIECE)
+}
+
+/// Removes the pieces of a checkpoint whose version was uncommitted or is not current.
+pub(super) fn remove_orphans(segments: &mut PageTable<Segment>) {
+    let pieces: Vec<u32> = segments
+        .numbers()
+        .filter(|n| is_piece(segments, *n))
+        .collect();
+    for number in pieces {
+        if !number
+            .checked_sub(1)
+            .is_some_and(|before| segments.contains(before))
+        {
+            segments.remove(number);
+        }
+    }
+}
+
+impl RowLog {
+    /// Sets segments aside for a version and so many bytes of its values.
+    pub fn reserve(&mut self, bytes: usize) -> Reservation {
+        assert!(bytes > 0, "a stub has an out-of-line value");
+        if let Some(last) = self.last() {
+            self.close(last);
+        }
+        let place = self.next;
+        // The last number stays unused, so that no version is appended to a piece.
+        let numbers = bytes.div_ceil(PIECE_BYTES) as u32 + 2;
+        self.next = place
+            .checked_add(numbers)
+            .expect("segments have 32-bit numbers");
+        let unused = self.unused.clone();
+        Reservation { place, unused }
+    }
+
+    /// Puts the piece that follows those put so far.
+    pub fn put_piece(&mut self, reservation: &Reservation, at: usize, bytes: Vec<u8>) {
+        let number = segment_of_piece(reservation.place, at);
+        assert!(
+            (1..=PIECE_BYTES).contains(&bytes.len()),
+            "a piece fits a segment"
+        );
+        assert!(
+            number < self.next && !self.segments.contains(number),
+            "the segment is reserved"
+        );
+        self.segments.put(number, Segment(bytes), PIECE);
+    }
+
+    /// Puts a version at the place that its stub names.
+    pub(super) fn put_stub(&mut self, version: &Version<'_>) -> Location {
+        let place = RowView::new(version.row).ok().and_then(|row| row.place());
+        let place = place.expect("a stub was checked before it is applied");
+        assert!(!self.segments.contains(place), "a stub is applied once");
+        assert!(
+            is_piece(&self.segments, segment_of_piece(place, 0)),
+            "its values are stored"
+        );
+        let len = version.stored_bytes();
+        let mut bytes = Vec::with_capacity(len);
+        version.encode(&mut bytes);
+        self.segments.put(place, Segment(bytes), 0);
+        self.count(place, len, false);
+        Location::new(place, 0, len, false)
+    }
+
+    /// A piece by its position; `None` when it was freed.
+    pub fn piece(&self, place: u32, at: usize) -> Result<Option<Ref<'_, [u8]>>, PageMiss> {
+        let number = segment_of_piece(place, at);
+        if !is_piece(&self.segments, number) {
+            return Ok(None);
+        }
+        Ok(Some(Ref::map(self.segments.read(number)?, |piece| {
+            &piece.0[..]
+        })))
+    }
+
+    /// Begins to read the pieces from this one on.
+    pub fn read_ahead(&self, place: u32, from: usize) {
+        for at in from..from + READ_AHEAD {
+            match self.piece(place, at) {
+                Ok(None) => return,
+                Ok(Some(_)) => {}
+                Err(miss) => miss.fetch_ahead(),
+            }
+        }
+    }
+
+    /// A segment of versions was freed.
+    pub(super) fn release_pieces(&self, number: u32) {
+        if is_piece(&self.segments, segment_of_piece(number, 0)) {
+            self.unused.add(number);
+        }
+    }
+
+    pub fn unused(&self) -> Rc<Unused> {
+        self.unused.clone()
+    }
+
+    /// Frees one unused piece, or finds that a place has none. False when nothing is left to do.
+    pub fn free_piece(&mut self) -> bool {
+        let Some((place, at)) = self.unused.places.borrow_mut().pop() else {
+            return false;
+        };
+        let number = segment_of_piece(place, at);
+        if !self.segments.contains(place) && is_piece(&self.segments, number) {
+            self.segments.remove(number);
+            self.unused.places.borrow_mut().push((place, at + 1));
+        }
+        true
+    }
+}
