@@ -1,6 +1,8 @@
 //! New rows with their keys in one buffer. A load sends its rows like this, so that no row needs an
 //! allocation of its own.
 
+use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
+
 /// A row of a [`RowList`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LoadRow<'a> {
@@ -33,8 +35,10 @@ impl RowList {
 
     /// An empty list with room for a little more than another one has.
     pub fn with_room_of(other: &RowList) -> RowList {
+        // A large row says nothing about the next ones.
+        let bytes = other.bytes().min(STAGE_CHUNK_BYTES_MAX);
         RowList {
-            bytes: Vec::with_capacity(other.bytes() + other.bytes() / 4),
+            bytes: Vec::with_capacity(bytes + bytes / 4),
             entries: Vec::with_capacity(other.len() + other.len() / 4),
             key_bytes: 0,
         }

@@ -29,8 +29,8 @@ pub enum FileFormat {
     Npy,
 }
 
-/// A record of text that is longer is none: a row takes half a mebibyte at most.
-pub const RECORD_BYTES_MAX: usize = 16 << 20;
+/// A record of text that is longer is none: it would not fit a message.
+pub const RECORD_BYTES_MAX: usize = nodedb_types::limits::MESSAGE_BYTES_MAX;
 const MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// The format by the name's ending, and whether the file is compressed.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
 use nodedb_query::plan::{Cost, Projection};
+use nodedb_types::limits::SCOPE_FREE_BYTES;
 use nodedb_types::{Result, budget};
 
 use crate::node::Worker;
@@ -28,6 +29,19 @@ pub(crate) async fn offload<T: Send + 'static>(
             limits.guard(job).await?
         }
         None => budget::scope(work),
+    }
+}
+
+/// Whether a batch is one row with so large values that even copying them takes too long for a worker.
+pub(crate) fn is_large(batch: &RecordBatch) -> bool {
+    batch.num_rows() == 1 && batch.get_array_memory_size() > SCOPE_FREE_BYTES
+}
+
+/// The cost of a step, given whether its input is large. Large input is offloaded without an attempt.
+pub(crate) fn cost_if(is_large: bool, cost: Cost) -> Cost {
+    match is_large {
+        true => Cost::UnknownWithEffects,
+        false => cost,
     }
 }
 
@@ -71,7 +85,8 @@ impl Computer {
         batch: RecordBatch,
     ) -> Result<RecordBatch> {
         let own = projection.clone();
-        self.run(projection.cost(), move || own.apply(&batch)).await
+        let cost = cost_if(!projection.is_plain() && is_large(&batch), projection.cost());
+        self.run(cost, move || own.apply(&batch)).await
     }
 
     /// The same for several batches, which are charged while they are held together.

@@ -8,6 +8,7 @@
 pub mod binary;
 mod columns;
 mod file;
+mod large;
 mod merge;
 mod options;
 
@@ -23,7 +24,7 @@ use nodedb_query::{BindContext, Bound, NewRow, RowMaker};
 use nodedb_sql::build::Sql;
 use nodedb_sql::{name, sql};
 use nodedb_types::budget;
-use nodedb_types::limits::MERGED_POINTS_BYTES_MAX;
+use nodedb_types::limits::{MERGED_POINTS_BYTES_MAX, ROW_BYTES_MAX};
 use nodedb_types::schema::AtCommit;
 use nodedb_types::trigger::Event;
 use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Value};
@@ -381,7 +382,14 @@ impl CopyIn {
 
     /// Takes a piece of the data, cut anywhere.
     pub async fn feed(&mut self, data: &[u8]) -> Result<()> {
-        let taken = self.take(data).await;
+        let taken = async {
+            // In parts, so that a large row is known to be one before it is decoded.
+            for part in data.chunks(ROW_BYTES_MAX) {
+                self.take(part).await?;
+            }
+            Ok(())
+        };
+        let taken: Result<()> = taken.await;
         let taken = taken.inspect_err(|f| self.running.failed(f));
         taken.map_err(|f| self.redacted(f))
     }
@@ -394,7 +402,11 @@ impl CopyIn {
 
     async fn take(&mut self, data: &[u8]) -> Result<()> {
         self.caller.limits.check()?;
+        let is_large = self.input.pending_bytes() > ROW_BYTES_MAX;
         self.input.add(data);
+        if is_large {
+            Box::pin(self.take_large_row()).await?;
+        }
         let (runtime, computes) = (self.caller.worker.runtime.clone(), !self.takes_cells());
         let mut pause_ns = runtime.now_ns() + STRETCH_NS;
         while budget::scope(|| self.take_row(false))? {

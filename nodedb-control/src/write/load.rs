@@ -25,6 +25,8 @@ use crate::transaction::{Command, StatementContext, Transaction};
 
 /// Requests that a core has at a time.
 const UNDER_WAY_MAX: usize = 3;
+/// A request of more bytes is awaited at once.
+const LARGE_REQUEST_BYTES: usize = 4 << 20;
 /// What a row takes beside its key and content, bytes.
 const ROW_BYTES: usize = 64;
 
@@ -186,7 +188,7 @@ impl Load {
     async fn send(&mut self, part: usize) -> Result<()> {
         // A start must not give a value of a sequence again that a row has.
         self.caller.wait_for_sequences().await?;
-        self.parts[part].bytes = 0;
+        let bytes = std::mem::take(&mut self.parts[part].bytes);
         for target in 0..self.targets.len() {
             let mut shards = Vec::new();
             for &id in &self.parts[part].shards {
@@ -215,6 +217,10 @@ impl Load {
                 .send(self.parts[part].core, &self.statement, op)
                 .await;
             self.parts[part].under_way.push_back((target, reader));
+        }
+        // Requests are charged to no account, so only one with a large row is under way.
+        while bytes > LARGE_REQUEST_BYTES && !self.parts[part].under_way.is_empty() {
+            self.await_first(part).await?;
         }
         Ok(())
     }

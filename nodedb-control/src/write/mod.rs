@@ -39,9 +39,10 @@ use nodedb_query::plan::{
     WriteSource, existing_output,
 };
 use nodedb_sql::statement::transaction::Isolation;
-use nodedb_types::limits::{STATEMENT_RETRIES_MAX, WAL_FRAME_BYTES_MAX};
+use nodedb_types::limits::{SCOPE_FREE_BYTES, STATEMENT_RETRIES_MAX, WAL_FRAME_BYTES_MAX};
 use nodedb_types::{CoreId, Failure, Result, ShardId, SqlState};
 
+use crate::execute::compute::{cost_if, is_large, offload};
 use crate::execute::nested::Writer;
 use crate::execute::read;
 use crate::node::Counters;
@@ -241,8 +242,9 @@ async fn drain(
     let mut bytes = 0;
     while let Some(batch) = limits.guard(batches.next()).await? {
         let (own, batch) = (sink.clone(), batch?);
+        let cost = cost_if(is_large(&batch), sink.cost());
         let fold = move || own.fold(&batch);
-        let more = match caller.computer().run(sink.cost(), fold).await? {
+        let more = match caller.computer().run(cost, fold).await? {
             Folded::Writes(rows) => {
                 let more = rows.iter().map(write_bytes).sum();
                 writes.extend(rows);
@@ -343,6 +345,7 @@ async fn stage(
     let computes = arbiters.is_some()
         || writes.iter().any(RowWrite::reads)
         || returning.as_ref().is_some_and(|r| !r.projection.is_plain());
+    let has_large = existing.iter().any(is_large) || writes.iter().any(|write| write_bytes(write) > SCOPE_FREE_BYTES);
     let cost = Returning::cost_of_write(returning.as_deref());
     let stage = move |writes| {
         let staging = Staging {
@@ -354,6 +357,9 @@ async fn stage(
         };
         staging.stage(writes, &existing)
     };
+    if has_large {
+        return Box::pin(offload(&caller.worker, &caller.limits, move || stage(writes))).await;
+    }
     if !computes {
         return stage(writes);
     }

@@ -48,6 +48,8 @@ const CURSOR_BYTES_MAX: usize = 2 << 20;
 const FRAME_BYTES_MAX: usize = 2 << 20;
 /// What stands for the rows of a Prepare that have not been read.
 const PREPARED_BYTES: usize = 64;
+/// Copies of a large image that are charged: itself, its JSON, and what is sent.
+const IMAGE_COPIES: usize = 3;
 /// The pause of a reader that waits for memory, milliseconds.
 const PAUSE_MS: u64 = 10;
 
@@ -302,7 +304,9 @@ impl LogReader {
         }
         let limit = self.memory.limit();
         let account = Arc::new(MemoryAccount::of(self.memory.clone(), limit));
-        if account.free() < (2 * bytes).min(limit / 2) && waited_ms < LARGE_READ_SPARE_WAIT_MS {
+        // The reader makes further copies. Half of the memory is left to the statements that use them.
+        let bytes = (IMAGE_COPIES * bytes).min(limit / 2).max(bytes);
+        if account.free() < bytes + limit / 4 && waited_ms < LARGE_READ_SPARE_WAIT_MS {
             return Ok(None);
         }
         let mut charge = Charge::new(account);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use axum::http::{HeaderMap, StatusCode, header};
 use nodedb_query::catalog::similar;
 use nodedb_sql::statement::setting::SettingStatement;
+use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::value::Array;
 use nodedb_types::value::{Dimension, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
@@ -37,6 +38,9 @@ pub struct Query {
 /// A refusal with its status.
 type Refused = (StatusCode, Failure);
 
+/// Most values in a JSON body.
+const JSON_VALUES_MAX: usize = 16 << 20;
+
 /// Members of the body.
 const MEMBERS: [&str; 4] = ["sql", "params", "statements", "timeout_ms"];
 /// Members of a statement in a list.
@@ -57,7 +61,10 @@ impl Query {
         let declared = header(headers, header::CONTENT_TYPE);
         let (kind, parameters) = declared.split_once(';').unwrap_or((declared, ""));
         match kind.trim().to_ascii_lowercase().as_str() {
-            "application/json" => json(body).map_err(|failure| (StatusCode::BAD_REQUEST, failure)),
+            "application/json" => {
+                check_values(body).map_err(|failure| (StatusCode::PAYLOAD_TOO_LARGE, failure))?;
+                json(body).map_err(|failure| (StatusCode::BAD_REQUEST, failure))
+            }
             "application/sql" | "text/sql" | "application/x-sql" => {
                 check_charset(parameters)?;
                 let sql = std::str::from_utf8(body).map_err(|_| {
@@ -115,13 +122,46 @@ impl Text {
                 ),
             ));
         }
-        let values = self
-            .params
-            .iter()
-            .zip(&prepared.parameters)
-            .map(|(json, data_type)| parameter(json, data_type));
-        let values = nodedb_types::budget::scope(|| values.collect())?;
+        let read = |params: &[Json], types: &[DataType]| -> Result<Arc<[Value]>> {
+            let values = params.iter().zip(types);
+            values.map(|(json, data_type)| parameter(json, data_type)).collect()
+        };
+        let values = match self.params.iter().map(text_bytes).sum::<usize>() > ROW_BYTES_MAX {
+            false => nodedb_types::budget::scope(|| read(&self.params, &prepared.parameters))?,
+            true => {
+                let (params, types) = (self.params.clone(), prepared.parameters.to_vec());
+                session.prepare_aside(move || read(&params, &types)).await?.0
+            }
+        };
         Ok(Some((prepared, values)))
+    }
+}
+
+/// About the length of a value as text.
+fn text_bytes(json: &Json) -> usize {
+    match json {
+        Json::String(text) => text.len(),
+        Json::Array(items) => items.iter().map(text_bytes).sum(),
+        Json::Object(members) => members.iter().map(|(name, value)| name.len() + text_bytes(value)).sum(),
+        _ => 1,
+    }
+}
+
+/// Fails with 54000 for a body with too many JSON values. Each takes tens of bytes in memory, however short it is.
+fn check_values(body: &[u8]) -> Result<()> {
+    let (mut values, mut is_quoted, mut is_escaped) = (0, false, false);
+    for byte in body.iter().take_while(|_| body.len() > 2 * JSON_VALUES_MAX) {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
+            b'"' => is_quoted = !is_quoted,
+            b',' | b'[' if !is_quoted => values += 1,
+            _ => {}
+        }
+    }
+    match values <= JSON_VALUES_MAX {
+        true => Ok(()),
+        false => Err(Failure::new(SqlState::ProgramLimitExceeded, format!("the body has more than {JSON_VALUES_MAX} values"))),
     }
 }
 

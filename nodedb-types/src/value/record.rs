@@ -11,7 +11,7 @@ use std::sync::Arc;
 use crate::budget;
 use crate::datatype::{Field, Pin, RowType, too_deep};
 use crate::failure::{Failure, Result};
-use crate::limits::{ROW_DEPTH_MAX, STATEMENT_BYTES_MAX};
+use crate::limits::{LARGE_ROW_BYTES_MAX, ROW_DEPTH_MAX, STATEMENT_BYTES_MAX};
 use crate::row::{self, RowView, ValueRef};
 use crate::sqlstate::SqlState;
 use crate::value::{DataType, Value};
@@ -70,7 +70,12 @@ impl Record {
             return Err(too_deep());
         }
         // Each level can double the quotes in the text form.
-        if data.len() + ranges.len() > STATEMENT_BYTES_MAX >> (depth - 1) {
+        let bytes_max = match depth {
+            // An event of a change stream has two images of a row as JSON, with byte strings in hexadecimal.
+            1 => 5 * LARGE_ROW_BYTES_MAX,
+            _ => STATEMENT_BYTES_MAX >> (depth - 1),
+        };
+        if data.len() + ranges.len() > bytes_max {
             let message = "row value is too large";
             return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
         }

@@ -171,7 +171,7 @@ async fn copy_rows(ddl: &DdlContext, old: &Collection, new: &Collection) -> Resu
         let writes = (0..batch.num_rows())
             .map(|at| write(&batch, at))
             .collect::<Result<_>>()?;
-        entries::autocommit(ddl.worker(), new.id, writes).await
+        entries::autocommit(&ddl.caller, new.id, writes).await
     })
     .await
 }

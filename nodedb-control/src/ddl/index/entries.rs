@@ -4,18 +4,20 @@ use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch};
 use nodedb_bridge::plan::{
-    OnConflict, Order, Output, OutputColumn, RowAction, RowWrite, SetExpr, SetQuery, WriteBatch,
+    Expected, StagedRow, OnConflict, Order, Output, OutputColumn, RowAction, RowWrite, SetExpr, SetQuery, WriteBatch,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{Collection, CollectionId, Failure, Index, Result, SqlState, Value, key, row};
+use nodedb_types::limits::ROW_BYTES_MAX;
+use nodedb_types::{ActorId, Collection, CollectionId, Failure, Index, Result, SqlState, Value, key, row};
 
 use crate::ddl::change::DdlContext;
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::dispatch::route::Pace;
 use crate::execute::read;
 use crate::node::Worker;
+use crate::transaction::{StatementContext, two_phase};
 use crate::write::{cut_writes, put_hidden};
 
 /// Writes an entry for each row, as the change's transaction sees them; nobody else writes the collection
@@ -37,7 +39,7 @@ pub async fn fill(ddl: &DdlContext, collection: &Collection, index: &Index) -> R
             // A transaction with one snapshot would not see entries that are committed beside it.
             let written = match command.within.keeps_snapshot {
                 true => put_hidden(&own, command, entries.id, writes).await,
-                false => autocommit(worker, entries.id, writes).await,
+                false => autocommit(&own, entries.id, writes).await,
             };
             written.map_err(|failure| not_unique(&index.name, failure))
         },
@@ -131,11 +133,16 @@ pub fn not_unique(constraint: &str, failure: Failure) -> Failure {
 
 /// Writes rows of a collection that nobody knows yet, in as many commits as they need.
 pub async fn autocommit(
-    worker: &Worker,
+    caller: &StatementContext,
     collection: CollectionId,
-    writes: Vec<RowWrite>,
+    mut writes: Vec<RowWrite>,
 ) -> Result<()> {
-    let dispatcher = &worker.dispatcher;
+    let is_large = |write: &mut RowWrite| matches!(&write.action, RowAction::Insert { row, .. } if row.len() > ROW_BYTES_MAX);
+    let large: Vec<RowWrite> = writes.extract_if(.., is_large).collect();
+    for write in large {
+        Box::pin(commit_large(caller, collection, write)).await?;
+    }
+    let (worker, dispatcher) = (&caller.worker, &caller.worker.dispatcher);
     let statement = &worker.system_statement(worker.node.clock.now());
     let all = dispatcher
         .scatter(writes)
@@ -152,4 +159,18 @@ pub async fn autocommit(
             Ok(())
         });
     all.await.map(drop)
+}
+
+/// Inserts a row that does not fit one frame of the log, by two-phase commit.
+async fn commit_large(caller: &StatementContext, collection: CollectionId, write: RowWrite) -> Result<()> {
+    let RowWrite { shard, key, action: RowAction::Insert { row, on_conflict: OnConflict::Fail } } = write else {
+        return Err(Failure::internal("a copied row that is no plain insert"));
+    };
+    let own = StatementContext { command: None, schema_versions: [].into(), actor: ActorId::SYSTEM, ..caller.clone() };
+    let row = StagedRow { shard, key, expected: Expected::Absent, row: Some(row) };
+    two_phase::unhindered(caller, two_phase::commit(own, collection, vec![row])).await?;
+    // The outcome is logged in the background. The schema change must not end before that.
+    let until = caller.worker.node.clock.now();
+    let (dispatcher, statement) = (&caller.worker.dispatcher, caller.worker.system_statement(until));
+    dispatcher.done(dispatcher.send_to(shard, &statement, Op::WaitLogged { until }).await).await
 }

@@ -31,6 +31,7 @@ use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::index::entries::{autocommit, not_unique};
 use crate::ddl::stop::Stop;
 use crate::ddl::{comment, sequence, stream_history};
+use crate::execute::compute::{is_large, offload};
 use crate::execute::nested::RunAs;
 use crate::execute::read;
 use crate::node::job::Job;
@@ -268,12 +269,17 @@ pub(super) async fn copy(
     let mut done = 0;
     let mut batches = read::start(caller.clone(), *read).await?;
     while let Some(batch) = batches.next().await {
-        let Folded::Writes(rows) = sink.fold(&batch?)? else {
+        let (batch, sink) = (batch?, sink.clone());
+        let folded = match is_large(&batch) {
+            true => offload(&caller.worker, &caller.limits, move || sink.fold(&batch)).await?,
+            false => sink.fold(&batch)?,
+        };
+        let Folded::Writes(rows) = folded else {
             return Err(Failure::internal("a copy that changes rows"));
         };
         done += rows.len() as u64;
         caller.wait_for_sequences().await?;
-        let written = autocommit(&caller.worker, new.id, rows).await;
+        let written = autocommit(&caller, new.id, rows).await;
         written.map_err(|failure| not_unique(&new.key_name(), failure))?;
         report(done);
     }

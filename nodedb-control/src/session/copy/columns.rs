@@ -61,6 +61,7 @@ impl Input {
 }
 
 /// The columns of a COPY.
+#[derive(Clone)]
 pub struct Columns {
     pub collection: Arc<Collection>,
     /// Theirs in the collection.

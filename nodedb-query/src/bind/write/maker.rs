@@ -15,6 +15,7 @@ use crate::plan::{Environment, types};
 const IDS_AT_ONCE_MAX: u64 = 16 << 10;
 
 /// Where the value of a column comes from.
+#[derive(Clone)]
 enum Cell {
     /// Given for each row, at this position.
     Given(usize),
@@ -214,10 +215,32 @@ impl RowMaker {
             self.take_hidden_key();
         }
         row::encode_into(&self.values, &self.types, &mut self.row)?;
-        Ok(NewRow {
+        Ok(self.last())
+    }
+
+    /// The row that [`RowMaker::make`] has made last.
+    pub fn last(&self) -> NewRow<'_> {
+        NewRow {
             values: Some(&self.values),
             ..self.made()
-        })
+        }
+    }
+
+    /// Moves the maker out, for another thread. What stays behind is to be replaced by it afterwards.
+    pub fn take(&mut self) -> RowMaker {
+        let blank = RowMaker {
+            collection: self.collection.clone(),
+            types: self.types.clone(),
+            cells: self.cells.clone(),
+            checks: self.checks.clone(),
+            environment: self.environment.clone(),
+            ids: 0..0,
+            ids_taken: 0,
+            values: Vec::new(),
+            key: Vec::new(),
+            row: Vec::new(),
+        };
+        std::mem::replace(self, blank)
     }
 
     /// Whether [`RowMaker::make_of_cells`] may be used: nothing is computed or checked but NOT NULL, and columns that

@@ -1,0 +1,36 @@
+//! Decodes a large row of a COPY on another thread, so that the worker's other sessions do not wait for it (P5).
+
+use nodedb_bridge::plan::at_line;
+use nodedb_types::Result;
+
+use super::CopyIn;
+use super::columns::Input;
+use crate::execute::compute::offload;
+
+impl CopyIn {
+    /// Takes the next row, if it has ended. After a failure the COPY cannot go on.
+    pub(super) async fn take_large_row(&mut self) -> Result<()> {
+        let mut input = std::mem::replace(&mut self.input, Input::new(None));
+        let (mut columns, mut maker) = (self.columns.clone(), self.maker.take());
+        let work = move || {
+            let mut values = Vec::new();
+            let mut make = || match input.next(false)? {
+                Some(row) if columns.read(row, &mut values)? => maker.make(&mut values).map(|_| true),
+                _ => Ok(false),
+            };
+            let is_made = make().map_err(|failure| at_line(failure, &columns.collection.name, input.line()))?;
+            Ok((input, columns, maker, is_made))
+        };
+        let is_made;
+        (self.input, self.columns, self.maker, is_made) = offload(&self.caller.worker, &self.caller.limits, work).await?;
+        if !is_made {
+            return Ok(());
+        }
+        let (made, line) = (self.maker.last(), self.input.line());
+        let pushed = match &mut self.load {
+            Some(load) => load.push(made, line),
+            None => self.held.push(made, line),
+        };
+        pushed.and_then(|()| self.check_size(0)).map_err(|failure| at_line(failure, &self.columns.collection.name, line))
+    }
+}
