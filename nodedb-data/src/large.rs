@@ -13,7 +13,7 @@ use arrow::buffer::{Buffer, OffsetBuffer};
 use arrow::datatypes::DataType as Arrow;
 use bytes::Bytes;
 use nodedb_bridge::account::Charge;
-use nodedb_bridge::expression::Input;
+use nodedb_bridge::expression::{BatchExpression, Input};
 use nodedb_bridge::offload::Offload;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::json::Path;
@@ -30,7 +30,7 @@ use crate::store::row_log::pieces::PIECE_BYTES;
 /// Units for copying a piece into new memory.
 pub const PIECE_UNITS: u32 = 400;
 /// Memory that a reader likes to leave to later steps of its statement, in multiples of the value.
-const SPARE_COPIES: usize = 2;
+const SPARE_COPIES: usize = 3;
 /// The part of its memory up to which a statement reads values ahead of its client, as a divisor.
 const AHEAD_SHARE: usize = 16;
 /// Longest pause between two looks at the memory or the client, nanoseconds.
@@ -133,6 +133,28 @@ fn damaged(what: &str) -> Failure {
     )
 }
 
+/// How long a reader has waited for memory.
+#[derive(Default)]
+struct MemoryWait {
+    pause_ns: u64,
+    waited_ns: u64,
+}
+
+impl MemoryWait {
+    fn is_over(&self, ms: u64) -> bool {
+        self.waited_ns >= ms * 1_000_000
+    }
+
+    async fn pause(&mut self, task: Task<'_>) -> Result<()> {
+        self.pause_ns = (2 * self.pause_ns).clamp(POLL_NS, PAUSE_NS_MAX);
+        // Cores that have met try again at different times.
+        let ns = self.pause_ns + u64::from(task.host.core().0) % 16 * POLL_NS / 4;
+        task.sleep(ns).await?;
+        self.waited_ns += ns;
+        Ok(())
+    }
+}
+
 impl Task<'_> {
     /// Charges the statement with a value that is about to be read.
     ///
@@ -140,25 +162,61 @@ impl Task<'_> {
     /// was sent, and then for earlier values to be released.
     async fn admit(self, bytes: usize) -> Result<Charge> {
         let account = &self.statement.account;
-        let mut charge = Charge::new(account.clone());
-        let (mut pause_ns, mut waited_ns) = (POLL_NS, 0);
+        let mut wait = MemoryWait::default();
         loop {
-            let waited_ms = waited_ns / 1_000_000;
             let is_ahead = account.used() + bytes > account.limit() / AHEAD_SHARE;
-            if !(is_ahead && self.requester.has_backlog()) {
-                let has_spare = account.free() >= (1 + SPARE_COPIES) * bytes;
-                if has_spare || account.used() < bytes / 2 || waited_ms >= LARGE_READ_SPARE_WAIT_MS
-                {
-                    match charge.add(bytes) {
-                        Err(_)
-                            if bytes <= account.limit() && waited_ms < LARGE_READ_WAIT_MS_MAX => {}
-                        charged => return charged.map(|()| charge),
+            if is_ahead && self.requester.has_backlog() {
+                wait.pause(self).await?;
+                wait.waited_ns = 0;
+                continue;
+            }
+            // It is charged before the test, so that cores which come together see each other.
+            let mut charge = Charge::new(account.clone());
+            match charge.add(bytes) {
+                Ok(()) => {
+                    let is_alone = account.used() < bytes + bytes / 2;
+                    if is_alone
+                        || account.free() >= SPARE_COPIES * bytes
+                        || wait.is_over(LARGE_READ_SPARE_WAIT_MS)
+                    {
+                        return Ok(charge);
                     }
                 }
-                waited_ns += pause_ns;
+                Err(failure) if bytes > account.limit() || wait.is_over(LARGE_READ_WAIT_MS_MAX) => {
+                    return Err(failure);
+                }
+                Err(_) => {}
             }
-            self.sleep(pause_ns).await?;
-            pause_ns = PAUSE_NS_MAX.min(2 * pause_ns);
+            drop(charge);
+            wait.pause(self).await?;
+        }
+    }
+
+    /// Evaluates an expression over one large row on another thread. If memory is short, it is tried again while other
+    /// cores hold values of the statement.
+    pub async fn evaluate_large(
+        self,
+        expression: &Arc<dyn BatchExpression>,
+        batch: &RecordBatch,
+    ) -> Result<ArrayRef> {
+        let (bytes, mut wait) = (batch.get_array_memory_size(), MemoryWait::default());
+        loop {
+            let (expression, batch) = (expression.clone(), batch.clone());
+            match self.offload(move || expression.evaluate(&batch)).await? {
+                Err(failure) if failure.code() == SqlState::OutOfMemory => {
+                    let account = &self.statement.account;
+                    let used = account.used();
+                    // Only a release makes another try worth its time.
+                    while account.used() >= used {
+                        if used < bytes + bytes / 2 || wait.is_over(LARGE_READ_SPARE_WAIT_MS) {
+                            return Err(failure);
+                        }
+                        self.sleep(PAUSE_NS_MAX).await?;
+                        wait.waited_ns += PAUSE_NS_MAX;
+                    }
+                }
+                values => return values,
+            }
         }
     }
 

@@ -42,8 +42,10 @@ impl Task<'_> {
         expression: &Arc<dyn BatchExpression>,
         batch: &RecordBatch,
     ) -> Result<ArrayRef> {
-        let is_large = batch.num_rows() == 1 && batch.columns().iter().any(is_large);
-        if !is_large && let Some(values) = budget::attempt(|| expression.evaluate(batch)) {
+        if batch.num_rows() == 1 && batch.columns().iter().any(is_large) {
+            return Box::pin(self.evaluate_large(expression, batch)).await;
+        }
+        if let Some(values) = budget::attempt(|| expression.evaluate(batch)) {
             return values;
         }
         let (expression, batch) = (expression.clone(), batch.clone());

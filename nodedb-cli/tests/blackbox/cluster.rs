@@ -156,6 +156,45 @@ async fn leader_of(nodes: &[Server]) -> usize {
     id.expect("a number")
 }
 
+#[tokio::test]
+async fn large_values_reach_every_node() {
+    let (cluster, mut nodes) = grow().await;
+    let value = |letter: char| format!("repeat('{letter}' || md5('{letter}'), 300000)");
+    let run = async |node: &Server, sql: &str| rows(&node.connect().await, sql).await;
+    run(&nodes[1], "ALTER TABLE t ADD body TEXT").await;
+    run(
+        &nodes[1],
+        &format!("UPDATE t SET body = {} WHERE id = 1", value('a')),
+    )
+    .await;
+    let leader = leader_of(&nodes).await;
+    nodes.remove(leader - 1).kill();
+    until(
+        &nodes[0],
+        &format!("SELECT id FROM t WHERE body = {}", value('a')),
+        "1",
+    )
+    .await;
+    run(
+        &nodes[1],
+        &format!("UPDATE t SET body = {} WHERE id = 1", value('b')),
+    )
+    .await;
+    let events = format!(
+        "SELECT count(*) FROM STREAM changes WHERE before ->> 'body' = {} OR after ->> 'body' = {0}",
+        value('a')
+    );
+    until(&nodes[0], &events, "2").await;
+    nodes.push(cluster.start(leader, None));
+    until(
+        &nodes[2],
+        "SELECT count(*) FROM ndb_nodes WHERE problem IS NULL",
+        "3",
+    )
+    .await;
+    assert!(run(&nodes[2], "CHECK CLUSTER").await.is_empty());
+}
+
 /// A session with startup options, and the task that ends with its connection.
 async fn session(
     server: &Server,

@@ -1,6 +1,6 @@
 //! HTTP as any client speaks it: one request per connection, read to its end.
 
-use nodedb_types::limits::STATEMENT_TEXT_BYTES_MAX;
+use nodedb_types::limits::MESSAGE_BYTES_MAX;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -207,7 +207,7 @@ async fn methods_and_sizes() {
     let reply = request(&server, "GET /v2/query", "", b"").await;
     reply.refused(404, "42704");
     // Longer than a statement with its parameters may be; refused by its announced length.
-    let size = 2 * STATEMENT_TEXT_BYTES_MAX + 1;
+    let size = MESSAGE_BYTES_MAX + 1;
     let reply = request(&server, "POST /v1/query", SQL, &vec![b' '; size]).await;
     reply.refused(413, "54000");
 }

@@ -33,6 +33,7 @@ mod http;
 mod ids;
 mod import;
 mod kill;
+mod large;
 mod line_protocol;
 mod load;
 mod log;

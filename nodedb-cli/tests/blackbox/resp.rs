@@ -385,7 +385,7 @@ async fn large_requests_are_answered_and_others_refused() {
     assert_eq!((popped.len(), &popped[1999]), (2000, &text("1000")));
     assert_eq!(client.ask("EXISTS list").await, Reply::Number(0));
     // All of a command counts, or nothing, also in a transaction.
-    let long = "x".repeat(500_000);
+    let long = "x".repeat(nodedb_types::limits::VALUE_BYTES_MAX + 1);
     client
         .send(&["MSET", "0", "new", "1", &long])
         .await

@@ -85,7 +85,10 @@ impl Computer {
         batch: RecordBatch,
     ) -> Result<RecordBatch> {
         let own = projection.clone();
-        let cost = cost_if(!projection.is_plain() && is_large(&batch), projection.cost());
+        let cost = cost_if(
+            !projection.is_plain() && is_large(&batch),
+            projection.cost(),
+        );
         self.run(cost, move || own.apply(&batch)).await
     }
 

@@ -345,7 +345,10 @@ async fn stage(
     let computes = arbiters.is_some()
         || writes.iter().any(RowWrite::reads)
         || returning.as_ref().is_some_and(|r| !r.projection.is_plain());
-    let has_large = existing.iter().any(is_large) || writes.iter().any(|write| write_bytes(write) > SCOPE_FREE_BYTES);
+    let has_large = existing.iter().any(is_large)
+        || writes
+            .iter()
+            .any(|write| write_bytes(write) > SCOPE_FREE_BYTES);
     let cost = Returning::cost_of_write(returning.as_deref());
     let stage = move |writes| {
         let staging = Staging {
@@ -358,7 +361,10 @@ async fn stage(
         staging.stage(writes, &existing)
     };
     if has_large {
-        return Box::pin(offload(&caller.worker, &caller.limits, move || stage(writes))).await;
+        return Box::pin(offload(&caller.worker, &caller.limits, move || {
+            stage(writes)
+        }))
+        .await;
     }
     if !computes {
         return stage(writes);

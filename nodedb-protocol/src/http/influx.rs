@@ -20,7 +20,7 @@ use serde_json::json;
 
 use super::gzip::{GzipError, gunzip};
 use super::received::{Received, too_long};
-use super::{BODY_BYTES_MAX, Server, failed};
+use super::{Server, failed};
 use crate::buffers::Counted;
 use crate::line::{self, Precision, Target, Written};
 use crate::shared::Listening;
@@ -28,6 +28,9 @@ use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
 use nodedb_control::shutdown::stopping;
+
+/// Most bytes that a compressed body is inflated to. The worker does that in one step.
+const POINTS_BYTES_MAX: usize = 32 << 20;
 
 const VERSION_1: &str = "/write";
 const VERSION_2: &str = "/api/v2/write";
@@ -104,7 +107,7 @@ fn contents(server: &Server, headers: &HeaderMap, body: Bytes) -> Result<Bytes> 
     let encoding = headers.get(header::CONTENT_ENCODING).map(|e| e.as_bytes());
     match encoding {
         None | Some(b"" | b"identity") => Ok(body),
-        Some(b"gzip") => match gunzip(&body, BODY_BYTES_MAX) {
+        Some(b"gzip") => match gunzip(&body, POINTS_BYTES_MAX) {
             Ok(contents) => {
                 let mut counted = Counted::new(&server.node.shared().buffers);
                 counted.resize(contents.len())?;
@@ -114,7 +117,7 @@ fn contents(server: &Server, headers: &HeaderMap, body: Bytes) -> Result<Bytes> 
                 let message = "the body is not valid gzip";
                 Err(Failure::new(SqlState::ProtocolViolation, message))
             }
-            Err(GzipError::TooLong) => Err(too_long()),
+            Err(GzipError::TooLong) => Err(too_long(POINTS_BYTES_MAX)),
         },
         Some(_) => Err(Failure::unsupported("this Content-Encoding")
             .with_hint("Send the body uncompressed or with gzip.")),

@@ -29,7 +29,7 @@ async fn read(request: Request, server: &Server) -> Result<Bytes> {
         let chunk = chunk
             .map_err(|_| Failure::new(SqlState::ProtocolViolation, "incomplete request body"))?;
         if body.len() + chunk.len() > BODY_BYTES_MAX {
-            return Err(too_long());
+            return Err(too_long(BODY_BYTES_MAX));
         }
         counted.resize(body.len() + chunk.len())?;
         body.extend_from_slice(&chunk);
@@ -37,8 +37,8 @@ async fn read(request: Request, server: &Server) -> Result<Bytes> {
     Ok(counted.attach(body))
 }
 
-pub(super) fn too_long() -> Failure {
-    let message = format!("the body is longer than {BODY_BYTES_MAX} bytes");
+pub(super) fn too_long(bytes_max: usize) -> Failure {
+    let message = format!("the body is longer than {bytes_max} bytes");
     Failure::new(SqlState::ProgramLimitExceeded, message)
         .with_hint("Send the rows in several requests, or use COPY over PostgreSQL's protocol.")
 }

@@ -124,13 +124,18 @@ impl Text {
         }
         let read = |params: &[Json], types: &[DataType]| -> Result<Arc<[Value]>> {
             let values = params.iter().zip(types);
-            values.map(|(json, data_type)| parameter(json, data_type)).collect()
+            values
+                .map(|(json, data_type)| parameter(json, data_type))
+                .collect()
         };
         let values = match self.params.iter().map(text_bytes).sum::<usize>() > ROW_BYTES_MAX {
             false => nodedb_types::budget::scope(|| read(&self.params, &prepared.parameters))?,
             true => {
                 let (params, types) = (self.params.clone(), prepared.parameters.to_vec());
-                session.prepare_aside(move || read(&params, &types)).await?.0
+                session
+                    .prepare_aside(move || read(&params, &types))
+                    .await?
+                    .0
             }
         };
         Ok(Some((prepared, values)))
@@ -142,7 +147,10 @@ fn text_bytes(json: &Json) -> usize {
     match json {
         Json::String(text) => text.len(),
         Json::Array(items) => items.iter().map(text_bytes).sum(),
-        Json::Object(members) => members.iter().map(|(name, value)| name.len() + text_bytes(value)).sum(),
+        Json::Object(members) => members
+            .iter()
+            .map(|(name, value)| name.len() + text_bytes(value))
+            .sum(),
         _ => 1,
     }
 }
@@ -161,7 +169,10 @@ fn check_values(body: &[u8]) -> Result<()> {
     }
     match values <= JSON_VALUES_MAX {
         true => Ok(()),
-        false => Err(Failure::new(SqlState::ProgramLimitExceeded, format!("the body has more than {JSON_VALUES_MAX} values"))),
+        false => Err(Failure::new(
+            SqlState::ProgramLimitExceeded,
+            format!("the body has more than {JSON_VALUES_MAX} values"),
+        )),
     }
 }
 

@@ -21,10 +21,10 @@ pub const UNKNOWN: Limits = Limits {
     words: 10,
     bytes: 16 << 10,
 };
-/// Afterwards. A value has to fit a row; longer ones are read to be refused by their command.
+/// Afterwards. A word that is a little longer than a value may be is read, to be refused by its command.
 pub const KNOWN: Limits = Limits {
     words: 1 << 20,
-    bytes: 16 << 20,
+    bytes: REQUEST_BYTES_MAX,
 };
 /// Bytes of a request, whatever its words.
 pub const REQUEST_BYTES_MAX: usize = nodedb_types::limits::VALUE_BYTES_MAX + (1 << 20);

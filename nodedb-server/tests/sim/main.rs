@@ -28,6 +28,7 @@ mod crowd;
 mod disk;
 mod faults;
 mod jobs;
+mod large;
 mod loads;
 mod machine;
 mod models;

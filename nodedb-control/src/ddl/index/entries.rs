@@ -4,13 +4,16 @@ use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch};
 use nodedb_bridge::plan::{
-    Expected, StagedRow, OnConflict, Order, Output, OutputColumn, RowAction, RowWrite, SetExpr, SetQuery, WriteBatch,
+    Expected, OnConflict, Order, Output, OutputColumn, RowAction, RowWrite, SetExpr, SetQuery,
+    StagedRow, WriteBatch,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::limits::ROW_BYTES_MAX;
-use nodedb_types::{ActorId, Collection, CollectionId, Failure, Index, Result, SqlState, Value, key, row};
+use nodedb_types::{
+    ActorId, Collection, CollectionId, Failure, Index, Result, SqlState, Value, key, row,
+};
 
 use crate::ddl::change::DdlContext;
 use crate::dispatch::collect::{broken_off, unexpected};
@@ -162,15 +165,47 @@ pub async fn autocommit(
 }
 
 /// Inserts a row that does not fit one frame of the log, by two-phase commit.
-async fn commit_large(caller: &StatementContext, collection: CollectionId, write: RowWrite) -> Result<()> {
-    let RowWrite { shard, key, action: RowAction::Insert { row, on_conflict: OnConflict::Fail } } = write else {
+async fn commit_large(
+    caller: &StatementContext,
+    collection: CollectionId,
+    write: RowWrite,
+) -> Result<()> {
+    let RowWrite {
+        shard,
+        key,
+        action:
+            RowAction::Insert {
+                row,
+                on_conflict: OnConflict::Fail,
+            },
+    } = write
+    else {
         return Err(Failure::internal("a copied row that is no plain insert"));
     };
-    let own = StatementContext { command: None, schema_versions: [].into(), actor: ActorId::SYSTEM, ..caller.clone() };
-    let row = StagedRow { shard, key, expected: Expected::Absent, row: Some(row) };
+    let own = StatementContext {
+        command: None,
+        schema_versions: [].into(),
+        actor: ActorId::SYSTEM,
+        ..caller.clone()
+    };
+    let row = StagedRow {
+        shard,
+        key,
+        expected: Expected::Absent,
+        row: Some(row),
+    };
     two_phase::unhindered(caller, two_phase::commit(own, collection, vec![row])).await?;
     // The outcome is logged in the background. The schema change must not end before that.
     let until = caller.worker.node.clock.now();
-    let (dispatcher, statement) = (&caller.worker.dispatcher, caller.worker.system_statement(until));
-    dispatcher.done(dispatcher.send_to(shard, &statement, Op::WaitLogged { until }).await).await
+    let (dispatcher, statement) = (
+        &caller.worker.dispatcher,
+        caller.worker.system_statement(until),
+    );
+    dispatcher
+        .done(
+            dispatcher
+                .send_to(shard, &statement, Op::WaitLogged { until })
+                .await,
+        )
+        .await
 }

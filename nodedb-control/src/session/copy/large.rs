@@ -15,14 +15,18 @@ impl CopyIn {
         let work = move || {
             let mut values = Vec::new();
             let mut make = || match input.next(false)? {
-                Some(row) if columns.read(row, &mut values)? => maker.make(&mut values).map(|_| true),
+                Some(row) if columns.read(row, &mut values)? => {
+                    maker.make(&mut values).map(|_| true)
+                }
                 _ => Ok(false),
             };
-            let is_made = make().map_err(|failure| at_line(failure, &columns.collection.name, input.line()))?;
+            let is_made = make()
+                .map_err(|failure| at_line(failure, &columns.collection.name, input.line()))?;
             Ok((input, columns, maker, is_made))
         };
         let is_made;
-        (self.input, self.columns, self.maker, is_made) = offload(&self.caller.worker, &self.caller.limits, work).await?;
+        (self.input, self.columns, self.maker, is_made) =
+            offload(&self.caller.worker, &self.caller.limits, work).await?;
         if !is_made {
             return Ok(());
         }
@@ -31,6 +35,8 @@ impl CopyIn {
             Some(load) => load.push(made, line),
             None => self.held.push(made, line),
         };
-        pushed.and_then(|()| self.check_size(0)).map_err(|failure| at_line(failure, &self.columns.collection.name, line))
+        pushed
+            .and_then(|()| self.check_size(0))
+            .map_err(|failure| at_line(failure, &self.columns.collection.name, line))
     }
 }
