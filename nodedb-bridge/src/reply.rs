@@ -69,6 +69,8 @@ pub enum Frame {
 pub struct Header {
     cancelled: AtomicBool,
     writer_gone: AtomicBool,
+    /// See [`ReplyWriter::probe`].
+    is_probed: AtomicBool,
     writer_waits: Waiting,
     queued: Queued,
     waker: AtomicWaker,
@@ -115,6 +117,7 @@ pub fn open(
     let header = Arc::new(Header {
         cancelled: AtomicBool::new(false),
         writer_gone: AtomicBool::new(false),
+        is_probed: AtomicBool::new(false),
         writer_waits: Waiting::default(),
         queued: Queued::default(),
         waker: AtomicWaker::new(),
@@ -210,6 +213,12 @@ impl ReplyWriter {
         self.header.gathering.is_none() && self.ring.slots() < self.ring.buffer().capacity()
     }
 
+    /// Whether the reader has waited for a frame since the last probe. If so, it is to be woken through the doorbell:
+    /// it then answers the next probe, unless it is busy with something else.
+    pub fn probe(&self) -> bool {
+        self.header.gathering.is_some() || !self.header.is_probed.swap(true, Ordering::Relaxed)
+    }
+
     /// The reader has gone; the work may stop.
     pub fn is_cancelled(&self) -> bool {
         self.header.cancelled.load(Ordering::Relaxed)
@@ -253,7 +262,10 @@ impl ReplyReader {
         match self.take() {
             Some(frame) => Poll::Ready(Some(frame)),
             None if gone => Poll::Ready(None),
-            None => Poll::Pending,
+            None => {
+                self.header.is_probed.store(false, Ordering::Relaxed);
+                Poll::Pending
+            }
         }
     }
 

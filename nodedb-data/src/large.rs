@@ -31,6 +31,8 @@ use crate::store::row_log::pieces::PIECE_BYTES;
 pub const PIECE_UNITS: u32 = 400;
 /// Memory that a reader likes to leave to later steps of its statement, in multiples of the value.
 const SPARE_COPIES: usize = 3;
+/// After so long a wait it leaves one copy less, milliseconds.
+const SHORT_WAIT_MS: u64 = 50;
 /// The part of its memory up to which a statement reads values ahead of its client, as a divisor.
 const AHEAD_SHARE: usize = 16;
 /// Longest pause between two looks at the memory or the client, nanoseconds.
@@ -133,89 +135,80 @@ fn damaged(what: &str) -> Failure {
     )
 }
 
-/// How long a reader has waited for memory.
-#[derive(Default)]
-struct MemoryWait {
-    pause_ns: u64,
-    waited_ns: u64,
-}
-
-impl MemoryWait {
-    fn is_over(&self, ms: u64) -> bool {
-        self.waited_ns >= ms * 1_000_000
-    }
-
-    async fn pause(&mut self, task: Task<'_>) -> Result<()> {
-        self.pause_ns = (2 * self.pause_ns).clamp(POLL_NS, PAUSE_NS_MAX);
-        // Cores that have met try again at different times.
-        let ns = self.pause_ns + u64::from(task.host.core().0) % 16 * POLL_NS / 4;
-        task.sleep(ns).await?;
-        self.waited_ns += ns;
-        Ok(())
-    }
-}
-
 impl Task<'_> {
     /// Charges the statement with a value that is about to be read.
     ///
-    /// All cores read at a time, and each could send several values ahead. So this waits for the client to take what
-    /// was sent, and then for earlier values to be released.
+    /// All cores read at a time, and each could send several values ahead. So this leaves memory to spare for the steps
+    /// that use the values. It waits for that without a limit while the requester is busy with earlier ones. Only
+    /// while the requester waits, and the statement's memory does not change, it settles for less, and finally fails.
     async fn admit(self, bytes: usize) -> Result<Charge> {
         let account = &self.statement.account;
-        let mut wait = MemoryWait::default();
+        let (mut pause_ns, mut waited_ns, mut known) = (POLL_NS, 0, account.used());
         loop {
+            let waited_ms = waited_ns / 1_000_000;
             let is_ahead = account.used() + bytes > account.limit() / AHEAD_SHARE;
-            if is_ahead && self.requester.has_backlog() {
-                wait.pause(self).await?;
-                wait.waited_ns = 0;
-                continue;
-            }
-            // It is charged before the test, so that cores which come together see each other.
-            let mut charge = Charge::new(account.clone());
-            match charge.add(bytes) {
-                Ok(()) => {
-                    let is_alone = account.used() < bytes + bytes / 2;
-                    if is_alone
-                        || account.free() >= SPARE_COPIES * bytes
-                        || wait.is_over(LARGE_READ_SPARE_WAIT_MS)
+            if !(is_ahead && self.requester.has_backlog()) {
+                let spare_copies = match waited_ms {
+                    ..SHORT_WAIT_MS => SPARE_COPIES,
+                    SHORT_WAIT_MS..LARGE_READ_SPARE_WAIT_MS => SPARE_COPIES - 1,
+                    _ => 0,
+                };
+                // It is charged before the test, so that cores which come together see each other.
+                let mut charge = Charge::new(account.clone());
+                match charge.add(bytes) {
+                    Ok(())
+                        if account.used() < bytes + bytes / 2
+                            || account.free() >= spare_copies * bytes =>
                     {
                         return Ok(charge);
                     }
+                    Err(failure)
+                        if bytes > account.limit() || waited_ms >= LARGE_READ_WAIT_MS_MAX =>
+                    {
+                        return Err(failure);
+                    }
+                    _ => {}
                 }
-                Err(failure) if bytes > account.limit() || wait.is_over(LARGE_READ_WAIT_MS_MAX) => {
-                    return Err(failure);
-                }
-                Err(_) => {}
             }
-            drop(charge);
-            wait.pause(self).await?;
+            // Cores that have met try again at different times.
+            let ns = pause_ns + u64::from(self.host.core().0) % 16 * POLL_NS / 4;
+            self.sleep(ns).await?;
+            pause_ns = PAUSE_NS_MAX.min(2 * pause_ns);
+            let has_changed =
+                std::mem::replace(&mut known, account.used()).abs_diff(known) > bytes / 2;
+            if has_changed || self.requester.has_backlog() {
+                waited_ns = 0;
+            } else if self.requester.probe() {
+                waited_ns += ns;
+            }
         }
     }
 
-    /// Evaluates an expression over one large row on another thread. If memory is short, it is tried again while other
-    /// cores hold values of the statement.
+    /// Evaluates an expression over one large row on another thread. If memory is short, it is tried again when other
+    /// cores have released values of the statement.
     pub async fn evaluate_large(
         self,
         expression: &Arc<dyn BatchExpression>,
         batch: &RecordBatch,
     ) -> Result<ArrayRef> {
-        let (bytes, mut wait) = (batch.get_array_memory_size(), MemoryWait::default());
+        let (account, bytes) = (&self.statement.account, batch.get_array_memory_size());
+        let mut waited_ns = 0;
         loop {
             let (expression, batch) = (expression.clone(), batch.clone());
-            match self.offload(move || expression.evaluate(&batch)).await? {
-                Err(failure) if failure.code() == SqlState::OutOfMemory => {
-                    let account = &self.statement.account;
-                    let used = account.used();
-                    // Only a release makes another try worth its time.
-                    while account.used() >= used {
-                        if used < bytes + bytes / 2 || wait.is_over(LARGE_READ_SPARE_WAIT_MS) {
-                            return Err(failure);
-                        }
-                        self.sleep(PAUSE_NS_MAX).await?;
-                        wait.waited_ns += PAUSE_NS_MAX;
-                    }
-                }
+            let failure = match self.offload(move || expression.evaluate(&batch)).await? {
+                Err(failure) if failure.code() == SqlState::OutOfMemory => failure,
                 values => return values,
+            };
+            let used = account.used();
+            loop {
+                if used < bytes + bytes / 2 || waited_ns >= LARGE_READ_WAIT_MS_MAX * 1_000_000 {
+                    return Err(failure);
+                }
+                self.sleep(PAUSE_NS_MAX).await?;
+                waited_ns += PAUSE_NS_MAX;
+                if account.used() < used {
+                    break;
+                }
             }
         }
     }

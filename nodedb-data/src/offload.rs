@@ -25,6 +25,9 @@ pub trait Requester {
 
     /// Whether frames wait for it.
     fn has_backlog(&self) -> bool;
+
+    /// Whether it has waited for a frame since the last call.
+    fn probe(&self) -> bool;
 }
 
 /// A request on its core, as far as a long computation needs it.

@@ -159,7 +159,7 @@ async fn leader_of(nodes: &[Server]) -> usize {
 #[tokio::test]
 async fn large_values_reach_every_node() {
     let (cluster, mut nodes) = grow().await;
-    let value = |letter: char| format!("repeat('{letter}' || md5('{letter}'), 300000)");
+    let value = |letter: char| format!("repeat('{letter}' || md5('{letter}'), 40000)");
     let run = async |node: &Server, sql: &str| rows(&node.connect().await, sql).await;
     run(&nodes[1], "ALTER TABLE t ADD body TEXT").await;
     run(

@@ -187,11 +187,8 @@ async fn large_values_pass_every_protocol_a_dump_and_a_backup() {
     let path = |name: &str| folder.path().join(name);
     let server = start(&path("data"), "2", "1GB");
     let client = server.connect().await;
-    rows(
-        &client,
-        "CREATE TABLE t (id INT PRIMARY KEY, body TEXT); CREATE CHANGE STREAM changes ON t",
-    )
-    .await;
+    rows(&client, "CREATE TABLE t (id INT PRIMARY KEY, body TEXT)").await;
+    rows(&client, "CREATE CHANGE STREAM changes ON t").await;
     let values = [1, 2, 3].map(|seed| letters(seed, 2 * MIB));
 
     let returning = "INSERT INTO t VALUES ($1, $2) RETURNING body";

@@ -21,9 +21,7 @@ use super::object::{group, property_graph, schedule, user_type, view, webhook};
 use super::stop::Stop;
 use super::table::definition::free_key_name;
 use super::table::partition;
-use super::table::{
-    array, constraint, create, like, materialized, rename, rewrite, serial, topic,
-};
+use super::table::{array, constraint, create, like, materialized, rename, rewrite, serial, topic};
 use super::table::{exclusion, property};
 use super::{comment, drop, grant, namespace, policy, role, sequence};
 

@@ -408,7 +408,7 @@ impl CopyIn {
         self.caller.limits.check()?;
         let is_large = self.input.pending_bytes() > ROW_BYTES_MAX;
         self.input.add(data);
-        if is_large {
+        if is_large && (self.is_binary() || data.contains(&b'\n') || data.contains(&b'\r')) {
             Box::pin(self.take_large_row()).await?;
         }
         let (runtime, computes) = (self.caller.worker.runtime.clone(), !self.takes_cells());

@@ -12,8 +12,8 @@ use nodedb_types::{Failure, Result};
 use super::Done;
 use super::pipeline::{Form, Pipeline};
 use super::trigger::row_by_row::read_all;
-use crate::transaction::{Command, StatementContext};
 use crate::transaction::locks::table;
+use crate::transaction::{Command, StatementContext};
 
 /// Rows of one batch of `RETURNING`.
 const BATCH_ROWS: usize = 1024;

@@ -32,6 +32,15 @@ struct Stream {
 }
 
 impl Stream {
+    fn probe(&self) -> bool {
+        let writer = self.writer.borrow();
+        let has_waited = writer.probe();
+        if has_waited {
+            self.doorbells.borrow_mut()[usize::from(writer.worker())].queue(writer.header());
+        }
+        has_waited
+    }
+
     fn try_send(&self, frame: Frame) -> std::result::Result<(), Box<Frame>> {
         let mut writer = self.writer.borrow_mut();
         if writer.try_send(frame).map_err(Box::new)? == Sent::News {
@@ -213,6 +222,10 @@ impl Requester for Reply {
     fn has_backlog(&self) -> bool {
         self.stream.writer.borrow().has_backlog()
     }
+
+    fn probe(&self) -> bool {
+        self.stream.probe()
+    }
 }
 
 impl Drop for Reply {
@@ -267,5 +280,9 @@ impl Sink for ReplySink {
 
     fn has_backlog(&self) -> bool {
         self.stream.writer.borrow().has_backlog()
+    }
+
+    fn probe(&self) -> bool {
+        self.stream.probe()
     }
 }

@@ -53,6 +53,11 @@ pub trait Sink {
     fn has_backlog(&self) -> bool {
         false
     }
+
+    /// Whether the reader has waited for a frame since the last call.
+    fn probe(&self) -> bool {
+        true
+    }
 }
 
 /// All of it for one query.
@@ -70,6 +75,10 @@ impl Requester for Context {
 
     fn has_backlog(&self) -> bool {
         self.sink.borrow().has_backlog()
+    }
+
+    fn probe(&self) -> bool {
+        self.sink.borrow().probe()
     }
 }
 
