@@ -31,12 +31,21 @@ use crate::store::row_log::pieces::PIECE_BYTES;
 pub const PIECE_UNITS: u32 = 400;
 /// Memory that a reader likes to leave to later steps of its statement, in multiples of the value.
 const SPARE_COPIES: usize = 3;
-/// After so long a wait it leaves one copy less, milliseconds.
+/// After so long a wait it leaves one copy less of a value that is sent, milliseconds.
 const SHORT_WAIT_MS: u64 = 50;
 /// The part of its memory up to which a statement reads values ahead of its client, as a divisor.
 const AHEAD_SHARE: usize = 16;
 /// Longest pause between two looks at the memory or the client, nanoseconds.
 const PAUSE_NS_MAX: u64 = 16 * POLL_NS;
+
+/// What a value is read for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// The requester may keep it until it has the next one.
+    Send,
+    /// An expression makes copies of it, and it is released after that.
+    Compute,
+}
 
 /// Whether a row is stored as it is.
 pub fn is_inline(row: &[u8]) -> bool {
@@ -141,7 +150,7 @@ impl Task<'_> {
     /// All cores read at a time, and each could send several values ahead. So this leaves memory to spare for the steps
     /// that use the values. It waits for that without a limit while the requester is busy with earlier ones. Only
     /// while the requester waits, and the statement's memory does not change, it settles for less, and finally fails.
-    async fn admit(self, bytes: usize) -> Result<Charge> {
+    async fn admit(self, bytes: usize, purpose: Purpose) -> Result<Charge> {
         let account = &self.statement.account;
         let (mut pause_ns, mut waited_ns, mut known) = (POLL_NS, 0, account.used());
         loop {
@@ -149,9 +158,9 @@ impl Task<'_> {
             let is_ahead = account.used() + bytes > account.limit() / AHEAD_SHARE;
             if !(is_ahead && self.requester.has_backlog()) {
                 let spare_copies = match waited_ms {
-                    ..SHORT_WAIT_MS => SPARE_COPIES,
-                    SHORT_WAIT_MS..LARGE_READ_SPARE_WAIT_MS => SPARE_COPIES - 1,
-                    _ => 0,
+                    LARGE_READ_SPARE_WAIT_MS.. => 0,
+                    SHORT_WAIT_MS.. if purpose == Purpose::Send => SPARE_COPIES - 1,
+                    _ => SPARE_COPIES,
                 };
                 // It is charged before the test, so that cores which come together see each other.
                 let mut charge = Charge::new(account.clone());
@@ -220,9 +229,10 @@ impl Task<'_> {
         stub: &RowView<'_>,
         start: &[u8],
         cells: &[Cell<'_>],
+        purpose: Purpose,
     ) -> Result<LargeBytes> {
         let length = start.len() + cells.iter().map(Cell::bytes).sum::<usize>();
-        let charge = self.admit(length).await?;
+        let charge = self.admit(length, purpose).await?;
         let mut large = LargeBytes::uncharged(self, Vec::with_capacity(length));
         large.charge = Some(charge);
         let (out, budget) = (&mut large.bytes, self.host.budget());
@@ -266,7 +276,8 @@ impl Task<'_> {
         let cells = columns.iter().map(|column| stub.cell(*column));
         let cells = cells.collect::<Result<Vec<_>>>()?;
         let (header, _) = stub::header_of(&cells)?;
-        self.concatenate(rows, stub, &header, &cells).await
+        self.concatenate(rows, stub, &header, &cells, Purpose::Compute)
+            .await
     }
 
     /// The row with all its values, whether or not it is a stub.
@@ -284,6 +295,7 @@ impl Task<'_> {
         stub: &RowView<'_>,
         batch: RecordBatch,
         inputs: &[Option<Input>],
+        purpose: Purpose,
     ) -> Result<RecordBatch> {
         let (schema, mut arrays, _) = batch.into_parts();
         for (at, input) in inputs.iter().enumerate() {
@@ -301,7 +313,7 @@ impl Task<'_> {
                 continue;
             }
             let bytes = self
-                .concatenate(rows, stub, &[], &[Cell::OutOfLine(value.bytes)])
+                .concatenate(rows, stub, &[], &[Cell::OutOfLine(value.bytes)], purpose)
                 .await?;
             let (path, data_type) = (input.path.clone(), arrays[at].data_type().clone());
             arrays[at] = self
@@ -320,6 +332,7 @@ impl Task<'_> {
         stub: &[u8],
         inputs: &[Input],
         named: &[(String, DataType)],
+        purpose: Purpose,
     ) -> Result<RecordBatch> {
         let (stub, mut builder) = (RowView::new(stub)?, BatchBuilder::new(named));
         for (at, (input, (_, data_type))) in inputs.iter().zip(named).enumerate() {
@@ -327,7 +340,8 @@ impl Task<'_> {
         }
         builder.end_row();
         let inputs: Vec<_> = inputs.iter().cloned().map(Some).collect();
-        self.complete(rows, &stub, builder.finish()?, &inputs).await
+        self.complete(rows, &stub, builder.finish()?, &inputs, purpose)
+            .await
     }
 }
 

@@ -135,6 +135,8 @@ async fn large_values_outgrow_memory_and_give_their_space_back() {
         "CREATE TABLE t (id INT PRIMARY KEY, body TEXT); BEGIN",
     )
     .await;
+    // The pages of a debug build take much of the memory by themselves.
+    let at_start = server.resident_bytes();
     let value = letters(2, 4 * MIB);
     for id in 0..56 {
         insert(&client, id, &value).await;
@@ -148,7 +150,8 @@ async fn large_values_outgrow_memory_and_give_their_space_back() {
         Ok(equal + usize::from(row.get::<_, &str>(0) == value))
     });
     assert_eq!(equal.await.expect("all rows"), 56);
-    assert!(server.peak_bytes() < 192 << 20, "{}", server.peak_bytes());
+    let grown = server.peak_bytes() - at_start;
+    assert!(grown < 192 << 20, "{grown} bytes");
     let refused = client
         .batch_execute("INSERT INTO t VALUES (-1, repeat('x', 60000000))")
         .await;

@@ -14,6 +14,7 @@ use nodedb_types::{Collection, CommitTs, DataType, Failure, Result, ShardId, Sur
 
 use super::reply::Reply;
 use super::state::State;
+use crate::large::Purpose;
 use crate::offload::Task;
 
 /// A row to be sent.
@@ -132,7 +133,7 @@ impl Output {
                     state.task(statement, reply),
                 );
                 batch = task
-                    .complete(&*table, &RowView::new(&row)?, batch, &inputs)
+                    .complete(&*table, &RowView::new(&row)?, batch, &inputs, Purpose::Send)
                     .await?;
             }
             reply.send(Frame::Batch(batch)).await?;
@@ -189,7 +190,9 @@ pub async fn filter(
         if view.has_out_of_line(inputs.iter().map(|input| input.column)) {
             test(task, expression, &builder.finish()?, &mut kept).await?;
             let table = state.table(row.shard, collection.id)?;
-            let batch = Box::pin(task.batch_of(&*table, row.row, &inputs, &fields)).await?;
+            let batch =
+                Box::pin(task.batch_of(&*table, row.row, &inputs, &fields, Purpose::Compute))
+                    .await?;
             test(task, expression, &batch, &mut kept).await?;
             continue;
         }

@@ -13,6 +13,7 @@ use nodedb_types::{Collection, DataType, Failure, Result};
 use super::context::Context;
 use super::part::Part;
 use super::rows::Version;
+use crate::large::Purpose;
 use crate::store::buffer_pool::PendingRead;
 use crate::store::columns::scan::ScanColumn;
 
@@ -30,6 +31,7 @@ pub(super) struct Columns {
     has_fields: bool,
     wanted: Vec<ScanColumn>,
     batch: BatchBuilder,
+    purpose: Purpose,
 }
 
 /// Name and type of each input.
@@ -52,6 +54,16 @@ impl Columns {
             inputs: inputs.to_vec(),
             has_fields: inputs.iter().any(|input| input.path.is_some()),
             batch: BatchBuilder::new(&named),
+            purpose: Purpose::Compute,
+        })
+    }
+
+    /// The same for columns that are sent as they are.
+    pub(super) fn to_send(of: &Collection, inputs: &[Input]) -> Result<Columns> {
+        let purpose = Purpose::Send;
+        Ok(Columns {
+            purpose,
+            ..Columns::new(of, inputs)?
         })
     }
 
@@ -184,7 +196,7 @@ impl Part {
         let named = named(&self.collection, &columns.inputs)?;
         Box::pin(
             cx.task()
-                .batch_of(&*self.rows, stub, &columns.inputs, &named),
+                .batch_of(&*self.rows, stub, &columns.inputs, &named, columns.purpose),
         )
         .await
     }

@@ -14,6 +14,7 @@ use arrow::array::RecordBatch;
 use super::context::Context;
 use super::part::{Expression, truth_at};
 use super::rows::{Rows, Version};
+use crate::large::Purpose;
 
 /// What a cell is filled from.
 enum Cell {
@@ -198,7 +199,7 @@ impl Batcher {
             .map(|cell| cell.column().map(Input::column))
             .collect();
         cx.task()
-            .complete(rows, &RowView::new(stub)?, batch, &inputs)
+            .complete(rows, &RowView::new(stub)?, batch, &inputs, Purpose::Send)
             .await
     }
 }

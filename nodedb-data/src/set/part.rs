@@ -22,6 +22,7 @@ use super::context::Context;
 use super::keys::Keys;
 use super::rows::{Rows, Version};
 use crate::index::{Estimate, SharedIndex, Source, Truth};
+use crate::large::Purpose;
 use crate::pace::{EXPRESSION_CALL, EXPRESSION_ROW, ROW_READ, ROWS_PER_UNIT, UNITS_PER_TURN};
 use crate::store::buffer_pool::PendingRead;
 
@@ -124,7 +125,7 @@ impl Expression {
     ) -> Result<BooleanArray> {
         let batch = cx
             .task()
-            .batch_of(rows, stub, &self.inputs, &self.named)
+            .batch_of(rows, stub, &self.inputs, &self.named, Purpose::Compute)
             .await?;
         Expression::truths(&cx.evaluate(&self.expression, &batch).await?, &batch)
     }

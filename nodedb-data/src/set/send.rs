@@ -53,7 +53,7 @@ impl<'a> Sender<'a> {
         let plain: Option<Vec<Input>> = plain.collect();
         let plain = plain.filter(|columns| !columns.is_empty()).map(|columns| {
             let rows_max = FRAME_BYTES_MAX / 32 / columns.len();
-            Columns::new(collection, &columns).map(|c| (c, rows_max.clamp(1, ROWS_MAX)))
+            Columns::to_send(collection, &columns).map(|c| (c, rows_max.clamp(1, ROWS_MAX)))
         });
         Ok(Sender {
             cx,

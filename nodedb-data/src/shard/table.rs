@@ -54,12 +54,15 @@ impl TableIndex {
             .filter(|value| self.definition.columns.contains(&value.column));
         match own.find(|value| !method.takes_unread(value)) {
             None => method.check_row(row),
-            Some(value) => Err(Failure::new(
-                SqlState::ProgramLimitExceeded,
-                format!("a value of {} bytes is too big for index \"{}\"", value.bytes.len(), self.definition.name),
-            )
-            .with_detail(format!("The index cannot take a value that makes its row larger than {ROW_BYTES_MAX} bytes."))
-            .with_hint("Index a hash or a prefix of the value, or use a gin index.")),
+            Some(value) => {
+                let (bytes, name) = (value.bytes.len(), &self.definition.name);
+                let message = format!("a value of {bytes} bytes is too big for index \"{name}\"");
+                let detail =
+                    format!("An indexed value must fit into a row of {ROW_BYTES_MAX} bytes.");
+                Err(Failure::new(SqlState::ProgramLimitExceeded, message)
+                    .with_detail(detail)
+                    .with_hint("Index a hash or a prefix of the value."))
+            }
         }
     }
 }
