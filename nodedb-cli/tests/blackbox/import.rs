@@ -65,7 +65,7 @@ async fn errors_name_the_row_and_what_was_committed() {
     let client = server.connect().await;
     let big = format!("id,name\n1,a\n2,b\n3,{}\n4,d\n", "x".repeat(600_000));
     let cases: [(&str, &[u8], &str, usize); 8] = [
-        ("big.csv", big.as_bytes(), "row 3: index row size", 2),
+        ("big.csv", big.as_bytes(), "row 3: a value of 600000", 2),
         (
             "latin.csv",
             b"id,name\n1,a\n2,caf\xe9\n",

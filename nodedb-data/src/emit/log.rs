@@ -32,7 +32,7 @@ use nodedb_types::limits::{
 };
 use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState};
 
-use super::image::{Image, large_bytes};
+use super::assembly::{Assembly, large_bytes};
 use super::index::{Block, LogIndex, is_event};
 use crate::core::transaction::{PreparedAt, participants};
 use crate::io::{Io, IoHandle, drive};
@@ -49,7 +49,7 @@ const FRAME_BYTES_MAX: usize = 2 << 20;
 /// What stands for the rows of a Prepare that have not been read.
 const PREPARED_BYTES: usize = 64;
 /// Copies of a large image that are charged: itself, its JSON, and what is sent.
-const IMAGE_COPIES: usize = 3;
+const EVENT_COPIES: usize = 3;
 /// The pause of a reader that waits for memory, milliseconds.
 const PAUSE_MS: u64 = 10;
 
@@ -305,7 +305,7 @@ impl LogReader {
         let limit = self.memory.limit();
         let account = Arc::new(MemoryAccount::of(self.memory.clone(), limit));
         // The reader makes further copies. Half of the memory is left to the statements that use them.
-        let bytes = (IMAGE_COPIES * bytes).min(limit / 2).max(bytes);
+        let bytes = (EVENT_COPIES * bytes).min(limit / 2).max(bytes);
         if account.free() < bytes + limit / 4 && waited_ms < LARGE_READ_SPARE_WAIT_MS {
             return Ok(None);
         }
@@ -327,8 +327,8 @@ impl LogReader {
         number: usize,
         effect: &mut RowEffect,
     ) -> Result<()> {
-        let mut after = Image::new(effect.after.clone())?;
-        let mut before = effect.before.clone().map(Image::new).transpose()?;
+        let mut after = Assembly::new(effect.after.clone())?;
+        let mut before = effect.before.clone().map(Assembly::new).transpose()?;
         let mut end = Some(number);
         for at in (0..prepared.frames.len()).rev() {
             let frame = self.prepared_frame(prepared, at).await?;
@@ -341,8 +341,9 @@ impl LogReader {
                     Some(before) => before.add(&piece)?,
                     None => after.add(&piece)?,
                 }
-                if after.is_complete() && before.as_ref().is_none_or(Image::is_complete) {
-                    (effect.after, effect.before) = (after.into_row(), before.map(Image::into_row));
+                if after.is_complete() && before.as_ref().is_none_or(Assembly::is_complete) {
+                    (effect.after, effect.before) =
+                        (after.into_row(), before.map(Assembly::into_row));
                     return Ok(());
                 }
             }

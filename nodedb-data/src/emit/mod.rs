@@ -4,7 +4,7 @@
 //! is full, batches are skipped until an overflow notice fits; they can be read from the log.
 //! Nothing here waits, so a slow subscriber never slows a write.
 
-mod image;
+mod assembly;
 pub mod index;
 pub mod log;
 pub mod retention;

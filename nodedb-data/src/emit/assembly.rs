@@ -19,7 +19,7 @@ pub fn large_bytes(image: &[u8]) -> Result<usize> {
 }
 
 /// A row whose out-of-line values are filled in, from the last piece to the first.
-pub struct Image {
+pub struct Assembly {
     row: Arc<[u8]>,
     /// Each value's position among the out-of-line bytes, and its start in the row.
     values: Vec<(Range<usize>, usize)>,
@@ -27,12 +27,12 @@ pub struct Image {
     missing: usize,
 }
 
-impl Image {
+impl Assembly {
     /// An image that is no stub is complete.
-    pub fn new(image: Arc<[u8]>) -> Result<Image> {
+    pub fn new(image: Arc<[u8]>) -> Result<Assembly> {
         let mut values = Vec::new();
         if !is_stub(&image) {
-            return Ok(Image {
+            return Ok(Assembly {
                 row: image,
                 values,
                 missing: 0,
@@ -55,7 +55,7 @@ impl Image {
             start += cell.bytes();
         }
         let missing = stub.out_of_line_bytes();
-        Ok(Image {
+        Ok(Assembly {
             row,
             values,
             missing,
