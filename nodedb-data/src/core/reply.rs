@@ -14,6 +14,7 @@ use nodedb_bridge::plan::ScanReport;
 use nodedb_bridge::reply::{Doorbell, Frame, ReplyWriter, Sent};
 use nodedb_types::{Failure, Result, SqlState};
 
+use crate::offload::Requester;
 use crate::set::Sink;
 
 /// Entries looked at per turn.
@@ -31,6 +32,15 @@ struct Stream {
 }
 
 impl Stream {
+    fn probe(&self) -> bool {
+        let writer = self.writer.borrow();
+        let has_waited = writer.probe();
+        if has_waited {
+            self.doorbells.borrow_mut()[usize::from(writer.worker())].queue(writer.header());
+        }
+        has_waited
+    }
+
     fn try_send(&self, frame: Frame) -> std::result::Result<(), Box<Frame>> {
         let mut writer = self.writer.borrow_mut();
         if writer.try_send(frame).map_err(Box::new)? == Sent::News {
@@ -204,6 +214,20 @@ impl Reply {
     }
 }
 
+impl Requester for Reply {
+    fn is_cancelled(&self) -> bool {
+        Reply::is_cancelled(self)
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.stream.writer.borrow().has_backlog()
+    }
+
+    fn probe(&self) -> bool {
+        self.stream.probe()
+    }
+}
+
 impl Drop for Reply {
     fn drop(&mut self) {
         if !self.finished {
@@ -252,5 +276,13 @@ impl Sink for ReplySink {
 
     fn is_cancelled(&self) -> bool {
         self.stream.writer.borrow().is_cancelled()
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.stream.writer.borrow().has_backlog()
+    }
+
+    fn probe(&self) -> bool {
+        self.stream.probe()
     }
 }

@@ -22,6 +22,7 @@ use super::context::Context;
 use super::keys::Keys;
 use super::rows::{Rows, Version};
 use crate::index::{Estimate, SharedIndex, Source, Truth};
+use crate::large::Purpose;
 use crate::pace::{EXPRESSION_CALL, EXPRESSION_ROW, ROW_READ, ROWS_PER_UNIT, UNITS_PER_TURN};
 use crate::store::buffer_pool::PendingRead;
 
@@ -107,6 +108,25 @@ impl Expression {
         batch: &mut BatchBuilder,
     ) -> Result<BooleanArray> {
         let batch = batch.finish()?;
+        Expression::truths(&cx.evaluate(&self.expression, &batch).await?, &batch)
+    }
+
+    /// Positions of the columns that it reads.
+    pub(super) fn columns(&self) -> impl Iterator<Item = usize> {
+        self.inputs.iter().map(|input| input.column)
+    }
+
+    /// Its value for a row with out-of-line values.
+    pub(super) async fn evaluate_stub(
+        &self,
+        cx: &Context,
+        rows: &dyn Rows,
+        stub: &[u8],
+    ) -> Result<BooleanArray> {
+        let batch = cx
+            .task()
+            .batch_of(rows, stub, &self.inputs, &self.named, Purpose::Compute)
+            .await?;
         Expression::truths(&cx.evaluate(&self.expression, &batch).await?, &batch)
     }
 
