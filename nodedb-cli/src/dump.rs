@@ -59,17 +59,7 @@ pub async fn connect(url: &str) -> Result<Client> {
     if url.starts_with("ndb") {
         bail!("this command speaks PostgreSQL's protocol: postgres://user@host:port/nodedb");
     }
-    let mut config: Config = url.parse().context("this is no address of a server")?;
-    let host = match config.get_hosts().first() {
-        Some(Host::Tcp(host)) => host.clone(),
-        _ => "localhost".to_owned(),
-    };
-    let server = format!("{host}:{}", config.get_ports().first().unwrap_or(&6432));
-    if config.get_password().is_none()
-        && let Some(password) = login::known(config.get_user().unwrap_or(OWNER), &server)
-    {
-        config.password(password);
-    }
+    let (config, server) = configured(url, 6432)?;
     let connected = config.connect(NoTls).await;
     let (client, connection) = connected.with_context(|| format!("no connection to {server}"))?;
     tokio::spawn(async move {
@@ -77,6 +67,25 @@ pub async fn connect(url: &str) -> Result<Client> {
         let _ = connection.await;
     });
     Ok(client)
+}
+
+/// The settings of a URL with the password that the user has left, and its `host:port`.
+pub fn configured(url: &str, usual_port: u16) -> Result<(Config, String)> {
+    let mut config: Config = url.parse().context("this is no address of a server")?;
+    let host = match config.get_hosts().first() {
+        Some(Host::Tcp(host)) => host.clone(),
+        _ => "localhost".to_owned(),
+    };
+    let server = format!(
+        "{host}:{}",
+        config.get_ports().first().unwrap_or(&usual_port)
+    );
+    if config.get_password().is_none()
+        && let Some(password) = login::known(config.get_user().unwrap_or(OWNER), &server)
+    {
+        config.password(password);
+    }
+    Ok((config, server))
 }
 
 /// What a failed statement is reported as.
@@ -124,6 +133,12 @@ async fn write_file(client: &Client, dump: &Dump, path: &Path) -> Result<()> {
 async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()> {
     // A role that does not see all rows is told so, and does not dump a part of them.
     ask(client, "SET row_security = off").await?;
+    // Every session reads these forms as the same values.
+    ask(
+        client,
+        "SET DateStyle = ISO; SET IntervalStyle = postgres; SET extra_float_digits = 3",
+    )
+    .await?;
     let schema = Schema::read(client, dump).await?;
     writeln!(out, "-- NodeDB dump\n\nSET client_encoding = 'UTF8';")?;
     // Stored definitions name tables of `public` without a schema. A schema with the loader's name must not capture them.
@@ -186,21 +201,21 @@ async fn copy(client: &Client, table: &Table, out: &mut impl Write) -> Result<()
 
 /// A row of text.
 #[derive(Clone)]
-struct Row(Vec<Option<String>>);
+pub struct Row(Vec<Option<String>>);
 
 impl Row {
     /// A field; `None` for NULL.
-    fn field(&self, at: usize) -> Option<&str> {
+    pub fn field(&self, at: usize) -> Option<&str> {
         self.0[at].as_deref()
     }
 
     /// A field that is not NULL.
-    fn text(&self, at: usize) -> &str {
+    pub fn text(&self, at: usize) -> &str {
         self.field(at).unwrap_or_default()
     }
 }
 
-async fn ask(client: &Client, sql: &str) -> Result<Vec<Row>> {
+pub async fn ask(client: &Client, sql: &str) -> Result<Vec<Row>> {
     let answer = client.simple_query(sql).await;
     let answer = answer.map_err(|e| anyhow!("{}\n  {sql}", told(&e)))?;
     let row = |message| match message {
@@ -229,6 +244,6 @@ async fn ask_definitions(client: &Client, sql: &str, fields: &[usize]) -> Result
 }
 
 /// A text as SQL reads it.
-fn literal(text: &str) -> String {
+pub fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }

@@ -14,6 +14,7 @@ mod script;
 mod serve;
 mod shell;
 mod split;
+mod transfer;
 
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -65,7 +66,7 @@ struct Cli {
 enum Command {
     /// Run statements on a server
     Sql(Sql),
-    /// Load a CSV, TSV, NDJSON, Parquet or .npy file into a collection
+    /// Load a CSV, TSV, NDJSON, Parquet or .npy file into a collection, or copy a SQLite or PostgreSQL database
     Import(Import),
     /// Back up a server while it works
     Backup(backup::Backup),
@@ -110,15 +111,16 @@ struct Sql {
 
 #[derive(Args)]
 struct Import {
-    /// A .csv, .tsv, .ndjson, .jsonl, .parquet or .npy file, text also as .zst; - is standard input
+    /// A .csv, .tsv, .ndjson, .jsonl, .parquet or .npy file, text also as .zst; - is standard input.
+    /// Or a whole database: a SQLite file, or postgres://user@host/name
     file: PathBuf,
     /// What the file holds, whatever its name ends with
     #[arg(long, value_enum)]
     format: Option<FileFormat>,
-    /// The collection; it exists already
+    /// The collection for a file of rows; it exists already
     #[arg(long)]
-    into: String,
-    /// The server; without it an embedded node in ./ndb-data
+    into: Option<String>,
+    /// The server, as postgres://… for a whole database; without it an embedded node in ./ndb-data
     #[arg(long)]
     url: Option<String>,
     #[command(flatten)]
@@ -280,6 +282,16 @@ async fn statements(client: Client, statements: Statements) -> Result<Exit> {
 }
 
 async fn import_file(import: Import) -> Result<Exit> {
+    let into = match (&import.into, transfer::is_database(&import.file)) {
+        (Some(into), false) => into,
+        (None, true) => {
+            return transfer::run(&import.file, import.url.as_deref(), Path::new(DATA_DIR)).await;
+        }
+        (Some(_), true) => wrong_import("a database is imported whole, without --into"),
+        (None, false) => wrong_import(
+            "--into is required, unless the source is a SQLite file or a postgres:// URL",
+        ),
+    };
     let node = match &import.url {
         Some(_) => None,
         None => Some(Embedded::open(Path::new(DATA_DIR)).await?),
@@ -297,7 +309,7 @@ async fn import_file(import: Import) -> Result<Exit> {
         &client,
         &import.file,
         import.format,
-        &import.into,
+        into,
         &import.placement,
         &progress,
     )
@@ -314,11 +326,18 @@ async fn import_file(import: Import) -> Result<Exit> {
         loaded => loaded?,
     };
     let rows = load::watch::rows_were(rows);
-    writeln!(std::io::stdout(), "{rows} committed to {}", import.into)?;
+    writeln!(std::io::stdout(), "{rows} committed to {into}")?;
     if let Some(node) = node {
         node.close()?;
     }
     Ok(Exit::Good)
+}
+
+/// Exits as the parser of arguments does.
+fn wrong_import(message: &str) -> ! {
+    Cli::command()
+        .error(clap::error::ErrorKind::ArgumentConflict, message)
+        .exit()
 }
 
 async fn run_demo(demo: Demo) -> Result<Exit> {

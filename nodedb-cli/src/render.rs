@@ -157,7 +157,7 @@ fn object(columns: &[(String, DataType)], row: &Row, zone: &TimeZone) -> String 
 fn cell(value: &Value, zone: &TimeZone) -> String {
     let mut shown = String::new();
     if !value.is_null() {
-        text::format_in(value, zone, &mut shown);
+        text::format_in(value, &text::Style::in_zone(zone.clone()), &mut shown);
     }
     shown
 }

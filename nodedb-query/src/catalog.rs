@@ -12,11 +12,11 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_types::access::{Access, Authority};
 use nodedb_types::database::Database;
-use nodedb_types::datetime::TimeZone;
 use nodedb_types::name::SearchPath;
 use nodedb_types::role::Role;
 use nodedb_types::schema::{Namespace, Stream, View};
 use nodedb_types::sequence::{Position, Sequence};
+use nodedb_types::text::Style;
 
 use nodedb_types::{
     Collection, CollectionId, DataType, Index, RelationName, Result, RoleId, SequenceId,
@@ -171,10 +171,47 @@ pub trait Catalog: Send + Sync {
     /// A table that the caller serves itself.
     fn virtual_table(&self, schema: &str, name: &str) -> Option<Arc<dyn VirtualTable>>;
 
+    /// The columns of the statistics views that the node counts for an object.
+    fn counters(&self, _of: Counted<'_>) -> Fields {
+        Fields::new()
+    }
+
+    /// The node's clock, in microseconds since 1970.
+    fn now_us(&self) -> i64 {
+        0
+    }
+
+    /// The rows of a view of the node's state, as the session with this number sees them.
+    fn state(&self, _view: StateView, _process_id: i32) -> Vec<Fields> {
+        Vec::new()
+    }
+
     /// What reads files; none where that is not possible.
     fn files(&self) -> Option<Arc<dyn Files>> {
         None
     }
+}
+
+/// Columns of a row of `pg_catalog`, with their values.
+pub type Fields = Vec<(&'static str, nodedb_types::Value)>;
+
+/// An object that the node keeps counters for.
+#[derive(Clone, Copy)]
+pub enum Counted<'a> {
+    Database(nodedb_types::DatabaseId),
+    Table(&'a Collection),
+    /// `None`: the primary key.
+    Index(&'a Collection, Option<nodedb_types::IndexId>),
+}
+
+/// A view whose rows are state of the running node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum StateView {
+    Cursors,
+    Locks,
+    PreparedStatements,
+    Statements,
+    StatementsInfo,
 }
 
 /// Reads files of the server as tables.
@@ -221,6 +258,13 @@ pub trait Sessions: Send + Sync {
     fn notification_queue_usage(&self) -> f64 {
         0.0
     }
+
+    /// The sessions that keep a session from getting a lock.
+    fn blockers(&self, process_id: i32) -> Vec<i32>;
+
+    /// Discards the entries of `pg_stat_statements` that have these OIDs of a role and a database and this id; 0 stands
+    /// for any. 42501 unless `by` is a superuser.
+    fn reset_statements(&self, by: RoleId, only: [i64; 3]) -> Result<()>;
 
     /// The node's clock, in microseconds since 1970.
     fn now_us(&self) -> i64;
@@ -310,7 +354,7 @@ pub fn sequence_of_oid(oid: i64) -> Option<SequenceId> {
 }
 
 pub use crate::catalog_tables::{
-    index_definition, names_in, no_relation, qualified, quoted, relation_name,
+    index_definition, names_in, no_relation, qualified, quoted, relation_name, table_oid,
 };
 
 /// One line of `SHOW ALL`.
@@ -395,7 +439,8 @@ pub struct SessionInfo {
     pub server_version: String,
     /// As the cancel key names the session.
     pub process_id: i32,
-    pub time_zone: TimeZone,
+    /// Its time zone and the formats of text.
+    pub style: Style,
     pub text: crate::TextSettings,
     /// Where names without a schema are looked up.
     pub path: Arc<SearchPath>,

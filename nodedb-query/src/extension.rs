@@ -38,8 +38,15 @@ pub static PLPGSQL: Package = Package {
     ..package(1, "plpgsql", "1.0")
 };
 
+/// Statements are measured in the databases that have it.
+pub static STAT_STATEMENTS: Package = Package {
+    summary: "track planning and execution statistics of all SQL statements executed",
+    functions: &["pg_stat_statements_reset"],
+    ..package(20, "pg_stat_statements", "1.10")
+};
+
 /// By name.
-pub static PACKAGES: [&Package; 11] = [
+pub static PACKAGES: [&Package; 12] = [
     &Package {
         summary: "support for indexing common datatypes in GIN",
         ..package(11, "btree_gin", "1.3")
@@ -64,6 +71,7 @@ pub static PACKAGES: [&Package; 11] = [
         ],
         ..package(13, "fuzzystrmatch", "1.1")
     },
+    &STAT_STATEMENTS,
     &Package {
         summary: "text similarity measurement and index searching based on trigrams",
         functions: &[

@@ -18,6 +18,7 @@ mod grammar;
 pub mod graph_table;
 pub mod limits;
 pub mod name;
+pub mod normalize;
 mod object;
 pub mod parse;
 pub mod plpgsql;

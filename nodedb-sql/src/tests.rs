@@ -102,7 +102,7 @@ fn equivalent_spellings_give_one_tree() {
         &["ROLLBACK TO SAVEPOINT A", "rollback work to a"],
         &[
             "BEGIN ISOLATION LEVEL SERIALIZABLE, READ ONLY, NOT DEFERRABLE",
-            "begin isolation level serializable read only",
+            "begin isolation level serializable read only not deferrable",
         ],
         &["TABLE t", "SELECT * FROM t"],
         &["ALTER TABLE t ADD COLUMN a int", "ALTER TABLE t ADD a int"],

@@ -401,6 +401,12 @@ pub const ARRAY_DIMENSIONS_MAX: usize = 6;
 /// Elements of an array value, as in PostgreSQL. The memory limit usually applies first.
 pub const ARRAY_ELEMENTS_MAX: usize = (1 << 27) - 1;
 
+/// Entries of `pg_stat_statements`, as in PostgreSQL. At the limit, the twentieth with the fewest calls is discarded.
+pub const STATEMENT_STATISTICS_MAX: usize = 5000;
+
+/// Bytes of a statement that `pg_stat_statements` tells it from others by, and shows. The rest is not read.
+pub const STATEMENT_STATISTICS_TEXT_BYTES_MAX: usize = 8 << 10;
+
 /// Databases of a node. Each background job visits all of them every second.
 pub const DATABASES_MAX: usize = 1000;
 

@@ -10,12 +10,13 @@ mod bytes;
 pub mod encoding;
 mod float;
 mod record;
+mod style;
 
 use std::fmt::Write;
 
 use crate::budget;
-use crate::datatype::table::{range, timetz};
-use crate::datetime::{self, TimeZone};
+use crate::datatype::table::{range, time, timetz};
+use crate::datetime;
 use crate::failure::{Failure, Result};
 use crate::geo;
 use crate::json;
@@ -27,6 +28,7 @@ use crate::vector;
 pub use array::push_element;
 pub use bytes::{parse_escaped, parse_hex};
 pub use float::{format_float4, format_float8};
+pub use style::{Formats, Style};
 
 /// Reads the text form of a value of `data_type`. NULL has no text form.
 ///
@@ -68,30 +70,61 @@ pub fn parse(text: &str, data_type: &DataType) -> Result<Value> {
     }
 }
 
-/// [`parse`] in a session whose time zone is `zone`.
-pub fn parse_in(text: &str, data_type: &DataType, zone: &TimeZone) -> Result<Value> {
+/// [`parse`] in a session with these settings.
+pub fn parse_in(text: &str, data_type: &DataType, style: &Style) -> Result<Value> {
+    let (zone, order) = (&style.zone, style.formats.dates.order);
     match data_type {
-        DataType::TimestampTz => datetime::parse_timestamptz_in(text, zone).map(Value::TimestampTz),
-        &timetz::TIMETZ => timetz::parse_in(text, zone, None),
-        DataType::Logical(_) if data_type.has_time_zone() => {
-            range::parse_in(text, *data_type, zone)
+        DataType::TimestampTz => {
+            datetime::parse_timestamptz_as(text, zone, order).map(Value::TimestampTz)
         }
-        DataType::Rounded(of, _) => parse_in(text, &of.data_type(), zone)?.coerce(data_type),
+        &timetz::TIMETZ => timetz::parse_as(text, zone, order, None),
+        DataType::Rounded(of, _) => parse_in(text, &of.data_type(), style)?.coerce(data_type),
         DataType::Array(element) => array::parse(text, *element, |text, data_type| {
-            parse_in(text, data_type, zone)
+            parse_in(text, data_type, style)
         }),
-        DataType::Record(of) => record::parse(text, *of, |text, of| parse_in(text, of, zone)),
-        other => parse(text, other),
+        DataType::Record(of) => record::parse(text, *of, |text, of| parse_in(text, of, style)),
+        DataType::Logical(_) if data_type.has_time_zone() => {
+            range::parse_in(text, *data_type, style)
+        }
+        other if !style.formats.change_input(*other) => parse(text, other),
+        DataType::Date => datetime::parse_date_as(text, order).map(Value::Date),
+        DataType::Timestamp => datetime::parse_timestamp_as(text, order).map(Value::Timestamp),
+        DataType::Interval => {
+            datetime::parse_interval_as(text, style.formats.intervals).map(Value::Interval)
+        }
+        &time::TIME => datetime::parse_time_as("time", text, order)
+            .map(|read| time::after_midnight(read.micros)),
+        _ => range::parse_in(text, *data_type, style),
     }
 }
 
-/// [`format`] in a session whose time zone is `zone`.
-pub fn format_in(value: &Value, zone: &TimeZone, out: &mut String) {
+/// [`format`] in a session with these settings.
+pub fn format_in(value: &Value, style: &Style, out: &mut String) {
+    if !value
+        .data_type_hint()
+        .is_some_and(|of| style.changes_output(of))
+    {
+        return format(value, out);
+    }
+    budget::tick();
+    let Formats {
+        dates,
+        intervals,
+        float_digits,
+        ..
+    } = style.formats;
+    let digits = |usual: i32| usual + i32::from(float_digits.unwrap_or(0));
     match value {
-        Value::TimestampTz(v) if !zone.is_utc() => datetime::format_timestamptz_in(*v, zone, out),
-        Value::Array(v) => array::format(v, out, |item, out| format_in(item, zone, out)),
-        Value::Record(v) => record::format(v, out, |field, out| format_in(field, zone, out)),
-        Value::Logical(v) if v.data_type().has_time_zone() => range::format_in(value, zone, out),
+        Value::Date(v) => dates.write_date(*v, out),
+        Value::Timestamp(v) => dates.write_timestamp(*v, None, out),
+        Value::TimestampTz(v) => dates.write_timestamp(*v, Some(&style.zone), out),
+        Value::Interval(v) => intervals.write(*v, out),
+        Value::Float4(v) => float::format_rounded(f64::from(*v), digits(6), out),
+        Value::Float8(v) => float::format_rounded(*v, digits(15), out),
+        Value::Bytea(v) => bytes::format_escaped(v, out),
+        Value::Array(v) => array::format(v, out, |item, out| format_in(item, style, out)),
+        Value::Record(v) => record::format(v, out, |field, out| format_in(field, style, out)),
+        Value::Logical(_) => range::format_in(value, style, out),
         other => format(other, out),
     }
 }

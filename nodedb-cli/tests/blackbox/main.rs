@@ -51,6 +51,7 @@ mod sums;
 mod tls;
 mod tokens;
 mod transactions;
+mod transfer;
 mod triggers;
 mod users;
 mod versions;

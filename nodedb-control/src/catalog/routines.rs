@@ -133,7 +133,7 @@ pub(super) fn callers(catalog: &Snapshot, id: CollectionId, names: &[&str]) -> V
         database: catalog.database().name.to_string(),
         server_version: String::new(),
         process_id: 0,
-        time_zone: TimeZone::of_offset(0),
+        style: nodedb_types::text::Style::in_zone(TimeZone::of_offset(0)),
         text: Default::default(),
         path: Arc::default(),
         row_security: true,

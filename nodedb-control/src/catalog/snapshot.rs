@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use nodedb_query::catalog::{Catalog, Files, SequenceState, Setting, SystemTable, VirtualTable};
+use nodedb_query::catalog::{
+    Catalog, Counted, Fields, Files, SequenceState, Setting, StateView, SystemTable, VirtualTable,
+};
 use nodedb_query::denied;
 use nodedb_query::extension::Extension;
 use nodedb_query::property_graph::PropertyGraph;
@@ -673,6 +675,21 @@ pub trait SessionTables: Send + Sync {
     fn table(self: Arc<Self>, name: &str, reader: &SessionCatalog)
     -> Option<Arc<dyn VirtualTable>>;
 
+    /// See [`Catalog::counters`].
+    fn counters(&self, _of: Counted<'_>, _reader: &SessionCatalog) -> Fields {
+        Fields::new()
+    }
+
+    /// See [`Catalog::state`].
+    fn state(&self, _view: StateView, _process_id: i32, _reader: &SessionCatalog) -> Vec<Fields> {
+        Vec::new()
+    }
+
+    /// See [`Catalog::now_us`].
+    fn now_us(&self) -> i64 {
+        0
+    }
+
     /// `ndb_consumers`.
     fn consumers(
         self: Arc<Self>,
@@ -837,6 +854,18 @@ impl Catalog for SessionCatalog {
             "pg_catalog" => self.sessions.clone().table(name, self),
             _ => None,
         }
+    }
+
+    fn counters(&self, of: Counted<'_>) -> Fields {
+        self.sessions.counters(of, self)
+    }
+
+    fn state(&self, view: StateView, process_id: i32) -> Vec<Fields> {
+        self.sessions.state(view, process_id, self)
+    }
+
+    fn now_us(&self) -> i64 {
+        self.sessions.now_us()
     }
 
     fn files(&self) -> Option<Arc<dyn Files>> {

@@ -64,7 +64,7 @@ pub async fn create(
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message).with_hint(hint));
     }
     let created = now_us(&ddl.worker().node.clock);
-    let valid_until = expiry(created, valid_for, &ddl.caller.info.time_zone)?;
+    let valid_until = expiry(created, valid_for, &ddl.caller.info.style.zone)?;
     let text = access_token::new_text(role.id, random()?);
     role.tokens.push(AccessToken {
         name,

@@ -91,7 +91,7 @@ async fn apply(ddl: &DdlContext, role: &mut Role, options: Options) -> Result<Ve
         role.connections_max = most;
     }
     if let Some(until) = options.valid_until {
-        let zone = &ddl.caller.info.time_zone;
+        let zone = &ddl.caller.info.style.zone;
         role.valid_until = match until.trim().eq_ignore_ascii_case("infinity") {
             true => None,
             false => Some(parse_timestamptz_in(&until, zone)?),

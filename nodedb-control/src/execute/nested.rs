@@ -168,10 +168,11 @@ impl RunAs {
                 catalog_version: catalog.version(),
                 settings_version: 0,
                 role: self.role,
-                time_zone: info.time_zone.clone(),
+                style: info.style.clone(),
                 path: info.path.clone(),
                 row_security: info.row_security,
                 memory: None,
+                query_id: Default::default(),
             };
             cache.put(
                 catalog.database_id(),

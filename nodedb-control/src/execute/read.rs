@@ -54,6 +54,7 @@ pub async fn collect(caller: StatementContext, plan: Plan) -> Result<Vec<RecordB
 
 /// One row by its key, as it is encoded.
 pub async fn row(caller: &StatementContext, get: GetRow) -> Result<Option<Box<[u8]>>> {
+    caller.count_key_lookup(get.collection);
     let (statement, _guard) = caller.snapshot();
     if let Some(reads) = caller.reads() {
         reads.note_keys(get.collection, [(get.shard, &*get.key)]);
@@ -69,6 +70,7 @@ pub async fn row(caller: &StatementContext, get: GetRow) -> Result<Option<Box<[u
 
 async fn get_rows(caller: &StatementContext, plan: GetPlan) -> Result<Vec<RecordBatch>> {
     let (statement, _guard) = caller.snapshot();
+    caller.count_key_lookup(plan.get.collection);
     let batches = fetch(caller, &statement, plan.get).await?;
     caller
         .computer()
@@ -175,6 +177,7 @@ pub async fn ask(
     statement: &Arc<Statement>,
     query: &Arc<SetQuery>,
 ) -> Vec<ReplyReader> {
+    caller.count_scan(query);
     if let Some(reads) = caller.reads() {
         reads.note_set(query);
     }
@@ -204,6 +207,7 @@ async fn ask_together(
             if let Some(reads) = caller.reads() {
                 reads.note_set(query);
             }
+            caller.count_scan(query);
             caller.asked_all.set(true);
             let dispatcher = &caller.worker.dispatcher;
             dispatcher

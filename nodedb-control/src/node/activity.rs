@@ -10,9 +10,11 @@ use nodedb_bridge::clock::Clock;
 use nodedb_types::DatabaseId;
 use nodedb_types::database::Database;
 use nodedb_types::role::Role;
-use nodedb_types::{Failure, RoleId, SessionId, SqlState, Value, text};
+use nodedb_types::{Failure, RoleId, SessionId, SqlState, TxnId, Value, text};
 
 use nodedb_sql::parse::without_secrets;
+
+use super::listed::Listed;
 
 /// What of statements goes into the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -80,6 +82,7 @@ pub struct Activity {
     pub origin: Origin,
     /// When the session began, as all times here in microseconds since 1970.
     pub begun_us: i64,
+    pub listed: Listed,
     clock: Arc<Clock>,
     logging: Logging,
     present: Mutex<Present>,
@@ -95,6 +98,8 @@ pub struct Present {
     pub statement_us: i64,
     pub changed_us: i64,
     begun_ns: u64,
+    /// The transactions whose row locks it waits for.
+    row_lock_holders: Vec<TxnId>,
     /// Kept where they may have to be logged.
     parameters: Option<Arc<[Value]>>,
 }
@@ -116,6 +121,7 @@ impl Activity {
             database_name: database.name.clone(),
             origin,
             begun_us,
+            listed: Listed::default(),
             clock,
             logging,
             present: Mutex::new(Present {
@@ -138,6 +144,16 @@ impl Activity {
         if *present.application != *name {
             present.application = name.into();
         }
+    }
+
+    /// Shows that it waits for the row locks of these transactions, until the result is dropped.
+    pub fn wait_for_rows(self: Arc<Self>, holders: Vec<TxnId>) -> RowLockWait {
+        self.lock().row_lock_holders = holders;
+        RowLockWait(self)
+    }
+
+    pub(super) fn row_lock_holders(&self) -> Vec<TxnId> {
+        self.lock().row_lock_holders.clone()
     }
 
     /// A statement begins.
@@ -280,6 +296,15 @@ fn shown(parameters: &[Value]) -> String {
         };
     }
     out
+}
+
+/// See [`Activity::wait_for_rows`].
+pub struct RowLockWait(Arc<Activity>);
+
+impl Drop for RowLockWait {
+    fn drop(&mut self) {
+        self.0.lock().row_lock_holders.clear();
+    }
 }
 
 /// A client that is connected.

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_query::catalog::{CatalogType, ResultColumn, VirtualTable};
+use nodedb_query::catalog::{CatalogType, Counted, Fields, ResultColumn, StateView, VirtualTable};
 use nodedb_types::access::Authority;
 use nodedb_types::arrow_map::BatchBuilder;
-use nodedb_types::{DataType, Result, Value};
+use nodedb_types::{DataType, Result, SessionId, Value};
 
-use super::activity::{Activity, Encryption, cut};
+use super::activity::{Activity, Encryption, cut, now_us};
 use super::consumers::ConsumerTable;
 use super::recall_table::RecallTable;
 use super::registry::Registry;
@@ -87,6 +87,49 @@ impl SessionTables for Registry {
         }
     }
 
+    fn counters(&self, of: Counted<'_>, reader: &SessionCatalog) -> Fields {
+        let Some(node) = self.node() else {
+            return Fields::new();
+        };
+        let (catalog, database) = (&reader.snapshot, |id| {
+            node.statistics.database(id, &node.catalogs)
+        });
+        let table = |table| database(catalog.database_id()).table(table, catalog);
+        match of {
+            Counted::Database(id) if id != catalog.database_id() && !reader.who.is_superuser => {
+                Fields::new()
+            }
+            Counted::Database(id) => {
+                let is_client =
+                    |own: &&Arc<Activity>| own.database == id && own.origin.client.is_some();
+                database(id).fields(self.activities().iter().filter(is_client).count())
+            }
+            Counted::Table(own) => table(own)
+                .fields(own.has_primary_key() || catalog.indexes_of(own.id).next().is_some()),
+            Counted::Index(own, index) => table(own).index_fields(index),
+        }
+    }
+
+    fn state(&self, view: StateView, process_id: i32, reader: &SessionCatalog) -> Vec<Fields> {
+        let Some(node) = self.node() else {
+            return Vec::new();
+        };
+        let statements = &node.statistics.statements;
+        match view {
+            StateView::Cursors | StateView::PreparedStatements => {
+                let activity = self.activity(SessionId(u64::from(process_id as u32)));
+                activity.map_or_else(Vec::new, |own| own.listed.rows(view))
+            }
+            StateView::Locks => super::locks::view::rows(&node, &reader.who, &reader.snapshot),
+            StateView::Statements => statements.rows(&reader.who, reader.snapshot.database_id()),
+            StateView::StatementsInfo => vec![statements.info()],
+        }
+    }
+
+    fn now_us(&self) -> i64 {
+        self.node().map_or(0, |node| now_us(&node.clock))
+    }
+
     fn consumers(
         self: Arc<Self>,
         catalog: Arc<Snapshot>,
@@ -97,6 +140,12 @@ impl SessionTables for Registry {
             catalog,
             reader,
         }))
+    }
+}
+
+impl Registry {
+    fn node(&self) -> Option<Arc<super::Node>> {
+        self.node.get()?.upgrade()
     }
 }
 

@@ -10,6 +10,7 @@ pub mod cancel;
 pub mod cluster;
 pub mod consumers;
 pub mod job;
+pub mod listed;
 pub mod live;
 pub mod locks;
 pub mod notifications;
@@ -19,6 +20,7 @@ pub mod polls;
 pub mod recall;
 mod recall_table;
 pub mod registry;
+pub mod statistics;
 pub mod topics;
 pub mod upcall;
 
@@ -100,6 +102,7 @@ pub struct Node {
     pub advisory: Advisory,
     pub relations: TableLocks,
     pub counters: Counters,
+    pub statistics: statistics::Statistics,
     pub polls: Arc<Polls>,
     pub shutdown: Shutdown,
     /// Threads for relational plans; without them such a plan runs where its rows are read.
@@ -164,7 +167,7 @@ impl Node {
         let memory = MemoryPool::new(facts.statements_memory_max);
         let sessions = Arc::new(Registry::default());
         let _ = sessions.consumers.time.set(clock.time().clone());
-        Arc::new(Node {
+        let node = Arc::new(Node {
             kept: memory.part(memory.limit() / KEPT_SHARE_OF_NODE),
             live: live::Live::new(&memory),
             memory,
@@ -181,6 +184,7 @@ impl Node {
             advisory: Advisory::default(),
             relations: TableLocks::default(),
             counters: Counters::default(),
+            statistics: statistics::Statistics::default(),
             polls: Arc::default(),
             shutdown: Shutdown::default(),
             executor,
@@ -194,7 +198,10 @@ impl Node {
             row_ids: Arc::new(move |count| ids.reserve(count).start),
             clock,
             fatal,
-        })
+        });
+        let _ = node.sessions.node.set(Arc::downgrade(&node));
+        node.statistics.statements.reset([0; 3], node.now_us());
+        node
     }
 }
 
@@ -208,6 +215,19 @@ impl Sessions for Node {
         let is_superuser = |role| self.catalogs.shared().authority(role).is_superuser;
         let may = |of| who.is_superuser || who.has_role(of) && !is_superuser(of);
         self.sessions.signal(process_id, signal, may)
+    }
+
+    fn blockers(&self, process_id: i32) -> Vec<i32> {
+        locks::view::blockers(self, process_id)
+    }
+
+    fn reset_statements(&self, by: RoleId, only: [i64; 3]) -> Result<()> {
+        if !self.catalogs.shared().authority(by).is_superuser {
+            let message = "permission denied for function pg_stat_statements_reset";
+            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+        }
+        self.statistics.statements.reset(only, self.now_us());
+        Ok(())
     }
 
     fn channels(&self, process_id: i32) -> Vec<String> {
@@ -265,6 +285,7 @@ pub struct WorkerState {
     /// The compiled bodies of routines. Their type belongs to the sessions, which are a higher layer.
     pub routines: std::cell::OnceCell<Box<dyn std::any::Any>>,
     pub batches: Batches,
+    pub counted: statistics::Cache,
     traces: Cell<u64>,
 }
 
@@ -286,6 +307,7 @@ impl Worker {
             nested_plans: PlanCache::default(),
             routines: std::cell::OnceCell::new(),
             batches: Batches::default(),
+            counted: statistics::Cache::default(),
             traces: Cell::new(u64::from(index) << 48),
         });
         Rc::new(Worker { catalog, state })
@@ -315,6 +337,12 @@ impl Worker {
 
     pub fn database(&self) -> DatabaseId {
         self.catalog.database
+    }
+
+    pub fn database_counters(&self) -> Arc<statistics::DatabaseCounters> {
+        self.node
+            .statistics
+            .database(self.database(), &self.node.catalogs)
     }
 
     /// A number that follows one statement across the planes.

@@ -1,6 +1,6 @@
 //! Prepared statements and the plan cache.
 //!
-//! The key is the database, the text, the declared parameter types or variables, and the session's role, time zone and search path. An entry is
+//! The key is the database, the text, the declared parameter types or variables, and the session's role, style and search path. An entry is
 //! valid for one version of the catalog. Each worker has its own cache, which is bounded in entries and bytes and
 //! evicts the least recently used entry. A statement is cached from its second use on, so statements that run once
 //! evict nothing (the doorkeeper of TinyLFU: Einziger, Friedman and Manes, 2017).
@@ -15,11 +15,11 @@ use nodedb_bridge::account::Charge;
 use nodedb_query::catalog::{CatalogType, ResultColumn, SessionInfo};
 use nodedb_query::{Bound, VariableUse, Variables};
 use nodedb_types::DatabaseId;
-use nodedb_types::datetime::TimeZone;
 use nodedb_types::limits::{
     PLAN_CACHE_BYTES, PLAN_CACHE_ENTRIES, PLAN_CACHE_ENTRY_BYTES_MAX, PLAN_CACHE_SEEN_MAX,
 };
 use nodedb_types::name::SearchPath;
+use nodedb_types::text::Style;
 use nodedb_types::{DataType, Failure, Result, RoleId, SqlState};
 
 use nodedb_sql::parse::{Parsed, Statement};
@@ -70,11 +70,13 @@ pub struct Prepared {
     pub settings_version: u64,
     /// With whose rights it was bound.
     pub role: RoleId,
-    pub time_zone: TimeZone,
+    pub style: Style,
     pub path: Arc<SearchPath>,
     pub row_security: bool,
     /// Of what it was bound to, if that is large.
     pub memory: Option<Charge>,
+    /// Its id in `pg_stat_statements`, once it has been measured.
+    pub query_id: std::cell::OnceCell<u64>,
 }
 
 /// The variables that a statement was bound with.
@@ -192,7 +194,7 @@ struct Key {
     hints: Vec<Option<DataType>>,
     variables: Option<Arc<Variables>>,
     user: Arc<str>,
-    time_zone: TimeZone,
+    style: Style,
     path: Arc<SearchPath>,
     row_security: bool,
 }
@@ -267,7 +269,7 @@ impl PlanCache {
             hints: declared.hints.to_vec(),
             variables: declared.variables.cloned(),
             user: user.clone(),
-            time_zone: session.time_zone.clone(),
+            style: session.style.clone(),
             path: session.path.clone(),
             row_security: session.row_security,
         };
@@ -295,7 +297,7 @@ impl PlanCache {
             hints: prepared.hints.clone(),
             variables: prepared.declared().variables.cloned(),
             user,
-            time_zone: prepared.time_zone.clone(),
+            style: prepared.style.clone(),
             path: prepared.path.clone(),
             row_security: prepared.row_security,
         };
@@ -346,10 +348,11 @@ mod tests {
             catalog_version: 1,
             settings_version: 0,
             role: RoleId::OWNER,
-            time_zone: TimeZone::default(),
+            style: Style::default(),
             path: Arc::default(),
             row_security: true,
             memory: None,
+            query_id: Default::default(),
         };
         cache.put(
             DatabaseId::DEFAULT,
@@ -367,7 +370,7 @@ mod tests {
             database: String::new(),
             server_version: String::new(),
             process_id: 1,
-            time_zone: TimeZone::default(),
+            style: Style::default(),
             text: Default::default(),
             path: Arc::default(),
             row_security: true,

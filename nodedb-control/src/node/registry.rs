@@ -24,6 +24,7 @@ pub struct Registry {
     pub consumers: Consumers,
     /// What the sessions' vector queries have measured.
     pub recalls: Recalls,
+    pub(super) node: std::sync::OnceLock<std::sync::Weak<super::Node>>,
     /// The server sets it at startup, on a node of a cluster.
     pub cluster: std::sync::OnceLock<Arc<super::cluster::Cluster>>,
 }

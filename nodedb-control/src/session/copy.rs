@@ -147,7 +147,7 @@ impl Session {
             Failure::new(SqlState::FeatureNotSupported, message)
         })?;
         Ok(Some(CopyOut {
-            options: OutOptions::new(&copy.options, &columns)?,
+            options: OutOptions::new(&copy.options, &columns, self.settings.encoding())?,
             execution,
         }))
     }
@@ -201,7 +201,12 @@ impl Session {
             return Err(Failure::unsupported(what));
         }
         let positions = positions(&collection, &copy.columns)?;
-        let options = Options::new(&copy.options, &collection, &positions)?;
+        let options = Options::new(
+            &copy.options,
+            &collection,
+            &positions,
+            self.settings.encoding(),
+        )?;
         self.begin_rows(collection, positions, options, text, read_binary)
     }
 
@@ -221,9 +226,9 @@ impl Session {
             &events[..1 + usize::from(collection.point_id().is_some())],
             "line protocol",
         )?;
-        let none = |_: &[u8], _: &DataType| Err(Failure::internal("rows without a format"));
+        let none = |_: &[u8], _: &DataType, _| Err(Failure::internal("rows without a format"));
         let (collection, positions) = (collection.clone(), positions.to_vec());
-        let options = Options::new(&[], &collection, &positions)?;
+        let options = Options::new(&[], &collection, &positions, Default::default())?;
         self.begin_rows(collection, positions, options, &text.into(), none)
     }
 
@@ -265,7 +270,7 @@ impl Session {
             maker: bound.row_maker(environment)?,
             columns: Columns {
                 header: options.header,
-                zone: self.info.time_zone.clone(),
+                style: self.info.style.clone(),
                 read_binary,
                 collection,
                 positions,

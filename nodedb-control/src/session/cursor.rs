@@ -17,8 +17,9 @@ use nodedb_types::{Failure, Result, SqlState, Value};
 
 use super::Session;
 use super::execution::{Execution, Tag};
-use super::kept::{KeptStatement, Paused};
+use super::kept::Paused;
 use crate::node::cancel::Deadline;
+use crate::node::listed::{Details, Listing};
 use crate::node::plans::Prepared;
 use nodedb_sql::name::fold;
 use nodedb_sql::parse::{self, Parsed, Statement};
@@ -36,6 +37,7 @@ pub(super) struct Cursor {
     /// Of its statement.
     _memory: Charge,
     _paused: Option<Paused>,
+    _listing: Listing,
     /// Rows that were read and may be asked for again. The first has this number.
     batches: VecDeque<Batch>,
     first: u64,
@@ -188,7 +190,7 @@ pub(super) struct Named {
     cursors: BTreeMap<String, Cursor>,
     /// Cursors that routines have opened without a name.
     unnamed: u64,
-    pub statements: BTreeMap<String, (KeptStatement, Charge)>,
+    pub statements: BTreeMap<String, super::prepared::NamedStatement>,
 }
 
 impl Named {
@@ -258,7 +260,7 @@ impl Session {
                 let parsed = Session::declared(&prepared.parsed.text, query)?;
                 let query = self.prepare_part(&parsed, prepared).await?;
                 self.declare(
-                    fold(name)?,
+                    (fold(name)?, prepared.parsed.text.clone()),
                     (*scrolls, *is_held),
                     &query,
                     parameters,
@@ -308,9 +310,10 @@ impl Session {
         Ok(())
     }
 
+    /// `text`: what `pg_cursors` shows.
     pub(super) async fn declare(
         &mut self,
-        name: String,
+        (name, text): (String, Arc<str>),
         (scrolls, is_held): (bool, bool),
         query: &Rc<Prepared>,
         parameters: &Arc<[Value]>,
@@ -342,7 +345,7 @@ impl Session {
         };
         let (account, memory) = (
             own.account(&self.worker.node),
-            self.keep(query.kept_bytes())?,
+            self.keep(query.kept_bytes() + text.len())?,
         );
         let run = Box::pin(self.run_counted(query, parameters, own));
         let execution = limits.guard(run).await??;
@@ -351,6 +354,15 @@ impl Session {
             account,
             _memory: memory,
             _paused: paused,
+            _listing: self.list_object(
+                &name,
+                text,
+                Details::Cursor {
+                    is_held,
+                    is_binary: false,
+                    scrolls,
+                },
+            ),
             batches: VecDeque::new(),
             first: 1,
             read: 0,

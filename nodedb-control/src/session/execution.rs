@@ -13,6 +13,7 @@ use nodedb_types::limits::PADDED_BATCH_BYTES_MAX;
 use nodedb_types::row::RowView;
 use nodedb_types::{DataType, Failure, Result};
 
+use super::statistics::Measurement;
 use crate::node::Node;
 use crate::node::activity::Running;
 use crate::node::cancel::Deadline;
@@ -63,6 +64,26 @@ pub struct Execution {
     rest: Option<RecordBatch>,
     /// From [`reserve_padding`].
     padding: Option<Charge>,
+    measured: Measured,
+}
+
+/// Records a statement when it ends.
+struct Measured(Option<Box<Measurement>>);
+
+impl Measured {
+    fn add_rows(&mut self, tag: &Tag, rows: usize) {
+        if let (Some(measurement), Tag::Rows(_)) = (&mut self.0, tag) {
+            measurement.rows += rows as u64;
+        }
+    }
+}
+
+impl Drop for Measured {
+    fn drop(&mut self) {
+        if let Some(measurement) = self.0.take() {
+            measurement.record();
+        }
+    }
 }
 
 /// What is still to come.
@@ -87,6 +108,7 @@ impl Execution {
             cursor: None,
             rest: None,
             padding: None,
+            measured: Measured(None),
         }
     }
 
@@ -103,6 +125,7 @@ impl Execution {
             cursor: None,
             rest: None,
             padding: None,
+            measured: Measured(None),
         }
     }
 
@@ -119,6 +142,7 @@ impl Execution {
             cursor: None,
             rest: None,
             padding: None,
+            measured: Measured(None),
         }
     }
 
@@ -140,6 +164,7 @@ impl Execution {
             cursor: None,
             rest: None,
             padding: None,
+            measured: Measured(None),
         }
     }
 
@@ -168,6 +193,15 @@ impl Execution {
     }
 
     #[must_use]
+    pub(super) fn measured(mut self, mut measurement: Option<Box<Measurement>>) -> Execution {
+        if let (Some(measurement), Tag::Changed(_, rows)) = (&mut measurement, &self.tag) {
+            measurement.rows = *rows;
+        }
+        self.measured.0 = measurement;
+        self
+    }
+
+    #[must_use]
     pub fn with_notices(mut self, notices: Vec<Failure>) -> Execution {
         self.notices.extend(notices);
         self
@@ -177,7 +211,10 @@ impl Execution {
     /// batches, or when there are no more.
     pub fn take_row(&mut self) -> Option<Box<[u8]>> {
         match std::mem::replace(&mut self.rows, Rows::None) {
-            Rows::Row(row) => Some(row),
+            Rows::Row(row) => {
+                self.measured.add_rows(&self.tag, 1);
+                Some(row)
+            }
             other => {
                 self.rows = other;
                 None
@@ -216,12 +253,16 @@ impl Execution {
         });
         if let (Err(failure), Some(running)) = (&next, &self.running) {
             running.failed(failure);
+            self.measured.0 = None;
         }
         if !matches!(next, Ok(Some(_))) {
             self.rows = Rows::None;
             self.cursor = None;
         }
-        next?.map(|batch| self.pad_first(batch)).transpose()
+        let batch = next?.map(|batch| self.pad_first(batch)).transpose()?;
+        self.measured
+            .add_rows(&self.tag, batch.as_ref().map_or(0, RecordBatch::num_rows));
+        Ok(batch)
     }
 
     /// Pads as many rows as fit into a batch, and keeps the others for the next call.

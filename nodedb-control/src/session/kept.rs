@@ -18,6 +18,7 @@ use nodedb_types::limits::{
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use super::Session;
+use super::statistics::Counted;
 use crate::node::Node;
 use crate::node::plans::Prepared;
 
@@ -26,6 +27,7 @@ pub(super) struct Kept {
     /// For the session's queries that can be paused.
     pub cursors: Arc<MemoryPool>,
     paused: Paused,
+    pub counted: Counted,
 }
 
 /// One of the queries that a session has paused; the clones are counted.
@@ -41,7 +43,7 @@ pub enum KeptStatement {
 
 /// What it takes to prepare a statement again, and to see that it has the same shape.
 pub struct Evicted {
-    text: Box<str>,
+    text: Arc<str>,
     hints: Vec<Option<DataType>>,
     parameters: Vec<DataType>,
     columns: Option<Arc<[ResultColumn]>>,
@@ -66,6 +68,13 @@ impl Evicted {
 }
 
 impl KeptStatement {
+    pub fn text(&self) -> Arc<str> {
+        match self {
+            KeptStatement::Whole(prepared) => prepared.parsed.text.clone(),
+            KeptStatement::Evicted(evicted) => evicted.text.clone(),
+        }
+    }
+
     pub fn columns(&self) -> Option<Arc<[ResultColumn]>> {
         match self {
             KeptStatement::Whole(prepared) => prepared.columns.clone(),
@@ -75,13 +84,14 @@ impl KeptStatement {
 }
 
 impl Kept {
-    pub fn new(node: &Node) -> Kept {
+    pub fn new(node: &Node, counted: Counted) -> Kept {
         let all = node.memory.limit();
         let account = MemoryAccount::of(node.kept.clone(), all / KEPT_SHARE_OF_SESSION);
         Kept {
             account: Arc::new(account),
             cursors: node.memory.part(all / CURSOR_SHARE_OF_SESSION),
             paused: Paused::default(),
+            counted,
         }
     }
 }

@@ -64,6 +64,7 @@ pub mod schedule;
 mod schema;
 mod set_config;
 pub mod settings;
+mod statistics;
 pub mod stream;
 mod temporary;
 pub mod topic;
@@ -84,10 +85,10 @@ use nodedb_query::plan::{self, Environment, Plan, WritePlan};
 use nodedb_query::{BindContext, Bound};
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::maintenance::Maintenance;
-use nodedb_types::datetime::TimeZone;
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
 use nodedb_types::name::SearchPath;
 use nodedb_types::role::Role;
+use nodedb_types::text::Style;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
@@ -178,7 +179,7 @@ impl Session {
             database: worker.catalog.load().database().name.to_string(),
             server_version: settings::SERVER_VERSION.to_owned(),
             process_id: place.id.0 as i32,
-            time_zone: settings.time_zone().clone(),
+            style: settings.style().clone(),
             text: settings.text().clone(),
             path: settings.path().clone(),
             row_security: true,
@@ -212,7 +213,7 @@ impl Session {
                 ns: Cell::new(0),
                 policies: Cell::new(node.policy_changes.epoch()),
             },
-            kept: kept::Kept::new(node),
+            kept: kept::Kept::new(node, statistics::Counted::new(worker, origin)),
             inner: Rc::default(),
             is_pausing: false,
         };
@@ -237,8 +238,8 @@ impl Session {
         if self.info.row_security != row_security {
             Arc::make_mut(&mut self.info).row_security = row_security;
         }
-        if self.info.time_zone != *self.settings.time_zone() {
-            Arc::make_mut(&mut self.info).time_zone = self.settings.time_zone().clone();
+        if self.info.style != *self.settings.style() {
+            Arc::make_mut(&mut self.info).style = self.settings.style().clone();
         }
         if self.info.text != *self.settings.text() {
             Arc::make_mut(&mut self.info).text = self.settings.text().clone();
@@ -258,8 +259,8 @@ impl Session {
         Arc::make_mut(&mut self.info).path = Arc::new(path);
     }
 
-    pub fn time_zone(&self) -> &TimeZone {
-        &self.info.time_zone
+    pub fn style(&self) -> &Style {
+        &self.info.style
     }
 
     /// As the cancel key names the session.
@@ -371,10 +372,11 @@ impl Session {
             catalog_version,
             settings_version: self.settings_version,
             role: self.info.role,
-            time_zone: self.info.time_zone.clone(),
+            style: self.info.style.clone(),
             path: self.info.path.clone(),
             row_security: self.info.row_security,
             memory,
+            query_id: Default::default(),
         };
         let context = BindContext {
             catalog: self.session_catalog(snapshot),
@@ -450,7 +452,8 @@ impl Session {
         }
         let counters = &self.worker.node.counters;
         Counters::add(&counters.statements, 1);
-        let limits = self.limits();
+        self.kept.counted.begin_statement();
+        let (limits, measurement) = (self.limits(), self.measure(prepared));
         let running = self.activity().run(&prepared.parsed.text, parameters);
         let read = self
             .admit(&prepared.parsed.statement)
@@ -480,7 +483,10 @@ impl Session {
         match run {
             Ok(mut execution) => {
                 self.queue_notices(&mut execution);
-                Ok(execution.with_running(running))
+                if !self.is_in_transaction() {
+                    self.kept.counted.succeed_alone();
+                }
+                Ok(execution.with_running(running).measured(measurement))
             }
             Err(failure) => {
                 Counters::add(&self.worker.node.counters.failures, 1);
@@ -600,7 +606,7 @@ impl Session {
         };
         prepared.catalog_version == self.catalog_version()
             && prepared.role == self.info.role
-            && prepared.time_zone == self.info.time_zone
+            && prepared.style == self.info.style
             && prepared.path == self.info.path
             && prepared.row_security == self.info.row_security
             && (!shows_settings || prepared.settings_version == self.settings_version)
@@ -646,6 +652,9 @@ impl Session {
         {
             // On a full disk it shows what is sealed.
             let _ = Box::pin(limits.guard(audit::seal(&self.worker))).await?;
+        }
+        if bound.shows_row_counts() {
+            Box::pin(limits.guard(self.count_rows())).await?;
         }
         let writes = bound.writes_before();
         if !writes.is_empty() {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use nodedb_bridge::account::Charge;
 use nodedb_query::catalog::ResultColumn;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -15,10 +16,18 @@ use super::execution::{Execution, Tag};
 use super::kept::KeptStatement;
 use crate::ddl::table::create::declared;
 use crate::node::cancel::Deadline;
+use crate::node::listed::{Details, Listing};
 use crate::node::plans::{Kind, Prepared};
 use nodedb_sql::name::fold;
 use nodedb_sql::parse::{self, Parsed};
 use nodedb_sql::statement::cursor::PreparedStatement;
+
+/// A statement that was prepared in SQL.
+pub(super) struct NamedStatement {
+    pub statement: KeptStatement,
+    listing: Listing,
+    _memory: Charge,
+}
 
 fn no_statement(name: &str) -> Failure {
     let message = format!("prepared statement \"{name}\" does not exist");
@@ -40,12 +49,10 @@ impl Session {
         self.named.statements.contains_key(name)
     }
 
-    fn named_statement(&self, name: &Ident) -> Result<&KeptStatement> {
+    pub(super) fn named_statement(&self, name: &Ident) -> Result<&NamedStatement> {
         let name = fold(name)?;
         let found = self.named.statements.get(&name);
-        found
-            .map(|(prepared, _)| prepared)
-            .ok_or_else(|| no_statement(&name))
+        found.ok_or_else(|| no_statement(&name))
     }
 
     /// The columns that `EXECUTE` gives.
@@ -55,7 +62,9 @@ impl Session {
     ) -> Result<Option<Arc<[ResultColumn]>>> {
         match statement {
             PreparedStatement::Prepare { .. } | PreparedStatement::Deallocate { .. } => Ok(None),
-            PreparedStatement::Execute { name, .. } => Ok(self.named_statement(name)?.columns()),
+            PreparedStatement::Execute { name, .. } => {
+                Ok(self.named_statement(name)?.statement.columns())
+            }
         }
     }
 
@@ -87,13 +96,29 @@ impl Session {
                 };
                 let hints = types.iter().map(hint);
                 let hints = hints.collect::<Result<Vec<_>>>()?;
-                let text = parse::behind(text, "as")?;
+                let (whole, text) = (text.trim_end(), parse::behind(text, "as")?);
+                let head = whole.strip_suffix(text).unwrap_or_default();
                 let parsed = Parsed::new(text, statement.clone());
                 let prepared = self.prepare(&Arc::new(parsed), &hints).await?;
                 if !matches!(prepared.kind, Kind::Bound(_)) {
                     return Err(Failure::unsupported("PREPARE of this kind of statement"));
                 }
-                let kept = self.keep_statement(text, prepared, name.len())?;
+                let oid = |(at, of): (usize, &DataType)| {
+                    prepared
+                        .parameter_shown(at)
+                        .map_or(of.oid(), |shown| shown.oid())
+                };
+                let details = Details::Statement {
+                    parameters: prepared.parameters.iter().enumerate().map(oid).collect(),
+                    head: Some(head.to_owned()),
+                };
+                let (statement, _memory) =
+                    self.keep_statement(text, prepared, name.len() + head.len())?;
+                let kept = NamedStatement {
+                    listing: self.list_object(&name, statement.text(), details),
+                    statement,
+                    _memory,
+                };
                 self.named.statements.insert(name, kept);
                 Ok(Execution::done(Tag::Plain("PREPARE")))
             }
@@ -103,10 +128,17 @@ impl Session {
                     None => self.named.statements.clear(),
                     Some(name) => drop(self.named.statements.remove(&fold(name)?)),
                 }
-                Ok(Execution::done(Tag::Plain("DEALLOCATE")))
+                let tag = if name.is_some() {
+                    "DEALLOCATE"
+                } else {
+                    "DEALLOCATE ALL"
+                };
+                Ok(Execution::done(Tag::Plain(tag)))
             }
             PreparedStatement::Execute { name, arguments } => {
-                let prepared = self.restore(self.named_statement(name)?).await?;
+                let named = self.named_statement(name)?;
+                named.listing.count_run();
+                let prepared = self.restore(&named.statement).await?;
                 let (wanted, given) = (prepared.parameters.len(), arguments.len());
                 if wanted != given {
                     let message = format!(

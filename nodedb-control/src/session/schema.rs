@@ -64,6 +64,7 @@ impl Session {
                 session.shape(&Modes {
                     isolation: Some(Isolation::ReadCommitted),
                     is_read_only: None,
+                    is_deferrable: None,
                 })?;
             }
             let mut caller = session.caller([].into(), limits);

@@ -4,6 +4,7 @@
 //! settings that cannot change an answer are in [`ineffective`] (Q1).
 
 mod ineffective;
+mod style;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -13,16 +14,17 @@ use std::sync::Arc;
 use nodedb_query::TextSettings;
 use nodedb_query::catalog::{Setting, names_in, similar};
 use nodedb_types::datatype::table::regconfig::{Dictionary, REGCONFIG};
-use nodedb_types::datetime::TimeZone;
 use nodedb_types::limits::SETTINGS_BYTES_MAX;
 use nodedb_types::name::SearchPath;
 use nodedb_types::notice::Level;
+use nodedb_types::text::Style;
+use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::node::cluster::FollowerReads;
 use crate::node::recall::Accuracy;
 use crate::transaction::LockTimeouts;
-use nodedb_sql::statement::transaction::Isolation;
+use nodedb_sql::statement::transaction::{Isolation, Modes};
 
 /// PostgreSQL's release that we speak like, and our own.
 pub const SERVER_VERSION: &str = concat!("15.0 (NodeDB ", env!("CARGO_PKG_VERSION"), ")");
@@ -75,9 +77,9 @@ const TABLE: &[Definition] = &[
     setting("application_name", "", true, Some(any), "Name of the client program."),
     setting("bytea_output", "hex", false, Some(|v| only(v, &["hex", "escape"], &[])), "Output format of bytea."),
     setting("check_function_bodies", "on", false, Some(on_or_off), "Whether CREATE FUNCTION checks the body."),
-    setting("client_encoding", "UTF8", true, Some(encoding), "Encoding of text on the wire."),
+    setting("client_encoding", "UTF8", true, Some(style::encoding), "Encoding of text on the wire."),
     setting("client_min_messages", "notice", false, Some(message_level), "Least severe message that is sent."),
-    setting("DateStyle", "ISO, MDY", true, Some(date_style), "Format of dates."),
+    setting("DateStyle", "ISO, MDY", true, Some(style::dates), "Format of dates, and the order of their fields."),
     setting("deadlock_timeout", "100ms", false, Some(duration), "Wait for a lock after which a deadlock is looked for."),
     setting("default_table_access_method", "heap", false, Some(|v| only(v, &["heap"], &[])), "Storage of tables, as PostgreSQL names its own."),
     setting("default_tablespace", "", false, Some(|v| only(v, &[""], &[])), "There is one place for data."),
@@ -85,7 +87,7 @@ const TABLE: &[Definition] = &[
     setting("default_transaction_isolation", "read committed", false, Some(isolation), "Isolation of new transactions."),
     setting("default_transaction_read_only", "off", true, Some(on_or_off), "Whether new transactions are read-only."),
     
-    setting("extra_float_digits", "1", false, Some(float_digits), "Digits of floats; above 0 means the shortest exact form."),
+    setting("extra_float_digits", "1", false, Some(|v| number_in(v, -15..=3)), "Digits of floats; above 0 means the shortest exact form."),
     setting(FOLLOWER_READS, "off", false, None, "Given when connecting to a cluster: on or stale for a read-only session that a follower serves itself."),
     setting(EF_SEARCH, "auto", false, Some(ef_search), "Candidates of a search in a vector graph, 1 to 1000; a number overrides vector_recall."),
     setting("hnsw.iterative_scan", "off", false, Some(|v| only(v, &["off", "relaxed_order", "strict_order"], &[])), "Has no effect: a filter never costs results."),
@@ -94,7 +96,7 @@ const TABLE: &[Definition] = &[
     setting("idle_in_transaction_session_timeout", "0", false, Some(duration), "Longest idle time within a transaction."),
     setting("in_hot_standby", "off", true, None, "Whether this is a standby."),
     setting("integer_datetimes", "on", true, None, "Timestamps are 64-bit integers."),
-    setting("IntervalStyle", "postgres", true, Some(|v| only(v, &["postgres"], &["postgres_verbose", "sql_standard", "iso_8601"])), "Format of intervals."),
+    setting("IntervalStyle", "postgres", true, Some(style::intervals), "Format of intervals."),
     setting("is_superuser", "on", true, None, "Whether the session's user is a superuser."),
     
     setting("lock_timeout", "0", false, Some(duration), "Longest wait for a lock."),
@@ -119,7 +121,7 @@ const TABLE: &[Definition] = &[
     setting("standard_conforming_strings", "on", true, Some(on), "Backslashes in plain strings are ordinary."),
     setting("statement_timeout", "0", false, Some(duration), "Longest run of a statement; 0 is no limit."),
     setting("synchronize_seqscans", "off", false, Some(on_or_off), "Scans do not depend on one another."),
-    setting("TimeZone", "UTC", true, Some(time_zone), "Time zone of the session."),
+    setting("TimeZone", "UTC", true, Some(style::time_zone), "Time zone of the session."),
     setting("transaction_isolation", "read committed", false, None, "Isolation of the present transaction."),
     setting("transaction_read_only", "off", false, None, "Whether the present transaction is read-only."),
     setting(VECTOR_RECALL, "0.98", false, Some(recall), "Mean recall that nearest-neighbour searches aim at; 1 is exact."),
@@ -172,7 +174,8 @@ pub struct Settings {
     timeout_ns: Option<u64>,
     /// Of `idle_in_transaction_session_timeout`.
     idle_ns: Option<u64>,
-    time_zone: TimeZone,
+    style: Style,
+    encoding: Encoding,
     text: TextSettings,
     path: Arc<SearchPath>,
     patience: LockTimeouts,
@@ -182,7 +185,7 @@ pub struct Settings {
     isolation: Isolation,
     is_read_only: bool,
     /// See [`Settings::show_transaction`].
-    transaction: Option<(&'static str, &'static str)>,
+    transaction: Option<Modes>,
 }
 
 impl Settings {
@@ -199,7 +202,8 @@ impl Settings {
             reported: Vec::new(),
             timeout_ns: None,
             idle_ns: None,
-            time_zone: TimeZone::default(),
+            style: Style::default(),
+            encoding: Encoding::default(),
             text: TextSettings::default(),
             path: Arc::default(),
             patience: LockTimeouts::default(),
@@ -264,16 +268,19 @@ impl Settings {
     }
 
     fn value(&self, definition: &Definition) -> String {
-        if let Some(transaction) = &self.transaction {
-            match definition.name {
-                "transaction_isolation" => return transaction.0.to_owned(),
-                "transaction_read_only" => return transaction.1.to_owned(),
-                _ => {}
+        let switch = |is: Option<bool>| if is == Some(true) { "on" } else { "off" }.to_owned();
+        match (self.transaction, definition.name) {
+            (Some(modes), "transaction_isolation") => {
+                return modes.isolation.unwrap_or_default().name().to_owned();
             }
+            (Some(modes), "transaction_read_only") => return switch(modes.is_read_only),
+            (Some(modes), "transaction_deferrable") => return switch(modes.is_deferrable),
+            _ => {}
         }
         let definition = match definition.name {
             "transaction_isolation" => known("default_transaction_isolation"),
             "transaction_read_only" => known("default_transaction_read_only"),
+            "transaction_deferrable" => known("default_transaction_deferrable"),
             _ => definition,
         };
         self.values
@@ -317,18 +324,19 @@ impl Settings {
                 format!("parameter \"{}\" cannot be changed", definition.name),
             ));
         };
-        let value = check(value).map_err(|refusal| match refusal {
-            Refusal::Invalid => Failure::new(
-                SqlState::InvalidParameterValue,
-                format!(
-                    "invalid value for parameter \"{}\": \"{value}\"",
-                    definition.name
+        let value =
+            check(&self.completed(definition.name, value)).map_err(|refusal| match refusal {
+                Refusal::Invalid => Failure::new(
+                    SqlState::InvalidParameterValue,
+                    format!(
+                        "invalid value for parameter \"{}\": \"{value}\"",
+                        definition.name
+                    ),
                 ),
-            ),
-            Refusal::Unsupported => {
-                Failure::unsupported(format!("{} = \"{value}\"", definition.name))
-            }
-        })?;
+                Refusal::Unsupported => {
+                    Failure::unsupported(format!("{} = \"{value}\"", definition.name))
+                }
+            })?;
         self.store(definition, value);
         Ok(())
     }
@@ -382,12 +390,8 @@ impl Settings {
             self.reported.push((definition.name, value.clone()));
         }
         self.text.note(definition.name, &value);
+        self.note_style(definition.name, &value);
         Arc::make_mut(&mut self.values).insert(definition.name.to_ascii_lowercase(), value);
-        if definition.name == "TimeZone"
-            && let Some(zone) = TimeZone::named(&self.value(definition))
-        {
-            self.time_zone = zone;
-        }
         if ["search_path", SESSION_USER].contains(&definition.name) {
             self.path = Arc::new(self.search_path());
         }
@@ -448,10 +452,10 @@ impl Settings {
         // Every statement that is bound asks for them, so defaults are not copied.
         let others = ineffective::TABLE.iter().map(|d| Setting {
             name: d.name.into(),
-            value: self
-                .values
-                .get(d.name)
-                .map_or(d.default.into(), |value| value.clone().into()),
+            value: match self.values.get(d.name) {
+                None if d.name != "transaction_deferrable" => d.default.into(),
+                _ => self.value(d).into(),
+            },
             description: d.description,
         });
         effective.chain(others).collect()
@@ -471,8 +475,8 @@ impl Settings {
         &self.text
     }
 
-    pub fn time_zone(&self) -> &TimeZone {
-        &self.time_zone
+    pub fn style(&self) -> &Style {
+        &self.style
     }
 
     /// Where names are looked up, but for the session's temporary tables.
@@ -491,7 +495,7 @@ impl Settings {
     }
 
     /// Isolation and access mode of the transaction that runs; `None` outside of one.
-    pub fn show_transaction(&mut self, modes: Option<(&'static str, &'static str)>) {
+    pub fn show_transaction(&mut self, modes: Option<Modes>) {
         self.transaction = modes;
     }
 
@@ -513,11 +517,9 @@ impl Settings {
             .is_none_or(|value| value == "on")
     }
 
-    /// Whether `bytea_output` is `escape`.
-    pub fn escapes_bytes(&self) -> bool {
-        self.values
-            .get("bytea_output")
-            .is_some_and(|value| value == "escape")
+    /// Of `client_encoding`.
+    pub fn encoding(&self) -> Encoding {
+        self.encoding
     }
 
     /// Says to the client whether the session's role is a superuser.
@@ -534,6 +536,13 @@ impl Settings {
     /// Of `default_transaction_read_only`.
     pub fn is_read_only(&self) -> bool {
         self.is_read_only
+    }
+
+    /// Of `default_transaction_deferrable`.
+    pub fn is_deferrable(&self) -> bool {
+        self.values
+            .get("default_transaction_deferrable")
+            .is_some_and(|value| value == "on")
     }
 
     /// How long statements wait for locks.
@@ -644,9 +653,6 @@ fn definition(name: &str) -> Result<&'static Definition> {
 /// What a setting takes beside its name and its value, bytes.
 const ENTRY_BYTES: usize = 64;
 
-/// Farthest offset that is given as a number.
-const ZONE_HOURS_MAX: f64 = 167.0;
-
 type Checked = std::result::Result<String, Refusal>;
 
 fn any(value: &str) -> Checked {
@@ -688,21 +694,6 @@ fn on_or_off(value: &str) -> Checked {
     }
 }
 
-fn encoding(value: &str) -> Checked {
-    let plain: String = value
-        .chars()
-        .filter(char::is_ascii_alphanumeric)
-        .map(|c| c.to_ascii_uppercase())
-        .collect();
-    match plain.as_str() {
-        "UTF8" | "UNICODE" => Ok("UTF8".to_owned()),
-        "SQLASCII" | "LATIN1" | "WIN1252" | "EUCJP" | "SJIS" | "GBK" | "BIG5" | "KOI8R" => {
-            Err(Refusal::Unsupported)
-        }
-        _ => Err(Refusal::Invalid),
-    }
-}
-
 fn message_level(value: &str) -> Checked {
     only(
         value,
@@ -712,19 +703,6 @@ fn message_level(value: &str) -> Checked {
         ],
         &[],
     )
-}
-
-fn date_style(value: &str) -> Checked {
-    for part in value.split(',') {
-        match part.trim().to_ascii_lowercase().as_str() {
-            "iso" | "mdy" | "us" | "noneuro" | "noneuropean" => {}
-            "sql" | "postgres" | "german" | "dmy" | "ymd" | "euro" | "european" => {
-                return Err(Refusal::Unsupported);
-            }
-            _ => return Err(Refusal::Invalid),
-        }
-    }
-    Ok("ISO, MDY".to_owned())
 }
 
 fn isolation(value: &str) -> Checked {
@@ -738,14 +716,6 @@ fn isolation(value: &str) -> Checked {
         ],
         &[],
     )
-}
-
-fn float_digits(value: &str) -> Checked {
-    match value.parse::<i32>() {
-        Ok(1..=3) => Ok(value.to_owned()),
-        Ok(-15..=0) => Err(Refusal::Unsupported),
-        _ => Err(Refusal::Invalid),
-    }
 }
 
 fn number_in<T: FromStr + PartialOrd + ToString>(value: &str, range: RangeInclusive<T>) -> Checked {
@@ -789,19 +759,6 @@ fn schemas(value: &str) -> Option<Vec<String>> {
         "" | "\"\"" => Some(Vec::new()),
         names => names_in(names, ','),
     }
-}
-
-/// Hours east of UTC, or what [`TimeZone::named`] knows.
-fn time_zone(value: &str) -> Checked {
-    let zone = match value.trim().parse::<f64>() {
-        Ok(hours) if hours.abs() <= ZONE_HOURS_MAX => {
-            Some(TimeZone::of_offset((hours * 3600.0) as i32))
-        }
-        Ok(_) => None,
-        Err(_) => TimeZone::named(value),
-    };
-    zone.map(|zone| zone.name().to_owned())
-        .ok_or(Refusal::Invalid)
 }
 
 /// Milliseconds of a duration as PostgreSQL writes one: a number with a unit, or milliseconds.
@@ -849,7 +806,7 @@ mod tests {
         for (given, name) in [("europe/berlin", "Europe/Berlin"), ("-7", "<-07>+07")] {
             s.set("TimeZone", given).expect("a time zone");
             assert_eq!(s.get("timezone").expect("known"), name);
-            assert_eq!(s.time_zone().name(), name);
+            assert_eq!(s.style().zone.name(), name);
         }
         assert_eq!(
             code(s.set("TimeZone", "Mars/Olympus")),

@@ -303,6 +303,7 @@ async fn delete(
     session.begin_block(Modes {
         isolation: Some(Isolation::ReadCommitted),
         is_read_only: None,
+        is_deferrable: None,
     })?;
     let caller = session.caller([].into(), &session.limits());
     table::share(&caller, topic.id).await?;

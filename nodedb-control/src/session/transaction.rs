@@ -36,6 +36,7 @@ pub(super) struct Block {
     is_implicit: bool,
     is_read_only: bool,
     isolation: Isolation,
+    is_deferrable: bool,
     /// As they were at its beginning.
     settings: Option<Settings>,
     /// What `SET LOCAL` has changed, with the value before.
@@ -168,7 +169,7 @@ impl Session {
     /// An error was reported: the transaction has failed, and a message's own one is over.
     pub fn fail(&mut self) {
         if !self.is_in_transaction() {
-            return;
+            return self.kept.counted.fail_alone();
         }
         if self.block.is_implicit {
             self.leave(true);
@@ -228,6 +229,9 @@ impl Session {
             open: Some(Transaction::new(&self.worker, isolation)),
             is_read_only: modes.is_read_only.unwrap_or(read_only),
             isolation,
+            is_deferrable: modes
+                .is_deferrable
+                .unwrap_or_else(|| self.settings.is_deferrable()),
             settings: Some(self.settings.clone()),
             ..Block::default()
         };
@@ -236,18 +240,19 @@ impl Session {
         self.show_modes();
     }
 
-    /// `SHOW transaction_isolation` and `transaction_read_only`.
+    /// `SHOW transaction_isolation` and the other modes.
     fn show_modes(&mut self) {
-        if let Some(open) = &self.block.open {
-            let read_only = if self.block.is_read_only { "on" } else { "off" };
-            self.settings
-                .show_transaction(Some((open.isolation().name(), read_only)));
+        if self.block.open.is_some() {
+            self.settings.show_transaction(Some(self.modes()));
         }
     }
 
     /// Ends the block. `undoes`: what was set in it is as before.
     fn leave(&mut self, undoes: bool) {
         let block = std::mem::take(&mut self.block);
+        if block.settings.is_some() {
+            self.kept.counted.end_transaction(!undoes);
+        }
         self.named.end_transaction(undoes);
         self.locks.owner.set_txn(None);
         if let Some(open) = block.open {
@@ -440,18 +445,28 @@ impl Session {
                 "SET CONSTRAINTS"
             }
             Control::SetSession(modes) => {
-                if let Some(isolation) = modes.isolation {
-                    let name = "default_transaction_isolation";
-                    self.settings.set(name, isolation.name())?;
-                }
-                if let Some(read_only) = modes.is_read_only {
-                    let value = if read_only { "on" } else { "off" };
-                    self.settings.set("default_transaction_read_only", value)?;
-                }
+                self.set_default_modes(modes)?;
                 "SET"
             }
         };
         Ok(Execution::done(Tag::Plain(tag)).with_notices(notices))
+    }
+
+    /// `SET SESSION CHARACTERISTICS`.
+    fn set_default_modes(&mut self, modes: &Modes) -> Result<()> {
+        if let Some(isolation) = modes.isolation {
+            let name = "default_transaction_isolation";
+            self.settings.set(name, isolation.name())?;
+        }
+        if let Some(read_only) = modes.is_read_only {
+            let value = if read_only { "on" } else { "off" };
+            self.settings.set("default_transaction_read_only", value)?;
+        }
+        if let Some(is) = modes.is_deferrable {
+            self.settings
+                .set("default_transaction_deferrable", &is.to_string())?;
+        }
+        Ok(())
     }
 
     fn require_transaction(&self) -> Result<&Rc<Transaction>> {
@@ -609,6 +624,7 @@ impl Session {
         Modes {
             isolation: Some(self.block.isolation),
             is_read_only: Some(self.block.is_read_only),
+            is_deferrable: Some(self.block.is_deferrable),
         }
     }
 
@@ -650,6 +666,7 @@ impl Session {
             }
             self.block.is_read_only = read_only;
         }
+        self.block.is_deferrable = modes.is_deferrable.unwrap_or(self.block.is_deferrable);
         self.show_modes();
         Ok(())
     }

@@ -251,9 +251,10 @@ impl Session {
                     self.check_alone("VACUUM")?;
                 }
                 let catalog = self.catalog();
-                for table in tables {
-                    catalog.require(&catalog.relation(table)?)?;
-                }
+                let found = tables
+                    .iter()
+                    .map(|name| catalog.require(&catalog.relation(name)?).cloned());
+                self.count_maintenance(&found.collect::<Result<Vec<_>>>()?, *is_analyze);
                 Ok(Execution::done(Tag::Plain(if *is_analyze {
                     "ANALYZE"
                 } else {

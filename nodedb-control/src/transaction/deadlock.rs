@@ -11,10 +11,15 @@ use nodedb_bridge::request::Op;
 use nodedb_types::{Failure, Result, SqlState, TxnId};
 
 use super::{Command, LockTimeouts, StatementContext};
+use crate::node::activity::RowLockWait;
 
 /// Later checks are this many times further apart than the first. The transaction that closes a cycle finds it, so they
 /// matter only when two close it at the same time.
 const LATER_CHECKS: u64 = 10;
+
+/// Where a wait is, if not on the core of that number.
+const ADVISORY: usize = usize::MAX - 1;
+const TABLES: usize = usize::MAX;
 
 /// Awaits work that may wait for locks, until the deadline. Fails with 40P01 if the transaction is chosen as the victim
 /// of a wait-for cycle.
@@ -37,6 +42,7 @@ pub(super) async fn unless_in_cycle<T>(
         let mut work = std::pin::pin!(work);
         let first = patience.deadlock_after_ns.unwrap_or(u64::MAX);
         let mut pause = first;
+        let mut shown = None;
         loop {
             let at = caller.worker.runtime.now_ns().saturating_add(pause);
             let alarm = caller.worker.runtime.sleep_until(at);
@@ -46,9 +52,10 @@ pub(super) async fn unless_in_cycle<T>(
             let victims = &caller.worker.node.victims;
             let departed = victims.departed();
             // Rarely needed, so on the heap: many futures hold this one.
-            if let Some(cycle) = Box::pin(cycle(caller, who)).await?
+            if let Some(cycle) = Box::pin(cycle(caller, who, &mut shown)).await?
                 && victims.enter(who, &cycle, departed)
             {
+                caller.worker.database_counters().deadlocks.add(1);
                 return Err(
                     Failure::new(SqlState::DeadlockDetected, "deadlock detected")
                         .with_detail(format!(
@@ -66,9 +73,20 @@ pub(super) async fn unless_in_cycle<T>(
 }
 
 /// The transactions of a wait-for cycle through `txn`. Each edge is in two consecutive reports, so all existed at the
-/// same time.
-async fn cycle(caller: &StatementContext, txn: TxnId) -> Result<Option<BTreeSet<TxnId>>> {
+/// same time. `shown` gets the wait for row locks that `pg_locks` shows.
+async fn cycle(
+    caller: &StatementContext,
+    txn: TxnId,
+    shown: &mut Option<RowLockWait>,
+) -> Result<Option<BTreeSet<TxnId>>> {
     let first = lock_waits(caller).await?;
+    let of_rows = first
+        .iter()
+        .filter(|(place, wait)| *place < ADVISORY && wait.waiter == txn);
+    let holders: BTreeSet<TxnId> = of_rows.map(|(_, wait)| wait.holder).collect();
+    drop(shown.take());
+    let activity = caller.worker.node.sessions.activity(caller.session);
+    *shown = activity.map(|activity| activity.wait_for_rows(holders.into_iter().collect()));
     if find_cycle(&first, txn).is_none() {
         return Ok(None);
     }
@@ -93,9 +111,9 @@ async fn lock_waits(caller: &StatementContext) -> Result<Vec<(usize, LockWait)>>
         all.extend(waits?.into_iter().map(|wait| (core, wait)));
     }
     let relations = caller.worker.node.relations.waits();
-    all.extend(relations.into_iter().map(|wait| (usize::MAX, wait)));
+    all.extend(relations.into_iter().map(|wait| (TABLES, wait)));
     let advisory = caller.worker.node.advisory.waits();
-    all.extend(advisory.into_iter().map(|wait| (usize::MAX - 1, wait)));
+    all.extend(advisory.into_iter().map(|wait| (ADVISORY, wait)));
     Ok(all)
 }
 

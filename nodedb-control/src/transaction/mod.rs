@@ -7,6 +7,7 @@
 //! rows has changed since, the write is undone, keeps its locks, and runs again at a new snapshot.
 
 mod context;
+pub(crate) mod counting;
 pub mod deadlock;
 pub mod deferred;
 pub mod locks;
@@ -165,7 +166,7 @@ impl Transaction {
         Rc::new(Transaction {
             id: TxnId(clock.next().0),
             worker: worker.clone(),
-            isolation: Cell::new(isolation),
+            isolation: Cell::new(isolation.effective()),
             sorts_locks: Cell::new(false),
             snapshot: RefCell::default(),
             last: Cell::new(0),
@@ -278,6 +279,7 @@ impl Transaction {
 
     /// Fails with 25001 once a statement has run, and after a savepoint.
     pub fn set_isolation(&self, isolation: Isolation) -> Result<()> {
+        let isolation = isolation.effective();
         let rule = match isolation == self.isolation() {
             false if self.last_command() > 0 => "must be called before any query",
             false if self.has_savepoints() => "must not be called in a subtransaction",
@@ -558,7 +560,7 @@ impl Transaction {
         let since = snapshot.as_ref()?.snapshot();
         let reads = match self.isolation() {
             Isolation::Serializable => self.reads.take(self.worker.node.facts.shards),
-            Isolation::ReadCommitted | Isolation::RepeatableRead => return None,
+            _ => return None,
         };
         (!reads.is_empty()).then(|| Validate {
             txn: self.id,

@@ -19,6 +19,7 @@ use nodedb_types::{
 use super::new_rows::NewRows;
 use super::pipeline::Pipeline;
 use crate::node::locks::advisory::WithinTxn;
+use crate::transaction::counting::CountedWrite;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext, Transaction};
@@ -261,6 +262,8 @@ impl Load {
         self.constraints
             .check_references(&self.caller, &self.command)
             .await?;
+        self.caller
+            .count_write(CountedWrite::load(self.table.id), self.rows);
         let pipeline = Pipeline::after_load(&self.table, self.rows);
         Box::pin(pipeline.finish(&self.caller, &self.command)).await?;
         match self.own_transaction {

@@ -48,6 +48,7 @@ use crate::execute::nested::Writer;
 use crate::execute::read;
 use crate::node::Counters;
 use crate::node::activity::now_us;
+use crate::transaction::counting::CountedWrite;
 use crate::transaction::locks::table;
 use crate::transaction::{StatementContext, two_phase};
 
@@ -124,10 +125,11 @@ pub async fn write(
     let mut tries = 0;
     loop {
         caller.limits.check()?;
+        let counted = CountedWrite::of(&plan);
         let failure = match attempt(&caller, plan).await {
             Err(failure) if failure.retry() && tries < STATEMENT_RETRIES_MAX => failure,
             Err(failure) if came_between(&failure) => failure,
-            other => return other,
+            other => return other.inspect(|done| caller.count_write(counted, done.affected)),
         };
         // A changed schema is the session's to deal with: it binds the statement again.
         if caller.stale() {

@@ -13,7 +13,6 @@ use nodedb_types::{Failure, Result};
 use super::Done;
 use super::pipeline::{Form, Pipeline};
 use super::trigger::row_by_row::read_all;
-
 use crate::transaction::{Command, StatementContext};
 
 /// Rows of one batch of `RETURNING`.

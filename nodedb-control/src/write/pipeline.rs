@@ -30,6 +30,7 @@ use super::exclusion;
 use super::tracked::{self, Written};
 use super::{Done, audit, foreign_key, staged, trigger, unique};
 use crate::execute::nested::Writer;
+use crate::transaction::counting::CountedWrite;
 use crate::transaction::{Command, StatementContext};
 
 /// Whether a write has work for the other stages than the write.
@@ -59,7 +60,9 @@ pub(super) async fn run(
             .open
             .deferred
             .note_write(command.within.command, &plan.collection);
-        return staged::write_in_place(caller, command, plan).await;
+        let counted = CountedWrite::of(&plan);
+        let done = staged::write_in_place(caller, command, plan).await;
+        return done.inspect(|done| caller.count_write(counted, done.affected));
     }
     // Boxed, so that the future of a plain write stays small.
     Box::pin(async move {
@@ -104,7 +107,7 @@ impl Pipeline {
         form: Form,
     ) -> Result<Done> {
         let (collection, watched) = (plan.collection.clone(), plan.watched.clone());
-        let kind = plan.command;
+        let (kind, counted) = (plan.command, CountedWrite::of(&plan));
         let returning = calling_returning(&plan).cloned();
         let triggers = plan.triggers.clone().filter(|_| trigger::are_fired(caller));
         if let Some(triggers) = &triggers {
@@ -129,6 +132,7 @@ impl Pipeline {
             ),
             (plan, Form::Tracked) => tracked::write(caller, command, plan).await?,
         };
+        caller.count_write(counted, done.affected);
         if !is_indexed && caller.routines.is_some() {
             unique::update_all(caller, command, (&collection, &watched), &changes).await?;
             is_indexed = true;

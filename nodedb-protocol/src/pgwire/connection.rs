@@ -119,7 +119,13 @@ pub async fn serve(stream: Stream, worker: Rc<Worker>) {
             why = failure.message(),
             "connection ended"
         );
-        reply::failure(&mut socket.out, Severity::Fatal, &failure, 0);
+        reply::failure(
+            &mut socket.out,
+            Severity::Fatal,
+            &failure,
+            0,
+            socket.encoding,
+        );
         // reason: a client that does not read is not waited for any longer. It may be gone already.
         let _ = tokio::time::timeout(FAREWELL, socket.close()).await;
     }
@@ -223,7 +229,7 @@ async fn start(
     }
     reply::authentication(out, &Authentication::Ok);
     for (name, value) in session.settings.all_reported() {
-        reply::parameter_status(out, name, &value);
+        reply::parameter_status(out, name, &value, session.settings.encoding());
     }
     reply::backend_key(out, session.process(), secret);
     reply::ready(out, session.status());
@@ -430,7 +436,8 @@ impl Connection<'_> {
                 let prepared = Box::pin(follower::prepare_read(worker, cluster, mode)).await;
                 prepared.map_err(End::Broken)?;
             }
-            match frame.decode() {
+            self.socket.encoding = self.session.settings.encoding();
+            match frame.decode(self.socket.encoding) {
                 Ok(Message::Terminate) => return Ok(()),
                 Ok(Message::Query(text)) => {
                     self.extended.sync(&self.session);
@@ -467,7 +474,7 @@ impl Connection<'_> {
                     }
                 }
                 Err(failure) if kind == b'Q' => {
-                    reply::failure(&mut self.socket.out, Severity::Error, &failure, 0);
+                    self.socket.put_error(&failure, 0);
                     self.session.fail();
                     self.ready();
                 }
@@ -486,7 +493,12 @@ impl Connection<'_> {
 
     fn ready(&mut self) {
         for (name, value) in self.session.settings.take_reported() {
-            reply::parameter_status(&mut self.socket.out, name, &value);
+            reply::parameter_status(
+                &mut self.socket.out,
+                name,
+                &value,
+                self.session.settings.encoding(),
+            );
         }
         // The portals of a transaction that the message has ended go with it.
         self.extended.sync(&self.session);
@@ -500,7 +512,7 @@ impl Connection<'_> {
         match self.statements(text, &mut at).await {
             Ok(()) => Ok(()),
             Err(Stop::Failed(failure)) => {
-                reply::failure(&mut self.socket.out, Severity::Error, &failure, at);
+                self.socket.put_error(&failure, at);
                 self.session.fail();
                 Ok(())
             }
@@ -518,6 +530,7 @@ impl Connection<'_> {
         let (are_several, are_together) = (all.len() > 1, Session::are_together(&all));
         for parsed in all {
             *at = parsed.offset;
+            self.socket.encoding = self.session.settings.encoding();
             // Statements that never wait must not keep the worker from other sessions.
             if parsed.offset > 0 {
                 tokio::task::coop::consume_budget().await;
@@ -525,7 +538,7 @@ impl Connection<'_> {
             if are_together {
                 self.session.begin_implicit();
             }
-            if let Some(data) = self.session.copy_in(&parsed, value::decode_binary)? {
+            if let Some(data) = self.session.copy_in(&parsed, value::decode_encoded)? {
                 Box::pin(copy(&mut self.socket, &mut self.session, data)).await?;
                 continue;
             }

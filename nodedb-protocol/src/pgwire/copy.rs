@@ -8,8 +8,10 @@ use nodedb_control::session::Session;
 use nodedb_control::session::copy::{CopyIn, CopyOut, OutOptions, binary};
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_query::catalog::ResultColumn;
+use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{Failure, Result, SqlState};
 
+use super::encoding::Conversion;
 use super::frame::{Format, Message};
 use super::results::{Stop, complete, count_rows, show, watched};
 use super::socket::{End, Socket};
@@ -31,7 +33,7 @@ pub(super) async fn copy(
     let mut taken = 0;
     loop {
         let frame = socket.frame().await?;
-        match frame.decode() {
+        match frame.decode(socket.encoding) {
             Ok(Message::CopyData(data)) if failed.is_none() => {
                 for piece in data.chunks(bulk::BYTES) {
                     failed = watched(socket, pin!(copy.feed(piece))).await?.err();
@@ -83,6 +85,7 @@ pub(super) async fn copy_to(
         dialect,
         has_header,
         quoted,
+        encoding,
     } = &copy.options;
     let Some(dialect) = dialect else {
         return copy_binary(socket, session, copy.execution, &columns).await;
@@ -92,7 +95,7 @@ pub(super) async fn copy_to(
     if *has_header {
         let names = columns.iter().map(|column| Some(column.name.as_str()));
         dialect.write(names, &[], &mut line);
-        reply::copy_data(&mut socket.out, &line);
+        put_line(socket, &line, *encoding)?;
     }
     let mut sent = 0;
     let mut cells: Vec<Option<String>> = vec![None; columns.len()];
@@ -100,11 +103,11 @@ pub(super) async fn copy_to(
         for row in 0..batch.num_rows() {
             for (at, cell) in cells.iter_mut().enumerate() {
                 let array = batch.column(at);
-                *cell = value::shown(array, row, &columns[at].data_type, session.time_zone())?;
+                *cell = value::shown(array, row, &columns[at].data_type, session.style())?;
             }
             line.clear();
             dialect.write(cells.iter().map(Option::as_deref), quoted, &mut line);
-            reply::copy_data(&mut socket.out, &line);
+            put_line(socket, &line, *encoding)?;
             socket.flush_if_full().await?;
         }
         sent += batch.num_rows() as u64;
@@ -115,7 +118,15 @@ pub(super) async fn copy_to(
     Ok(())
 }
 
-/// The same in the binary format.
+fn put_line(socket: &mut Socket, line: &[u8], encoding: Encoding) -> Result<()> {
+    match encoding.is_unconverted() {
+        true => reply::copy_data(&mut socket.out, line),
+        false => reply::copy_data(&mut socket.out, &Conversion::ToClient(encoding).text(line)?),
+    }
+    Ok(())
+}
+
+/// Sends the rows of a COPY in the binary format.
 async fn copy_binary(
     socket: &mut Socket,
     session: &Session,
@@ -128,7 +139,13 @@ async fn copy_binary(
     let mut row_bytes = BytesMut::from(&binary::HEADER[..]);
     while let Some(batch) = watched(socket, pin!(execution.next())).await?? {
         for row in 0..batch.num_rows() {
-            value::copy_row(&mut row_bytes, &batch, columns, row)?;
+            value::copy_row(
+                &mut row_bytes,
+                &batch,
+                columns,
+                row,
+                session.settings.encoding(),
+            )?;
             reply::copy_data(&mut socket.out, &row_bytes);
             row_bytes.clear();
             socket.flush_if_full().await?;

@@ -5,14 +5,15 @@
 //! | start-up, SSL, GSS, cancel | none | int32 length (itself included), int32 code, … |
 //! | all others | kind | int32 length (itself included), … |
 //!
-//! Numbers are big-endian; strings end with a zero byte and are UTF-8. A length is checked
+//! Numbers are big-endian; strings end with a zero byte and are in the client's encoding. A length is checked
 //! against its limit before its body is waited for, nothing is allocated by a declared count, and
-//! a body that is too short, too long or not UTF-8 is an error of that message alone: the frame's
+//! a body that is too short, too long or wrongly encoded is an error of that message alone: the frame's
 //! length was right, so the connection goes on with the next one.
 
 use crate::login;
 use bytes::{Buf, Bytes, BytesMut};
 use nodedb_types::limits::MESSAGE_BYTES_MAX;
+use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{Failure, Result, SqlState};
 
 /// Longest start-up message, bytes: PostgreSQL's figure.
@@ -195,8 +196,11 @@ pub fn said(message: &[u8]) -> Result<String> {
 
 impl Frame {
     /// Decodes the body. An error concerns this message alone.
-    pub fn decode(self) -> Result<Message> {
-        let mut body = Body::new(self.body);
+    pub fn decode(self, encoding: Encoding) -> Result<Message> {
+        let mut body = Body {
+            encoding,
+            ..Body::new(self.body)
+        };
         let message = match self.kind {
             b'Q' => Message::Query(body.string()?),
             b'P' => Message::Parse {
@@ -243,11 +247,16 @@ fn violation(message: &str) -> Failure {
 struct Body {
     bytes: Bytes,
     at: usize,
+    encoding: Encoding,
 }
 
 impl Body {
     fn new(bytes: Bytes) -> Body {
-        Body { bytes, at: 0 }
+        Body {
+            bytes,
+            at: 0,
+            encoding: Encoding::Utf8,
+        }
     }
 
     fn left(&self) -> usize {
@@ -286,18 +295,10 @@ impl Body {
     fn string(&mut self) -> Result<String> {
         let end = self.bytes[self.at..].iter().position(|b| *b == 0);
         let end = end.ok_or_else(|| violation("invalid string in message"))?;
+        let encoding = self.encoding;
         let bytes = self.take(end + 1)?;
         let bytes = &bytes[..end];
-        match std::str::from_utf8(bytes) {
-            Ok(text) => Ok(text.to_owned()),
-            Err(e) => Err(Failure::new(
-                SqlState::CharacterNotInRepertoire,
-                format!(
-                    "invalid byte sequence for encoding \"UTF8\": 0x{:02x}",
-                    bytes[e.valid_up_to()]
-                ),
-            )),
-        }
+        Ok(encoding.decode(bytes)?.into_owned())
     }
 
     fn list<T>(&mut self, mut item: impl FnMut(&mut Body) -> Result<T>) -> Result<Vec<T>> {
@@ -358,14 +359,17 @@ mod tests {
         let tail = buffer.split_off(7);
         assert!(frame(&mut buffer).expect("fine").is_none());
         buffer.unsplit(tail);
-        let message = frame(&mut buffer).expect("fine").expect("whole").decode();
+        let message = frame(&mut buffer)
+            .expect("fine")
+            .expect("whole")
+            .decode(Encoding::Utf8);
         assert_eq!(message.expect("decodes"), Message::Query("SELECT 1".into()));
         assert!(buffer.is_empty());
         let bind = b"p\0s\0\0\x01\0\x01\0\x02\xff\xff\xff\xff\0\0\0\x01x\0\0";
         let message = frame(&mut framed(b'B', bind))
             .expect("fine")
             .expect("whole")
-            .decode();
+            .decode(Encoding::Utf8);
         assert_eq!(
             message.expect("decodes"),
             Message::Bind(Bind {
@@ -394,13 +398,13 @@ mod tests {
             let frame = frame(&mut framed(kind, body))
                 .expect("a frame")
                 .expect("whole");
-            frame.decode().expect_err("is refused");
+            frame.decode(Encoding::Utf8).expect_err("is refused");
         }
         let utf8 = frame(&mut framed(b'Q', b"SELECT '\xff'\0"))
             .expect("a frame")
             .expect("whole");
         assert_eq!(
-            utf8.decode().expect_err("is refused").code(),
+            utf8.decode(Encoding::Utf8).expect_err("is refused").code(),
             SqlState::CharacterNotInRepertoire
         );
     }
@@ -451,7 +455,7 @@ mod tests {
             let body: Vec<u8> = (0..random() % 40).map(|_| (random() % 7) as u8).collect();
             let kind = b"QPBDECHSdcfXFp"[random() % 14];
             if let Ok(Some(frame)) = frame(&mut framed(kind, &body)) {
-                let _ = frame.decode();
+                let _ = frame.decode(Encoding::Utf8);
             }
             let mut start = BytesMut::new();
             start.put_u32(body.len() as u32 + 4);

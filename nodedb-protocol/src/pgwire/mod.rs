@@ -7,6 +7,7 @@
 
 pub mod connection;
 mod copy;
+mod encoding;
 mod encryption;
 pub mod extended;
 pub mod frame;

@@ -7,7 +7,7 @@ use futures::future::{Either, select};
 use nodedb_control::session::Session;
 
 use super::frame::Frame;
-use super::reply::{message, string};
+use super::reply::{encoded, message};
 use super::socket::{End, OUT_BYTES, Socket};
 
 /// Writes unread notifications until the output buffer is full. The rest follows when the connection is idle.
@@ -15,11 +15,12 @@ pub fn write(out: &mut BytesMut, session: &Session) {
     if !session.receives_notifications() {
         return;
     }
+    let encoding = session.settings.encoding();
     session.listener().read(|process_id, notification| {
         message(out, b'A', |out| {
             out.put_u32(process_id);
-            string(out, &notification.channel);
-            string(out, &notification.payload);
+            encoded(out, &notification.channel, encoding);
+            encoded(out, &notification.payload, encoding);
         });
         out.len() < OUT_BYTES
     });

@@ -1,7 +1,8 @@
 //! The parameters of a Bind as values.
 
 use nodedb_query::catalog::CatalogType;
-use nodedb_types::datetime::TimeZone;
+use nodedb_types::text::Style;
+use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{DataType, Result, Value, budget};
 
 use super::frame::Bind;
@@ -14,7 +15,8 @@ const SAME_BYTES_MIN: usize = 256;
 pub(super) struct Decoder {
     /// Of each parameter, with what the client sees it as.
     pub types: Vec<(DataType, Option<CatalogType>)>,
-    pub zone: TimeZone,
+    pub style: Style,
+    pub encoding: Encoding,
 }
 
 impl Decoder {
@@ -40,7 +42,7 @@ impl Decoder {
                     format(at),
                     data_type,
                     *shown,
-                    &self.zone,
+                    (&self.style, self.encoding),
                 )?,
             });
         }

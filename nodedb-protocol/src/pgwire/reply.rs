@@ -4,6 +4,7 @@ use bytes::{BufMut, BytesMut};
 use nodedb_query::catalog::ResultColumn;
 use nodedb_types::Failure;
 use nodedb_types::notice::Level;
+use nodedb_types::text::encoding::Encoding;
 
 use super::frame::Format;
 use nodedb_control::session::transaction::Status;
@@ -18,12 +19,15 @@ pub fn message(out: &mut BytesMut, kind: u8, body: impl FnOnce(&mut BytesMut)) {
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
 }
 
-pub fn string(out: &mut BytesMut, text: &str) {
+fn string(out: &mut BytesMut, text: &str) {
+    encoded(out, text, Encoding::Utf8);
+}
+
+/// Writes a string in the client's encoding.
+pub fn encoded(out: &mut BytesMut, text: &str, encoding: Encoding) {
     // A zero byte would end the string early; text of ours holds none, names of users might.
-    match text.find('\0') {
-        None => out.put_slice(text.as_bytes()),
-        Some(end) => out.put_slice(&text.as_bytes()[..end]),
-    }
+    let end = text.find('\0').unwrap_or(text.len());
+    out.put_slice(&encoding.encode_lossy(&text[..end]));
     out.put_u8(0);
 }
 
@@ -55,10 +59,10 @@ pub fn authentication(out: &mut BytesMut, said: &Authentication<'_>) {
     });
 }
 
-pub fn parameter_status(out: &mut BytesMut, name: &str, value: &str) {
+pub fn parameter_status(out: &mut BytesMut, name: &str, value: &str, encoding: Encoding) {
     message(out, b'S', |out| {
         string(out, name);
-        string(out, value);
+        encoded(out, value, encoding);
     });
 }
 
@@ -139,11 +143,16 @@ pub fn parameter_description(out: &mut BytesMut, oids: impl ExactSizeIterator<It
 }
 
 /// `formats`: one per column, one for all, or none for text.
-pub fn row_description(out: &mut BytesMut, columns: &[ResultColumn], formats: &[Format]) {
+pub fn row_description(
+    out: &mut BytesMut,
+    columns: &[ResultColumn],
+    formats: &[Format],
+    encoding: Encoding,
+) {
     message(out, b'T', |out| {
         out.put_u16(columns.len() as u16);
         for (i, column) in columns.iter().enumerate() {
-            string(out, &column.name);
+            encoded(out, &column.name, encoding);
             out.put_u32(column.source.table);
             out.put_u16(column.source.number);
             let (oid, length, modifier) = match column.shown_as {
@@ -226,7 +235,13 @@ impl Severity {
 }
 
 /// `offset`: characters of the query string before the statement that the failure counts from.
-pub fn failure(out: &mut BytesMut, severity: Severity, failure: &Failure, offset: u32) {
+pub fn failure(
+    out: &mut BytesMut,
+    severity: Severity,
+    failure: &Failure,
+    offset: u32,
+    encoding: Encoding,
+) {
     let kind = match severity {
         Severity::Notice(_) => b'N',
         Severity::Error | Severity::Fatal => b'E',
@@ -234,7 +249,7 @@ pub fn failure(out: &mut BytesMut, severity: Severity, failure: &Failure, offset
     message(out, kind, |out| {
         let mut field = |code: u8, text: &str| {
             out.put_u8(code);
-            string(out, text);
+            encoded(out, text, encoding);
         };
         field(b'S', severity.word());
         field(b'V', severity.word());

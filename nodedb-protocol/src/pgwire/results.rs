@@ -69,13 +69,9 @@ pub(super) async fn show(
     let columns = execution.columns.clone();
     let mut sent = 0;
     if let Some(columns) = &columns {
-        reply::row_description(&mut socket.out, columns, &[]);
+        let form = Form::of(session, &[]);
+        reply::row_description(&mut socket.out, columns, &[], form.encoding);
         let mut scratch = String::new();
-        let form = Form {
-            formats: &[],
-            zone: session.time_zone(),
-            escapes_bytes: session.settings.escapes_bytes(),
-        };
         if let Some(row) = execution.take_row() {
             value::data_row(&mut socket.out, &row, columns, form, &mut scratch)?;
             socket.flush_if_full().await?;
@@ -99,9 +95,23 @@ pub(super) async fn show(
             sent += batch.num_rows() as u64;
         }
     }
+    check_alive(session, &execution.tag)?;
     count_rows(session, sent);
     complete(socket, &execution.tag, sent);
     Ok(())
+}
+
+/// A query that has terminated its own session does not complete.
+pub(super) fn check_alive(session: &Session, tag: &Tag) -> Result<(), End> {
+    match matches!(tag, Tag::Rows(_)) && session.cancel().is_terminated() {
+        true => Err(End::Broken(
+            session
+                .listener()
+                .overflow()
+                .unwrap_or_else(nodedb_control::shutdown::terminated),
+        )),
+        false => Ok(()),
+    }
 }
 
 pub(super) fn count_rows(session: &Session, sent: u64) {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use nodedb_control::session::notices::Notices;
 use nodedb_types::limits::MESSAGE_BYTES_MAX;
+use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{Failure, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -47,6 +48,8 @@ pub struct Socket {
     buffers: Arc<Buffers>,
     /// Those of the session, once there is one.
     pub notices: Rc<Notices>,
+    /// Of the session, as it was when the present message or statement began.
+    pub encoding: Encoding,
 }
 
 const ROOM_BYTES_MIN: usize = 8 << 10;
@@ -60,7 +63,19 @@ impl Socket {
             out: BytesMut::with_capacity(8 << 10),
             buffers,
             notices: Rc::default(),
+            encoding: Encoding::default(),
         }
+    }
+
+    /// Writes an error. `offset`: as for [`reply::failure`].
+    pub fn put_error(&mut self, failure: &Failure, offset: u32) {
+        reply::failure(
+            &mut self.out,
+            Severity::Error,
+            failure,
+            offset,
+            self.encoding,
+        );
     }
 
     /// Moves the session's notices to the output buffer.
@@ -70,7 +85,7 @@ impl Socket {
         }
         for notice in self.notices.take() {
             let severity = Severity::Notice(notice.level);
-            reply::failure(&mut self.out, severity, &notice.report, 0);
+            reply::failure(&mut self.out, severity, &notice.report, 0, self.encoding);
         }
     }
 

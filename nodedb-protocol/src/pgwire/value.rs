@@ -21,16 +21,20 @@ mod record;
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{DataType as Arrow, Int16Type, Int32Type, Int64Type};
 use bytes::{BufMut, BytesMut};
+use nodedb_control::session::Session;
 use nodedb_query::catalog::{CatalogType, ResultColumn};
 use nodedb_types::datetime::{
-    DATE_MAX, DATE_MIN, Interval, TimeZone, check_timestamp, is_finite, is_finite_date,
+    DATE_MAX, DATE_MIN, Interval, check_timestamp, is_finite, is_finite_date,
 };
 use nodedb_types::numeric::Numeric;
 use nodedb_types::row::{RowView, ValueRef};
+use nodedb_types::text::Style;
+use nodedb_types::text::encoding::Encoding;
 use nodedb_types::value::Dimension;
 use nodedb_types::value::{self, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map, text, vector};
 
+use super::encoding::{Conversion, convert_row};
 use super::frame::Format;
 use super::reply::{format_of, message};
 
@@ -46,18 +50,46 @@ pub struct Form<'a> {
     /// One per column, one for all, or none for text.
     pub formats: &'a [Format],
     /// Of the session, for text.
-    pub zone: &'a TimeZone,
-    /// `bytea_output` is `escape`.
-    pub escapes_bytes: bool,
+    pub style: &'a Style,
+    pub encoding: Encoding,
 }
 
-/// The value of a parameter that the client sees as `shown`. `None` is NULL. `zone`: the session's.
+impl<'a> Form<'a> {
+    pub fn of(session: &'a Session, formats: &'a [Format]) -> Form<'a> {
+        Form {
+            formats,
+            style: session.style(),
+            encoding: session.settings.encoding(),
+        }
+    }
+
+    /// Converts the row that `out` has from `start` on.
+    fn encode(&self, out: &mut BytesMut, start: usize, columns: &[ResultColumn]) -> Result<()> {
+        match self.encoding.is_unconverted() {
+            true => Ok(()),
+            false => convert_row(out, start, columns, (self.formats, self.encoding)),
+        }
+    }
+}
+
+/// A value in its binary form, with text in the client's encoding.
+pub fn decode_encoded(bytes: &[u8], data_type: &DataType, encoding: Encoding) -> Result<Value> {
+    match encoding.is_unconverted() {
+        true => decode_binary(bytes, data_type),
+        false => decode_binary(
+            &Conversion::FromClient(encoding).binary(bytes, *data_type, 0)?,
+            data_type,
+        ),
+    }
+}
+
+/// The value of a parameter that the client sees as `shown`. `None` is NULL.
 pub fn decode_shown(
     bytes: Option<&[u8]>,
     format: Format,
     data_type: &DataType,
     shown: Option<CatalogType>,
-    zone: &TimeZone,
+    (style, encoding): (&Style, Encoding),
 ) -> Result<Value> {
     match (shown, format, bytes) {
         (Some(CatalogType::Oid | CatalogType::Registered(_)), Format::Binary, Some(bytes)) => {
@@ -74,23 +106,11 @@ pub fn decode_shown(
         (Some(CatalogType::Numbers(_)), Format::Binary, Some(_)) => {
             Err(Failure::unsupported("a binary parameter of this type"))
         }
-        _ => decode(bytes, format, data_type, zone),
-    }
-}
-
-/// A parameter's value. `None` is NULL.
-pub fn decode(
-    bytes: Option<&[u8]>,
-    format: Format,
-    data_type: &DataType,
-    zone: &TimeZone,
-) -> Result<Value> {
-    let Some(bytes) = bytes else {
-        return Ok(Value::Null);
-    };
-    match format {
-        Format::Text => text::parse_in(utf8(bytes)?, data_type, zone),
-        Format::Binary => decode_binary(bytes, data_type),
+        (_, Format::Text, Some(bytes)) => {
+            text::parse_in(&encoding.decode(bytes)?, data_type, style)
+        }
+        (_, Format::Binary, Some(bytes)) => decode_encoded(bytes, data_type, encoding),
+        (_, _, None) => Ok(Value::Null),
     }
 }
 
@@ -296,6 +316,7 @@ fn fields(
     row: usize,
     scratch: &mut String,
 ) -> Result<()> {
+    let start = out.len();
     out.put_u16(columns.len() as u16);
     for (i, column) in columns.iter().enumerate() {
         let array = batch.column(i).as_ref();
@@ -306,22 +327,13 @@ fn fields(
             (Some(CatalogType::Numbers(element)), Format::Binary) => {
                 numbers(out, array, row, element)?;
             }
-            (_, Format::Text) if form.escapes_bytes && column.data_type == DataType::Bytea => {
-                row_cell(
-                    out,
-                    (&arrow_map::value_at(array, row, &DataType::Bytea)?).into(),
-                    format,
-                    form,
-                    scratch,
-                );
-            }
-            _ if is_of_zone(column.data_type) && format == Format::Text => {
-                moment(out, array, row, &column.data_type, form.zone, scratch)?;
+            (_, Format::Text) if form.style.changes_output(column.data_type) => {
+                styled(out, array, row, &column.data_type, form.style, scratch)?;
             }
             _ => cell(out, array, row, &column.data_type, format, scratch)?,
         }
     }
-    Ok(())
+    form.encode(out, start, columns)
 }
 
 /// A row of the binary format of COPY.
@@ -330,11 +342,12 @@ pub fn copy_row(
     batch: &RecordBatch,
     columns: &[ResultColumn],
     row: usize,
+    encoding: Encoding,
 ) -> Result<()> {
     let form = Form {
-        escapes_bytes: false,
+        encoding,
         formats: &[Format::Binary],
-        zone: &TimeZone::default(),
+        style: &Style::default(),
     };
     fields(out, batch, columns, form, row, &mut String::new())
 }
@@ -420,11 +433,6 @@ fn encode_items(
     }
 }
 
-/// Whether the text of a value depends on the session's zone.
-fn is_of_zone(data_type: DataType) -> bool {
-    data_type.has_time_zone()
-}
-
 /// Writes an encoded row as a DataRow message: what [`data_rows`] writes for a batch of it.
 pub fn data_row(
     out: &mut BytesMut,
@@ -437,15 +445,17 @@ pub fn data_row(
     let start = out.len();
     let mut written = Ok(());
     message(out, b'D', |out| {
+        let fields = out.len();
         out.put_u16(columns.len() as u16);
         for (i, column) in columns.iter().enumerate() {
             written = view
                 .column(i, &column.data_type)
                 .map(|value| row_cell(out, value, format_of(form.formats, i), form, scratch));
             if written.is_err() {
-                break;
+                return;
             }
         }
+        written = form.encode(out, fields, columns);
     });
     if written.is_err() {
         out.truncate(start);
@@ -471,21 +481,9 @@ fn row_cell(
             let at = out.len();
             out.put_u32(0);
             match format {
-                Format::Text
-                    if form.escapes_bytes
-                        && let ValueRef::Bytea(bytes) = value =>
-                {
-                    for byte in bytes {
-                        match byte {
-                            b'\\' => out.put_slice(br"\\"),
-                            b' '..=b'~' => out.put_u8(*byte),
-                            _ => out.put_slice(format!("\\{byte:03o}").as_bytes()),
-                        }
-                    }
-                }
                 Format::Text => {
                     scratch.clear();
-                    text::format_in(&value.to_owned(), form.zone, scratch);
+                    text::format_in(&value.to_owned(), form.style, scratch);
                     out.put_slice(scratch.as_bytes());
                 }
                 Format::Binary => encode_value(out, &value.to_owned()),
@@ -501,24 +499,24 @@ pub fn shown(
     array: &dyn Array,
     row: usize,
     data_type: &DataType,
-    zone: &TimeZone,
+    style: &Style,
 ) -> Result<Option<String>> {
     let value = arrow_map::value_at(array, row, data_type)?;
     if value.is_null() {
         return Ok(None);
     }
     let mut shown = String::new();
-    text::format_in(&value, zone, &mut shown);
+    text::format_in(&value, style, &mut shown);
     Ok(Some(shown))
 }
 
-/// The text of a `timestamptz` with its length in front.
-fn moment(
+/// The text of a value in a session's style, with its length in front.
+fn styled(
     out: &mut BytesMut,
     array: &dyn Array,
     row: usize,
     data_type: &DataType,
-    zone: &TimeZone,
+    style: &Style,
     scratch: &mut String,
 ) -> Result<()> {
     let value = arrow_map::value_at(array, row, data_type)?;
@@ -527,7 +525,7 @@ fn moment(
         return Ok(());
     }
     scratch.clear();
-    text::format_in(&value, zone, scratch);
+    text::format_in(&value, style, scratch);
     out.put_u32(scratch.len() as u32);
     out.put_slice(scratch.as_bytes());
     Ok(())
@@ -740,16 +738,28 @@ mod tests {
             code(&[2, b'1'], DataType::Jsonb),
             SqlState::InvalidBinaryRepresentation
         );
-        let utc = TimeZone::default();
-
+        let utc = Style::default();
         assert_eq!(
-            decode(Some(b"x"), Format::Text, &DataType::Int4, &utc)
-                .expect_err("refused")
-                .code(),
+            decode_shown(
+                Some(b"x"),
+                Format::Text,
+                &DataType::Int4,
+                None,
+                (&utc, Encoding::Utf8)
+            )
+            .expect_err("refused")
+            .code(),
             SqlState::InvalidTextRepresentation
         );
         assert_eq!(
-            decode(None, Format::Binary, &DataType::Int4, &utc).expect("NULL"),
+            decode_shown(
+                None,
+                Format::Binary,
+                &DataType::Int4,
+                None,
+                (&utc, Encoding::Utf8)
+            )
+            .expect("NULL"),
             Value::Null
         );
     }
@@ -798,13 +808,15 @@ mod tests {
         let values: Vec<Value> = values.into_iter().map(|(_, value)| value).collect();
         let row = nodedb_types::row::encode(&values, &types).expect("a row");
         let mut scratch = String::new();
-        let zone = TimeZone::named("Europe/Berlin").expect("known");
+        let style = Style::in_zone(
+            nodedb_types::datetime::TimeZone::named("Europe/Berlin").expect("known"),
+        );
         for format in [Format::Text, Format::Binary] {
             let (mut from_row, mut from_batch) = (BytesMut::new(), BytesMut::new());
             let form = Form {
-                escapes_bytes: false,
+                encoding: Encoding::Utf8,
                 formats: &[format],
-                zone: &zone,
+                style: &style,
             };
             data_row(&mut from_row, &row, &columns, form, &mut scratch).expect("written");
             let rows = data_rows(
@@ -822,9 +834,9 @@ mod tests {
         // What is no row leaves nothing behind.
         let mut out = BytesMut::new();
         let form = Form {
-            escapes_bytes: false,
+            encoding: Encoding::Utf8,
             formats: &[],
-            zone: &zone,
+            style: &style,
         };
         data_row(&mut out, b"no row", &columns, form, &mut scratch).expect_err("malformed");
         let short = nodedb_types::row::encode(&[Value::Text("x".into())], &[DataType::Text(None)]);

@@ -50,6 +50,7 @@ async fn once(client: &mut Client, words: &[Bytes], writes: bool, steps: Steps) 
     let modes = Modes {
         isolation: Some(isolation),
         is_read_only: None,
+        is_deferrable: None,
     };
     client.session()?.begin_block(modes)?;
     let done = steps(client, words).await;

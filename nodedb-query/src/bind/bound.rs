@@ -68,6 +68,11 @@ impl Bound {
         self.reads_catalog
     }
 
+    /// Whether it reads a view with the tables' numbers of rows, which have to be counted before.
+    pub fn shows_row_counts(&self) -> bool {
+        self.shows_row_counts
+    }
+
     /// Whether it needs [`Environment::sequences`].
     pub fn calls_sequences(&self) -> bool {
         self.calls_sequences

@@ -54,6 +54,11 @@ impl Binder<'_> {
             "pg_is_in_recovery" if arguments.is_empty() => Ok(Some(self.is_in_recovery())),
             "current_schemas" => self.current_schemas(arguments),
             "current_setting" => self.current_setting(arguments),
+            "pg_client_encoding" if arguments.is_empty() => {
+                let name =
+                    ast::Expr::value(ast::Value::SingleQuotedString("client_encoding".to_owned()));
+                self.current_setting(&[&name])
+            }
             "nextval" | "currval" | "setval" => self.sequence_call(name, arguments),
 
             "pg_has_role"
@@ -154,7 +159,7 @@ impl Binder<'_> {
             .resolver
             .as_ref()
             .is_some_and(|own| own.qualifies_public);
-        if let Some(name) = name.filter(|_| self.defines_view || is_in_routine) {
+        if let Some(name) = name.filter(|_| self.definition.is_view || is_in_routine) {
             self.depend_on(name);
         }
         Ok(oid)
@@ -179,7 +184,7 @@ impl Binder<'_> {
                 wanted = RelationName::new(tables::PG_CATALOG, name);
             }
             let own = [PUBLIC, tables::PG_CATALOG].contains(&wanted.schema());
-            if self.defines_view && schema.is_none() && !own {
+            if self.definition.is_view && schema.is_none() && !own {
                 return Err(Failure::unsupported(
                     "an unqualified name in a string literal of a view",
                 )

@@ -11,7 +11,7 @@ use nodedb_types::access::Condition;
 use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::datatype::table::timetz::TIMETZ;
 use nodedb_types::datetime::TimeZone;
-use nodedb_types::text::parse_in;
+use nodedb_types::text::{Style, parse_in};
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
 
@@ -203,6 +203,17 @@ pub fn type_over(
     Ok(binder.resolve_unknown(bound)?.data_type())
 }
 
+/// What kind of definition is being bound, if any.
+#[derive(Default)]
+pub(super) struct Mode {
+    /// It becomes the text of a view.
+    pub is_view: bool,
+    /// It is a stored one, whose literals every session must read alike.
+    pub is_stored: bool,
+    /// Its value is stored, so it must not depend on the session's formats.
+    pub has_default_formats: bool,
+}
+
 /// Refuses generated columns that are not a function of the row's own values.
 pub(super) fn check_generated(
     collection: &Arc<Collection>,
@@ -213,7 +224,7 @@ pub(super) fn check_generated(
     }
     let bind = |offset| {
         let session = SessionInfo {
-            time_zone: TimeZone::of_offset(offset),
+            style: Style::in_zone(TimeZone::of_offset(offset)),
             ..context.session.clone()
         };
         let context = BindContext {
@@ -319,7 +330,14 @@ pub(super) fn check_lasts(text: &str, data_type: DataType) -> Result<()> {
     if !matches!(data_type, DataType::TimestampTz | TIMETZ) {
         return Ok(());
     }
-    let read = |offset| parse_in(text, &data_type, &TimeZone::of_offset(offset)).ok();
+    let read = |offset| {
+        parse_in(
+            text,
+            &data_type,
+            &Style::in_zone(TimeZone::of_offset(offset)),
+        )
+        .ok()
+    };
     if read(0) == read(3600) {
         return Ok(());
     }
@@ -411,8 +429,11 @@ impl Binder<'_> {
         let mut generated = Vec::new();
         for (at, column) in collection.columns.iter().enumerate() {
             if let (true, Some(text)) = (column.is_generated, &column.default) {
-                let bound = self.over(collection, relation, text)?;
-                generated.push((at, self.assigned(collection, at, bound)?));
+                let bound = self.in_default_formats(|binder| {
+                    let bound = binder.over(collection, relation, text)?;
+                    binder.assigned(collection, at, bound)
+                });
+                generated.push((at, bound?));
             }
         }
         Ok(generated)

@@ -54,6 +54,7 @@ mod shared;
 mod special;
 mod start;
 mod stored;
+mod style;
 mod system_column;
 mod time;
 mod trial;
@@ -148,6 +149,7 @@ pub struct Bound {
     schema_versions: Arc<[(CollectionId, SchemaVersion)]>,
     template: Template,
     reads_catalog: bool,
+    shows_row_counts: bool,
     calls_sequences: bool,
     takes_locks: bool,
     notifies: bool,
@@ -252,6 +254,7 @@ fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<
         schema_versions: binder.schema_versions.into(),
         template,
         reads_catalog: binder.reads_catalog,
+        shows_row_counts: binder.effects.shows_row_counts,
         calls_sequences: binder.calls.sequences,
         takes_locks: binder.calls.locks,
         notifies: binder.effects.notifies,
@@ -343,6 +346,7 @@ pub(crate) struct Binder<'a> {
     defaults: HashMap<(CollectionId, usize), Expr>,
     /// What is bound belongs to a new collection and is bound again by each statement that writes.
     defines: bool,
+    definition: define::Mode,
     schema_versions: Vec<(CollectionId, SchemaVersion)>,
     reads_catalog: bool,
     calls: Calls,
@@ -361,8 +365,6 @@ pub(crate) struct Binder<'a> {
     resolver: Option<Box<resolve::Resolver>>,
     /// What each name has resolved to, if the caller asks for that.
     resolutions: Option<Vec<Resolution>>,
-    /// What is bound becomes the text of a view.
-    defines_view: bool,
     depth: usize,
     readings: Vec<permit::Reading>,
     /// Columns that the statement names, in that order, while there are readings, or a table with row policies is
@@ -406,6 +408,7 @@ impl<'a> Binder<'a> {
             extras: HashMap::new(),
             defaults: HashMap::new(),
             defines: false,
+            definition: define::Mode::default(),
             schema_versions: Vec::new(),
             reads_catalog: false,
             calls: Calls::default(),
@@ -417,7 +420,6 @@ impl<'a> Binder<'a> {
             path: context.session.path.clone(),
             resolver: None,
             resolutions: None,
-            defines_view: false,
             depth: 0,
             readings: Vec::new(),
             named: Vec::new(),
@@ -631,7 +633,7 @@ impl<'a> Binder<'a> {
                 let value = if explicit && is_cut {
                     crate::expr::cast::cast(Value::Text(text), &to, true)
                 } else {
-                    nodedb_types::text::parse_in(&text, &to, &self.context.session.time_zone)
+                    self.read_literal(&text, to)
                 };
                 match value {
                     Ok(value) => {

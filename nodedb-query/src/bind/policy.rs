@@ -36,7 +36,7 @@ impl Binder<'_> {
     pub(super) fn is_guarded(&self, collection: &Collection) -> bool {
         let policies = &collection.policies;
         // The text of a view is the same for everybody.
-        if !policies.is_enabled || self.defines_view {
+        if !policies.is_enabled || self.definition.is_view {
             return false;
         }
         let who = self.who();
@@ -64,7 +64,7 @@ impl Binder<'_> {
     /// The condition of rows that have not expired, where rows can expire.
     pub(super) fn alive(&mut self, scan: &Scan) -> Result<Vec<Expr>> {
         let collection = &scan.collection;
-        if collection.expiry().is_none() || self.defines_view {
+        if collection.expiry().is_none() || self.definition.is_view {
             return Ok(Vec::new());
         }
         Ok(vec![self.policy(

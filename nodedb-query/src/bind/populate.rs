@@ -104,7 +104,7 @@ impl Binder<'_> {
         let arguments = vec![
             base,
             document,
-            text(self.context.session.time_zone.name()),
+            text(&self.style().name()),
             text(function.name),
         ];
         let returns = if function.is_set {

@@ -169,6 +169,11 @@ impl Binder<'_> {
         name: String,
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
+        let own = found.name.strip_prefix("pg_catalog.");
+        if own.is_some_and(catalog_tables::is_secret) && !self.who().is_superuser {
+            let message = format!("permission denied for table {name}");
+            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+        }
         let columns: Vec<NamedColumn> = found
             .table
             .columns()
@@ -186,6 +191,7 @@ impl Binder<'_> {
             }
         }
         self.reads_catalog = true;
+        self.effects.shows_row_counts |= columns.iter().any(|column| column.name == "n_live_tup");
         let schema = found
             .name
             .split_once('.')

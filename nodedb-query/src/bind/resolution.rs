@@ -87,7 +87,7 @@ impl<'a> Binder<'a> {
     pub(super) fn recording(context: &'a BindContext<'a>) -> Binder<'a> {
         let mut binder = Binder::new(context, &[]);
         // The conditions that policies and expiry add to a scan are not part of the text.
-        binder.defines_view = true;
+        binder.definition.is_view = true;
         binder.resolutions = Some(Vec::new());
         binder
     }

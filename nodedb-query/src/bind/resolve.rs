@@ -174,7 +174,7 @@ impl Resolver {
 pub fn renamed_view(view: &Arc<View>, rename: &Rename, context: &BindContext<'_>) -> Result<View> {
     let query = parse::query(&view.query)?;
     let edits = follow(rename, Some(1), context, |binder| {
-        binder.defines_view = true;
+        binder.definition.is_view = true;
         binder.path = Arc::default();
         binder.policy_reads = Some(view.reads.clone());
         binder.query(&query).map(drop)
@@ -196,7 +196,7 @@ pub fn renamed_condition(
     let written = parse::expression(&condition.text)?;
     let edits = follow(rename, Some(2), context, |binder| {
         let (scan, _) = binder.scan_of(table)?;
-        binder.defines_view = true;
+        binder.definition.is_view = true;
         binder.path = Arc::default();
         binder.policy_reads = Some(condition.reads.clone());
         binder.new_policy(table, &scan.columns, &written).map(drop)

@@ -251,6 +251,14 @@ impl Binder<'_> {
         })
     }
 
+    /// The error for named arguments in FROM that no routine takes.
+    fn named_in_from(&self, name: &ast::ObjectName, function: &str) -> Failure {
+        match self.routines_called(name) {
+            Ok(routines) if !routines.is_empty() => undefined(function, &[]),
+            _ => Failure::unsupported("named arguments in FROM"),
+        }
+    }
+
     /// `generate_series(…)` and its like, and functions of one value, as relations. What stands
     /// before them in FROM is in their sight.
     pub(super) fn table_function(
@@ -303,7 +311,7 @@ impl Binder<'_> {
             .unwrap_or(arguments)
         {
             let ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e)) = argument else {
-                return Err(Failure::unsupported("named arguments in FROM"));
+                return Err(self.named_in_from(name, &function));
             };
             bound.push(self.beside(e)?);
         }

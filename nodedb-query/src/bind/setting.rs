@@ -73,7 +73,7 @@ impl Binder<'_> {
         let rest = [
             Expr::Constant(Value::Jsonb("{}".to_owned()), DataType::Jsonb),
             Expr::bool(false),
-            Expr::Constant(self.context.session.time_zone.name().into(), TEXT),
+            Expr::Constant(self.context.session.style.zone.name().into(), TEXT),
         ];
         arguments.extend(rest.into_iter().skip(arguments.len() - 2));
         arguments

@@ -248,8 +248,10 @@ impl Binder<'_> {
                 explicit: true,
             };
         }
-        if shown == Some(CatalogType::Name) && self.shown_as(&cast) != shown {
-            return self.call("name", vec![cast], span);
+        if let Some(own @ (CatalogType::Name | CatalogType::Numbers(_))) = shown
+            && self.shown_as(&cast) != shown
+        {
+            return self.call(own.catalog_name(), vec![cast], span);
         }
         Ok(cast)
     }

@@ -46,7 +46,7 @@ pub fn rebound(
         ..context.clone()
     };
     let mut binder = Binder::new(&context, &[]);
-    (binder.path, binder.defines_view) = (Arc::default(), true);
+    (binder.path, binder.definition.is_view) = (Arc::default(), true);
     let scan = match place {
         Place::Row(table, _) | Place::Policy(table, _) => Some(binder.scan_of(table)?),
         _ => None,

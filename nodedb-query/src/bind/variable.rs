@@ -173,7 +173,9 @@ impl Binder<'_> {
     /// Binds a stored definition, which must not see the variables of the statement.
     pub(super) fn without_variables<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
         let variables = self.notes.variables.take();
+        let was_stored = std::mem::replace(&mut self.definition.is_stored, true);
         let bound = bind(self);
+        self.definition.is_stored = was_stored;
         self.notes.variables = variables;
         bound
     }

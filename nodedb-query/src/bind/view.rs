@@ -80,7 +80,7 @@ fn columns_of(
 /// The types that a view's query gives now.
 pub fn view_types(view: &Arc<View>, context: &BindContext<'_>) -> Result<Vec<DataType>> {
     let mut binder = Binder::new(context, &[]);
-    binder.defines_view = true;
+    binder.definition.is_view = true;
     let bound = binder.query_of_view(view)?;
     let bound = binder.show_names(bound)?;
     Ok(bound.columns.iter().map(|(_, c)| c.data_type).collect())

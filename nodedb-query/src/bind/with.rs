@@ -27,6 +27,8 @@ use crate::rel::{Rel, VirtualRef};
 /// What a statement does beside its main read or write.
 #[derive(Default)]
 pub(super) struct Effects {
+    /// The tables' rows have to be counted before the statement runs.
+    pub shows_row_counts: bool,
     /// What is bound will run. A definition that is only checked can have no parts.
     pub is_statement: bool,
     /// The rows of the query that is bound are locked.

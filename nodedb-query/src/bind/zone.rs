@@ -14,7 +14,7 @@ use sqlparser::tokenizer::Span;
 use super::Binder;
 use crate::expr::Expr;
 use crate::expr::types::plain;
-use crate::function::record::{READ_IN_ZONE, SHOWN_IN_ZONE, TEXT_IN_ZONE, type_in_zone};
+use crate::function::record::{READ_IN_STYLE, SHOWN_IN_STYLE, TEXT_IN_STYLE, type_in_style};
 use crate::function::{Function, Volatility, zone};
 
 const TEXT: DataType = DataType::Text(None);
@@ -31,27 +31,15 @@ fn raw_cast(operand: Expr, to: DataType) -> Expr {
 impl Binder<'_> {
     /// The session's time zone, unless that is UTC.
     pub(super) fn zone(&self) -> Option<&TimeZone> {
-        let zone = &self.context.session.time_zone;
+        let zone = &self.context.session.style.zone;
         (!zone.is_utc()).then_some(zone)
     }
 
     /// A call of a function whose last argument is the session's zone.
     fn call_session(&mut self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
-        let zone = Value::Text(self.context.session.time_zone.name().to_owned());
+        let zone = Value::Text(self.context.session.style.zone.name().to_owned());
         arguments.push(Expr::Constant(zone, TEXT));
         self.call(name, arguments, Span::empty())
-    }
-
-    /// A call of a function of rows, whose second argument is the session's zone.
-    fn call_on_rows(
-        &self,
-        function: &'static Function,
-        mut arguments: Vec<Expr>,
-        returns: DataType,
-    ) -> Expr {
-        let zone = Value::Text(self.context.session.time_zone.name().to_owned());
-        arguments.insert(1, Expr::Constant(zone, TEXT));
-        super::record::call(function, arguments, returns)
     }
 
     /// A cast whose result depends on the zone. Any other expression is handed back.
@@ -61,9 +49,10 @@ impl Binder<'_> {
         to: DataType,
         explicit: bool,
     ) -> Result<std::result::Result<Expr, Expr>> {
-        if self.zone().is_none() {
-            return Ok(Err(e));
-        }
+        let e = match self.cast_in_formats(e, to, explicit)? {
+            Err(e) if self.zone().is_some() => e,
+            done => return Ok(done),
+        };
         let cast = match (plain(e.data_type()), plain(to)) {
             (DataType::TimestampTz, DataType::Timestamp) => {
                 self.call_session("session_local", vec![e])?
@@ -114,10 +103,10 @@ impl Binder<'_> {
                 self.call_session("session_elements", vec![raw_cast(e, TEXT)])?
             }
             (from, TEXT) if from.has_time_zone() => {
-                let text = self.call_on_rows(&TEXT_IN_ZONE, vec![e], TEXT);
+                let text = self.call_in_style(&TEXT_IN_STYLE, vec![e], TEXT);
                 self.convert(text, to, explicit)?
             }
-            (TEXT, rows) if rows.has_time_zone() => self.call_on_rows(&READ_IN_ZONE, vec![e], to),
+            (TEXT, rows) if rows.has_time_zone() => self.call_in_style(&READ_IN_STYLE, vec![e], to),
             _ => return Ok(Err(e)),
         };
         Ok(Ok(cast))
@@ -137,6 +126,12 @@ impl Binder<'_> {
                 .call("session_at_zone", arguments, Span::empty())
                 .map(Some);
         }
+        if let Some(name) = zone::shown_for(function) {
+            for argument in arguments.iter_mut() {
+                self.show_moment(argument, name)?;
+            }
+            return Ok(None);
+        }
         if self.zone().is_none() {
             return Ok(None);
         }
@@ -146,12 +141,6 @@ impl Binder<'_> {
                 arguments.swap(0, 1);
             }
             return self.call_session(name, arguments).map(Some);
-        }
-        if let Some(name) = zone::shown_for(function) {
-            for argument in arguments.iter_mut() {
-                self.show_moment(argument, name)?;
-            }
-            return Ok(None);
         }
         let takes_moments = arguments
             .iter()
@@ -186,14 +175,19 @@ impl Binder<'_> {
     }
 
     fn show_moment(&mut self, e: &mut Expr, name: &str) -> Result<()> {
+        if self.show_in_formats(e, name == "session_json") || self.zone().is_none() {
+            return Ok(());
+        }
         let name = match (e.data_type(), name) {
             (DataType::TimestampTz, name) => name,
             (MOMENTS, "session_text") => "session_texts",
             (MOMENTS, name) => name,
             (rows, name) if rows.has_time_zone() => {
                 let given = std::mem::replace(e, Expr::bool(true));
-                let arguments = vec![given, Expr::bool(name == "session_json")];
-                *e = self.call_on_rows(&SHOWN_IN_ZONE, arguments, type_in_zone(rows));
+                let is_json = name == "session_json";
+                let arguments = vec![given, Expr::bool(is_json)];
+                let returns = type_in_style(rows, &self.style(), is_json);
+                *e = self.call_in_style(&SHOWN_IN_STYLE, arguments, returns);
                 return Ok(());
             }
             _ => return Ok(()),
@@ -205,9 +199,7 @@ impl Binder<'_> {
 
     /// A moment as the text that it has in JSON; everything else as it is.
     pub(super) fn json_moment(&mut self, mut e: Expr) -> Result<Expr> {
-        if self.zone().is_some() {
-            self.show_moment(&mut e, "session_json")?;
-        }
+        self.show_moment(&mut e, "session_json")?;
         Ok(e)
     }
 }

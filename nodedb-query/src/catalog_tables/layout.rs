@@ -34,11 +34,11 @@ static BY_NAME: LazyLock<HashMap<&str, &Layout>> = LazyLock::new(|| {
 });
 
 /// Tables and views of PostgreSQL that would have rows, and are not there.
-const UNSUPPORTED: &str = "data_type_privileges pg_authid pg_backend_memory_contexts pg_config pg_cursors \
-    pg_file_settings pg_hba_file_rules pg_ident_file_mappings pg_locks pg_prepared_statements pg_shadow \
+const UNSUPPORTED: &str = "data_type_privileges pg_backend_memory_contexts pg_config \
+    pg_file_settings pg_hba_file_rules pg_ident_file_mappings \
     pg_shdepend pg_shmem_allocations pg_stat_archiver pg_stat_bgwriter pg_stat_gssapi pg_stat_recovery_prefetch \
     pg_stat_slru pg_stat_wal pg_stat_xact_all_tables pg_stat_xact_sys_tables pg_stat_xact_user_tables \
-    pg_timezone_abbrevs pg_timezone_names routine_column_usage routine_sequence_usage sql_features \
+    pg_timezone_abbrevs routine_column_usage routine_sequence_usage sql_features \
     sql_implementation_info sql_parts sql_sizing view_column_usage";
 
 impl Layout {
@@ -66,7 +66,7 @@ impl Layout {
         BY_NAME.get(name).map_or(0, |layout| layout.oid)
     }
 
-    fn read(line: &str) -> Option<Layout> {
+    pub fn read(line: &str) -> Option<Layout> {
         let (head, list) = line.split_once(": ")?;
         let [name, oid, kind] = head.split(' ').collect::<Vec<_>>()[..] else {
             return None;

@@ -22,6 +22,7 @@ mod granted;
 mod index;
 mod layout;
 mod lookup;
+mod monitoring;
 mod names;
 mod partition;
 mod pg_class;
@@ -52,6 +53,7 @@ pub(crate) use lookup::{
     INFORMATION_SCHEMA, PG_CATALOG, namespace_names, relation_oid, type_names,
 };
 pub use lookup::{names_in, no_relation, qualified, relation_name, table_oid};
+pub(crate) use monitoring::is_secret;
 pub(crate) use names::Definition;
 pub(crate) use privilege::{AccessLookup, Relation};
 pub(crate) use routine::{RoutineName, routine_oid};
@@ -122,6 +124,7 @@ static TABLES: &[&[Table]] = &[
     extension::TABLES,
     granted::TABLES,
     index::TABLES,
+    monitoring::TABLES,
     partition::TABLES,
     pg_class::TABLES,
     pg_other::TABLES,
@@ -226,7 +229,8 @@ pub(crate) fn table(
     catalog: &Arc<dyn Catalog>,
     session: &SessionInfo,
 ) -> Result<Option<Arc<dyn VirtualTable>>> {
-    let Some(layout) = Layout::find(schema, name)? else {
+    let of_extension = || monitoring::extension_view(schema, name, &**catalog);
+    let Some(layout) = Layout::find(schema, name)?.or_else(of_extension) else {
         return Ok(None);
     };
     let table = TABLES

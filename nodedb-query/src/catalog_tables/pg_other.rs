@@ -75,7 +75,7 @@ fn databases(snapshot: &Snapshot) -> Vec<Row> {
 }
 
 /// `name=value` of each.
-fn configuration(settings: Option<&StoredSettings>) -> Value {
+pub(super) fn configuration(settings: Option<&StoredSettings>) -> Value {
     list_or_null(
         settings
             .into_iter()

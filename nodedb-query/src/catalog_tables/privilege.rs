@@ -40,9 +40,13 @@ enum Object {
 
 impl Relation {
     fn system(name: RelationName) -> Relation {
+        let access = match super::is_secret(&name) {
+            true => Access::default(),
+            false => Access::open(ObjectKind::Table, Privilege::Select),
+        };
         Relation {
             name,
-            object: Object::Other(Access::open(ObjectKind::Table, Privilege::Select)),
+            object: Object::Other(access),
         }
     }
 

@@ -1,22 +1,29 @@
-//! The `pg_stat_*` and `pg_statio_*` views. They list their objects. The counters are not kept, and are NULL.
+//! The `pg_stat_*` and `pg_statio_*` views. They list their objects, with the counters that control keeps. The others
+//! are NULL.
+
+use std::sync::Arc;
+
+use nodedb_types::Collection;
+use nodedb_types::database::Database;
 
 use super::lookup::table_oid;
 use super::sequence::sequence_oid;
 use super::{Row, Snapshot, Table, index, named};
+use crate::catalog::Counted;
 
 pub(super) static TABLES: &[Table] = &[
-    named("pg_stat_all_tables", tables),
-    named("pg_stat_user_tables", tables),
+    named("pg_stat_all_tables", counted_tables),
+    named("pg_stat_user_tables", counted_tables),
     named("pg_statio_all_tables", tables),
     named("pg_statio_user_tables", tables),
-    named("pg_stat_all_indexes", indexes),
-    named("pg_stat_user_indexes", indexes),
+    named("pg_stat_all_indexes", counted_indexes),
+    named("pg_stat_user_indexes", counted_indexes),
     named("pg_statio_all_indexes", indexes),
     named("pg_statio_user_indexes", indexes),
     named("pg_statio_all_sequences", sequences),
     named("pg_statio_user_sequences", sequences),
     named("pg_stat_database", databases),
-    named("pg_stat_database_conflicts", databases),
+    named("pg_stat_database_conflicts", conflicts),
 ];
 
 fn relation(oid: i64, name: &nodedb_types::RelationName) -> Row {
@@ -24,23 +31,38 @@ fn relation(oid: i64, name: &nodedb_types::RelationName) -> Row {
 }
 
 fn tables(snapshot: &Snapshot) -> Vec<Row> {
-    snapshot
-        .catalog
-        .collections()
-        .iter()
+    let all = snapshot.catalog.collections();
+    all.iter()
         .map(|table| relation(table_oid(table), &table.name))
         .collect()
 }
 
-fn indexes(snapshot: &Snapshot) -> Vec<Row> {
-    let row = |own: index::Listed| {
-        [
-            relation(table_oid(&own.table), &own.table.name),
-            row! { indexrelid: own.oid, indexrelname: &*own.index.name },
-        ]
-        .concat()
+fn counted_tables(snapshot: &Snapshot) -> Vec<Row> {
+    let row = |table: &Arc<Collection>| {
+        let counters = snapshot.catalog.counters(Counted::Table(table));
+        [relation(table_oid(table), &table.name), counters].concat()
     };
-    index::all(&snapshot.catalog).into_iter().map(row).collect()
+    snapshot.catalog.collections().iter().map(row).collect()
+}
+
+fn index_row(own: &index::Listed) -> Row {
+    let index = row! { indexrelid: own.oid, indexrelname: &*own.index.name };
+    [relation(table_oid(&own.table), &own.table.name), index].concat()
+}
+
+fn counted_indexes(snapshot: &Snapshot) -> Vec<Row> {
+    let row = |own: &index::Listed| {
+        let counted = Counted::Index(&own.table, (!own.is_primary).then_some(own.index.id));
+        [index_row(own), snapshot.catalog.counters(counted)].concat()
+    };
+    index::all(&snapshot.catalog).iter().map(row).collect()
+}
+
+fn indexes(snapshot: &Snapshot) -> Vec<Row> {
+    index::all(&snapshot.catalog)
+        .iter()
+        .map(index_row)
+        .collect()
 }
 
 fn sequences(snapshot: &Snapshot) -> Vec<Row> {
@@ -52,11 +74,23 @@ fn sequences(snapshot: &Snapshot) -> Vec<Row> {
         .collect()
 }
 
+fn database_row(own: &Database) -> Row {
+    row! { datid: i64::from(own.id.oid()), datname: &*own.name }
+}
+
 fn databases(snapshot: &Snapshot) -> Vec<Row> {
-    snapshot
-        .catalog
-        .databases()
-        .iter()
-        .map(|own| row! { datid: i64::from(own.id.oid()), datname: &*own.name })
+    let counters = |own: &Database| snapshot.catalog.counters(Counted::Database(own.id));
+    let all = snapshot.catalog.databases();
+    all.iter()
+        .map(|own| [database_row(own), counters(own)].concat())
+        .collect()
+}
+
+/// Replication cancels no statement.
+fn conflicts(snapshot: &Snapshot) -> Vec<Row> {
+    let none = row! { confl_tablespace: 0, confl_lock: 0, confl_snapshot: 0, confl_bufferpin: 0, confl_deadlock: 0 };
+    let all = snapshot.catalog.databases();
+    all.iter()
+        .map(|own| [database_row(own), none.clone()].concat())
         .collect()
 }

@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering;
 
-use nodedb_types::datetime::TimeZone;
+use nodedb_types::text::Style;
 use nodedb_types::{DataType, Result, Value, budget, text};
 
 use super::builder::{rows_only, single};
@@ -276,7 +276,7 @@ fn junction(terms: &[Expr], deciding: bool, inputs: &impl Inputs) -> Result<Valu
 }
 
 /// Converts a value as PL/pgSQL assigns it: by the assignment cast if there is one, and otherwise through its text.
-pub fn assigned(value: Value, to: &DataType, zone: &TimeZone) -> Result<Value> {
+pub fn assigned(value: Value, to: &DataType, style: &Style) -> Result<Value> {
     let Some(from) = value.data_type_hint() else {
         return Ok(Value::Null);
     };
@@ -290,21 +290,24 @@ pub fn assigned(value: Value, to: &DataType, zone: &TimeZone) -> Result<Value> {
             DataType::TimestampTz | DataType::Record(_)
         )
     };
-    let is_zoned = !zone.is_utc() && (is_moment(from) || is_moment(*to));
+    let is_text = |of: DataType| plain(of.element_or_self()) == DataType::Text(None);
+    let is_styled = !style.zone.is_utc() && (is_moment(from) || is_moment(*to))
+        || is_text(*to) && style.formats.change_output(from)
+        || is_text(from) && style.formats.change_input(*to);
     budget::scope(|| {
         pay_for_call(std::slice::from_ref(&value));
         if let (Value::Record(row), DataType::Record(to)) = (&value, to) {
             let converted = row
                 .clone()
-                .converted(*to, |field, to| assigned(field, to, zone));
+                .converted(*to, |field, to| assigned(field, to, style));
             return converted.map(Value::Record);
         }
-        if casts_on_assignment(from, *to) && !is_zoned {
+        if casts_on_assignment(from, *to) && !is_styled {
             return cast::cast(value, to, false);
         }
         let mut written = String::new();
-        text::format_in(&value, zone, &mut written);
-        text::parse_in(&written, to, zone)
+        text::format_in(&value, style, &mut written);
+        text::parse_in(&written, to, style)
     })
 }
 

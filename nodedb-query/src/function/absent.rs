@@ -25,7 +25,6 @@ static ABSENT: &[&str] = &[
     "inet_client_port",
     "inet_server_addr",
     "inet_server_port",
-    "pg_blocking_pids",
     "pg_column_size",
     "pg_current_snapshot",
     "pg_current_wal_lsn",

@@ -30,6 +30,7 @@ pub(crate) mod json_part;
 pub(crate) mod json_text;
 mod jsonpath;
 pub(crate) mod math;
+mod monitoring;
 mod network;
 mod normal;
 pub(crate) mod notification;
@@ -388,6 +389,7 @@ static TABLES: &[&[Function]] = &[
     convert::FUNCTIONS,
     number_template::input::FUNCTIONS,
     null::FUNCTIONS,
+    monitoring::FUNCTIONS,
     notification::FUNCTIONS,
     bit::FUNCTIONS,
     network::FUNCTIONS,

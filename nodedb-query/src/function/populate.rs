@@ -4,22 +4,22 @@
 
 use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::json::{Fragment, JSON};
-use nodedb_types::datetime::TimeZone;
+use nodedb_types::text::Style;
 use nodedb_types::value::{Array, Element, Record};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
 
 use super::record::internal;
-use super::zone::session;
+use super::record::named_style;
 use super::{Argument, Function, wrong_arguments};
 
-/// Takes a row, a `json` document, the session's time zone and the name of the SQL function. Returns a row, or an array
+/// Takes a row, a `json` document, the session's style and the name of the SQL function. Returns a row, or an array
 /// of rows if that is its result type.
 pub(crate) static POPULATE: Function = internal("populate", &[Argument::Any], populate)
     .variadic()
     .sees_null();
 
 fn populate(values: &[Value], returns: &DataType) -> Result<Value> {
-    let [base, document, Value::Text(zone), Value::Text(name)] = values else {
+    let [base, document, Value::Text(style), Value::Text(name)] = values else {
         return Err(wrong_arguments(values));
     };
     let invalid = |message: String| Failure::new(SqlState::InvalidParameterValue, message);
@@ -33,9 +33,9 @@ fn populate(values: &[Value], returns: &DataType) -> Result<Value> {
             Value::Null
         });
     }
-    let (document, zone) = (Fragment::of(document)?, session(zone)?);
+    let (document, style) = (Fragment::of(document)?, named_style(style)?);
     if *returns == DataType::Record(of) {
-        return row(of, base, document, &zone);
+        return row(of, base, document, &style);
     }
     if document.kind() != "array" {
         return Err(invalid(format!("cannot call {name} on a non-array")));
@@ -44,7 +44,7 @@ fn populate(values: &[Value], returns: &DataType) -> Result<Value> {
         .elements()
         .into_iter()
         .map(|object| match object.kind() {
-            "object" => row(of, base, object, &zone)
+            "object" => row(of, base, object, &style)
                 .inspect(|row| nodedb_types::budget::reserve(crate::expr::fold::bytes(row))),
             _ => Err(invalid(format!(
                 "argument of {name} must be an array of objects"
@@ -53,7 +53,7 @@ fn populate(values: &[Value], returns: &DataType) -> Result<Value> {
     Array::new(Element::Record(of), &rows.collect::<Result<Vec<_>>>()?).map(Value::Array)
 }
 
-fn row(of: RowType, base: &Value, object: Fragment<'_>, zone: &TimeZone) -> Result<Value> {
+fn row(of: RowType, base: &Value, object: Fragment<'_>, style: &Style) -> Result<Value> {
     if object.kind() != "object" {
         let what = if object.kind() == "array" {
             "an array"
@@ -73,7 +73,7 @@ fn row(of: RowType, base: &Value, object: Fragment<'_>, zone: &TimeZone) -> Resu
     for (value, field) in values.iter_mut().zip(fields.iter()) {
         if let Some(member) = members.get(&field.name) {
             *value =
-                converted(*member, field.data_type, value, zone).map_err(
+                converted(*member, field.data_type, value, style).map_err(
                     |failure| match failure.hint() {
                         None if failure.message() == EXPECTED_ARRAY => {
                             failure.with_hint(format!("See the value of key \"{}\".", field.name))
@@ -89,12 +89,12 @@ fn row(of: RowType, base: &Value, object: Fragment<'_>, zone: &TimeZone) -> Resu
 const EXPECTED_ARRAY: &str = "expected JSON array";
 
 /// A JSON value as one of a type. `base`: what a row takes for missing members.
-fn converted(json: Fragment<'_>, to: DataType, base: &Value, zone: &TimeZone) -> Result<Value> {
+fn converted(json: Fragment<'_>, to: DataType, base: &Value, style: &Style) -> Result<Value> {
     match (json.kind(), to) {
         ("null", _) => Ok(Value::Null),
         (_, JSON | DataType::Jsonb) => text::parse(json.text(), &to),
-        ("string", _) => text::parse_in(&json.string().unwrap_or_default(), &to, zone),
-        (_, DataType::Record(of)) => row(of, base, json, zone),
+        ("string", _) => text::parse_in(&json.string().unwrap_or_default(), &to, style),
+        (_, DataType::Record(of)) => row(of, base, json, style),
         ("array", DataType::Array(element)) => {
             let elements = json.elements();
             if elements
@@ -102,30 +102,30 @@ fn converted(json: Fragment<'_>, to: DataType, base: &Value, zone: &TimeZone) ->
                 .is_some_and(|first| first.kind() == "array")
                 && !DataType::from(element).is_json()
             {
-                return nested(elements, to, zone, 2);
+                return nested(elements, to, style, 2);
             }
             let items = elements
                 .into_iter()
-                .map(|item| converted(item, element.into(), &Value::Null, zone));
+                .map(|item| converted(item, element.into(), &Value::Null, style));
             Array::new(element, &items.collect::<Result<Vec<_>>>()?).map(Value::Array)
         }
         (_, DataType::Array(_)) => Err(Failure::new(
             SqlState::InvalidTextRepresentation,
             EXPECTED_ARRAY,
         )),
-        _ => text::parse_in(json.text(), &to, zone),
+        _ => text::parse_in(json.text(), &to, style),
     }
 }
 
 /// An array whose parts are JSON arrays, which begin the dimension `depth`.
-fn nested(parts: Vec<Fragment<'_>>, to: DataType, zone: &TimeZone, depth: usize) -> Result<Value> {
+fn nested(parts: Vec<Fragment<'_>>, to: DataType, style: &Style, depth: usize) -> Result<Value> {
     nodedb_types::value::Dimension::check_count(depth)?;
     let malformed = |message| Failure::new(SqlState::InvalidTextRepresentation, message);
     let part = |part: Fragment<'_>| match (part.kind(), part.elements()) {
         ("array", inner) if inner.first().is_some_and(|first| first.kind() == "array") => {
-            nested(inner, to, zone, depth + 1)
+            nested(inner, to, style, depth + 1)
         }
-        ("array", _) => converted(part, to, &Value::Null, zone),
+        ("array", _) => converted(part, to, &Value::Null, style),
         _ => Err(malformed(EXPECTED_ARRAY)),
     };
     let parts = parts.into_iter().map(part).collect::<Result<Vec<_>>>()?;

@@ -1,4 +1,4 @@
-//! Functions of row values: the constructor, access to fields, and the forms in a time zone.
+//! Functions of row values: the constructor, access to fields, and the forms in a session's style.
 
 use std::cmp::Ordering;
 
@@ -6,14 +6,13 @@ use nodedb_types::arrow_map::portable_value;
 use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::json::JSON;
 use nodedb_types::datatype::table::pseudo::RECORD;
-use nodedb_types::datetime::TimeZone;
 use nodedb_types::json::{moment_in, write_fields};
+use nodedb_types::text::Style;
 use nodedb_types::value::{Element, Record};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text, wire};
 
 use super::compare::{order, require_comparison};
 use super::subscript::{with_element, with_slice};
-use super::zone::session;
 use super::{
     Argument, BOOL, Function, INT4, Kernel, Returns, TEXT, TEXT_TYPE, arguments, row,
     wrong_arguments,
@@ -70,32 +69,32 @@ pub(crate) static FIELDS_ARE_NULL: Function =
     })
     .sees_null();
 
-/// The cast of a row, or of an array of rows, to text in a time zone.
-pub(crate) static TEXT_IN_ZONE: Function =
+/// The cast to text in a session's style.
+pub(crate) static TEXT_IN_STYLE: Function =
     internal("session_row_text", &[Argument::Any, TEXT], |values, _| {
-        arguments!(values, value, Value::Text(zone) => {
+        arguments!(values, value, Value::Text(style) => {
             let mut out = String::new();
-            text::format_in(value, &session(zone)?, &mut out);
+            text::format_in(value, &named_style(style)?, &mut out);
             Ok(Value::Text(out))
         })
     });
 
 /// The opposite cast.
-pub(crate) static READ_IN_ZONE: Function =
+pub(crate) static READ_IN_STYLE: Function =
     internal("session_row", &[TEXT, TEXT], |values, returns| {
-        arguments!(values, Value::Text(written), Value::Text(zone) => {
-            text::parse_in(written, returns, &session(zone)?)
+        arguments!(values, Value::Text(written), Value::Text(style) => {
+            text::parse_in(written, returns, &named_style(style)?)
         })
     });
 
-/// A row, or an array of rows, in which each `timestamptz` is replaced by its text in a time zone. The last argument
+/// A value in which each part whose text depends on a session's style is replaced by that text. The last argument
 /// selects the text that JSON has.
-pub(crate) static SHOWN_IN_ZONE: Function = internal(
+pub(crate) static SHOWN_IN_STYLE: Function = internal(
     "session_fields",
     &[Argument::Any, TEXT, BOOL],
     |values, _| {
-        arguments!(values, value, Value::Text(zone), Value::Bool(is_json) => {
-            in_zone(value.clone(), &session(zone)?, *is_json)
+        arguments!(values, value, Value::Text(style), Value::Bool(is_json) => {
+            in_style(value.clone(), &named_style(style)?, *is_json)
         })
     },
 );
@@ -174,10 +173,19 @@ fn to_json(row: &Record, is_pretty: bool) -> Result<Value> {
     text::parse(&object, &JSON)
 }
 
-/// The type of what [`SHOWN_IN_ZONE`] makes of a value.
-pub(crate) fn type_in_zone(of: DataType) -> DataType {
+/// The style that the binder has named.
+pub(super) fn named_style(name: &str) -> Result<Style> {
+    Style::named(name).ok_or_else(|| Failure::internal(format!("unknown style {name}")))
+}
+
+/// The type of what [`SHOWN_IN_STYLE`] makes of a value. In JSON, floats stay numbers, and dates keep their ISO form.
+pub(crate) fn type_in_style(of: DataType, style: &Style, is_json: bool) -> DataType {
+    let stays = matches!(
+        of.element_or_self().unrounded(),
+        DataType::Float4 | DataType::Float8 | DataType::Date | DataType::Timestamp
+    );
     match of {
-        _ if !of.has_time_zone() => of,
+        _ if !style.changes_output(of) || is_json && stays => of,
         DataType::Record(_) => RECORD,
         DataType::Array(Element::Record(_)) => DataType::Array(Element::Record(RowType::ANY)),
         DataType::Array(_) => super::array::TEXTS,
@@ -185,29 +193,38 @@ pub(crate) fn type_in_zone(of: DataType) -> DataType {
     }
 }
 
-fn in_zone(value: Value, zone: &TimeZone, is_json: bool) -> Result<Value> {
+fn in_style(value: Value, style: &Style, is_json: bool) -> Result<Value> {
     let each = |values: Vec<Value>| -> Result<Vec<Value>> {
         let values = values.into_iter();
-        values.map(|value| in_zone(value, zone, is_json)).collect()
+        values
+            .map(|value| in_style(value, style, is_json))
+            .collect()
     };
-    let Some(of) = value.data_type_hint().filter(DataType::has_time_zone) else {
+    let Some(of) = value
+        .data_type_hint()
+        .filter(|of| style.changes_output(*of))
+    else {
         return Ok(value);
     };
-    match (&value, type_in_zone(of)) {
+    let shown_type = |of| type_in_style(of, style, is_json);
+    match (&value, shown_type(of)) {
         (Value::Record(row), _) => {
             let fields = row.fields();
             let fields = fields.iter();
-            let fields = fields.map(|field| (field.name.clone(), type_in_zone(field.data_type)));
+            let fields = fields.map(|field| (field.name.clone(), shown_type(field.data_type)));
             Record::anonymous(fields, &each(row.values()?)?).map(Value::Record)
         }
         (Value::Array(array), DataType::Array(element)) => array
-            .map(element, |item| in_zone(item, zone, is_json))
+            .map(element, |item| in_style(item, style, is_json))
             .map(Value::Array),
-        (Value::TimestampTz(micros), _) if is_json => moment_in(*micros, zone).map(Value::Text),
-        _ => {
+        (Value::TimestampTz(micros), _) if is_json => {
+            moment_in(*micros, &style.zone).map(Value::Text)
+        }
+        (Value::Date(_) | Value::Timestamp(_), _) if is_json => Ok(value),
+        (_, to) => {
             let mut out = String::new();
-            text::format_in(&value, zone, &mut out);
-            Ok(Value::Text(out))
+            text::format_in(&value, style, &mut out);
+            text::parse(&out, &to)
         }
     }
 }

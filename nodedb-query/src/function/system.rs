@@ -24,6 +24,16 @@ fn text(s: impl Into<String>) -> Result<Value> {
     Ok(Value::Text(s.into()))
 }
 
+/// Checks a list of integers, and leaves one space between them.
+fn numbers(list: &str, of: DataType) -> Result<Value> {
+    let mut out = String::new();
+    for word in list.split_ascii_whitespace() {
+        out.extend((!out.is_empty()).then_some(' '));
+        nodedb_types::text::format(&nodedb_types::text::parse(word, &of)?, &mut out);
+    }
+    text(out)
+}
+
 fn current_setting(values: &[Value]) -> Result<Value> {
     arguments!(values, Value::Text(name), Value::Bool(missing_ok), Value::Array(all) => {
         let all = all.items()?;
@@ -165,6 +175,20 @@ pub(super) static FUNCTIONS: &[Function] = &[
         DataType::Int4,
         |v| arguments!(v, Value::Text(name) => Ok(Value::Int4(if name.eq_ignore_ascii_case("utf8") { 6 } else { -1 }))),
         "number of an encoding",
+    ),
+    row(
+        "int2vector",
+        &[TEXT],
+        T,
+        |v| arguments!(v, Value::Text(list) => numbers(list, DataType::Int2)),
+        "the cast to int2vector",
+    ),
+    row(
+        "oidvector",
+        &[TEXT],
+        T,
+        |v| arguments!(v, Value::Text(list) => numbers(list, DataType::Int8)),
+        "the cast to oidvector",
     ),
     row(
         "getdatabaseencoding",

@@ -176,7 +176,7 @@ fn now(_: &[Value], environment: &Environment) -> Result<Value> {
 }
 
 fn local_now(environment: &Environment) -> Result<i64> {
-    environment.session.time_zone.local(environment.now_us)
+    environment.session.style.zone.local(environment.now_us)
 }
 
 pub(super) static FUNCTIONS: &[Function] = &[
@@ -222,7 +222,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "current_time",
         &[],
         timetz::TIMETZ,
-        |_, e| timetz::of_moment(e.now_us, &e.session.time_zone),
+        |_, e| timetz::of_moment(e.now_us, &e.session.style.zone),
         BEGUN,
     ),
     row("+", &[TIME, INTERVAL], time::TIME, later, "later"),

@@ -6,6 +6,7 @@
 
 use nodedb_types::datetime::{DAY_US, Interval, TimeZone};
 use nodedb_types::json::moment_in;
+use nodedb_types::text::Style;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
@@ -116,7 +117,7 @@ fn each(moments: &Array, show: impl Fn(&Value) -> Result<String>) -> Result<Valu
 
 fn shown(value: &Value, zone: &TimeZone) -> String {
     let mut out = String::new();
-    nodedb_types::text::format_in(value, zone, &mut out);
+    nodedb_types::text::format_in(value, &Style::in_zone(zone.clone()), &mut out);
     out
 }
 
@@ -221,14 +222,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "session_read",
         &[TEXT, TEXT],
         TZ,
-        |v| arguments!(v, Value::Text(t), Value::Text(z) => nodedb_types::text::parse_in(t, &TZ, &session(z)?)),
+        |v| arguments!(v, Value::Text(t), Value::Text(z) => nodedb_types::text::parse_in(t, &TZ, &Style::in_zone(session(z)?))),
         "the cast of text to timestamptz in the session's zone",
     ),
     row(
         "session_elements",
         &[TEXT, TEXT],
         MOMENTS_TYPE,
-        |v| arguments!(v, Value::Text(a), Value::Text(z) => nodedb_types::text::parse_in(a, &MOMENTS_TYPE, &session(z)?)),
+        |v| arguments!(v, Value::Text(a), Value::Text(z) => nodedb_types::text::parse_in(a, &MOMENTS_TYPE, &Style::in_zone(session(z)?))),
         "the cast of text to timestamptz[] in the session's zone",
     ),
     row(

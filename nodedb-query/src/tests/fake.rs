@@ -159,6 +159,14 @@ type Rows = BTreeMap<(u32, Vec<u8>), Vec<Value>>;
 struct NoSessions;
 
 impl crate::catalog::Sessions for NoSessions {
+    fn blockers(&self, _: i32) -> Vec<i32> {
+        Vec::new()
+    }
+
+    fn reset_statements(&self, _: nodedb_types::RoleId, _: [i64; 3]) -> Result<()> {
+        Ok(())
+    }
+
     fn now_us(&self) -> i64 {
         0
     }
@@ -231,7 +239,7 @@ impl Db {
             }),
             rows: Arc::default(),
             session: Arc::new(SessionInfo {
-                time_zone: Default::default(),
+                style: Default::default(),
                 text: Default::default(),
                 path: Default::default(),
                 user: "ada".to_owned(),
@@ -405,6 +413,9 @@ impl Db {
         let mut staged = Vec::new();
         match plan.source {
             WriteSource::RowByRow(_) => panic!("these tables have no triggers"),
+            WriteSource::Ready { .. } | WriteSource::Partitions(_) => {
+                panic!("these tables have no partitions")
+            }
             WriteSource::Keyed(writes) => {
                 staged.push(self.stage(&plan.collection, writes, plan.returning.as_deref())?);
             }

@@ -521,7 +521,7 @@ impl Client {
     /// A COPY whose data is sent some lines at a time.
     async fn copy(&self, sql: &str, data: &str) -> Result<Execution, Failure> {
         let statement = self.session.parse(sql).await?.remove(0);
-        let copy = self.session.copy_in(&statement, value::decode_binary)?;
+        let copy = self.session.copy_in(&statement, value::decode_encoded)?;
         let mut copy = copy.expect("a COPY");
         let lines: Vec<&str> = data.split_inclusive('\n').collect();
         for some in lines.chunks(self.lines_at_a_time) {

@@ -11,6 +11,8 @@ use sqlparser::ast::ObjectName;
 /// How much of others' work a transaction sees while it runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Isolation {
+    /// It behaves like READ COMMITTED, and only keeps its name.
+    ReadUncommitted,
     /// Each statement reads what is committed when it begins.
     #[default]
     ReadCommitted,
@@ -24,15 +26,25 @@ impl Isolation {
     /// By its name in SQL, in lower case.
     pub fn named(name: &str) -> Option<Isolation> {
         match name {
-            "read committed" | "read uncommitted" => Some(Isolation::ReadCommitted),
+            "read uncommitted" => Some(Isolation::ReadUncommitted),
+            "read committed" => Some(Isolation::ReadCommitted),
             "repeatable read" => Some(Isolation::RepeatableRead),
             "serializable" => Some(Isolation::Serializable),
             _ => None,
         }
     }
 
+    /// The level whose rules apply.
+    pub fn effective(self) -> Isolation {
+        match self {
+            Isolation::ReadUncommitted => Isolation::ReadCommitted,
+            other => other,
+        }
+    }
+
     pub fn name(self) -> &'static str {
         match self {
+            Isolation::ReadUncommitted => "read uncommitted",
             Isolation::ReadCommitted => "read committed",
             Isolation::RepeatableRead => "repeatable read",
             Isolation::Serializable => "serializable",
@@ -45,6 +57,8 @@ impl Isolation {
 pub struct Modes {
     pub isolation: Option<Isolation>,
     pub is_read_only: Option<bool>,
+    /// It is only shown: a read-only transaction never waits for a snapshot, nor fails at one.
+    pub is_deferrable: Option<bool>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -223,8 +237,8 @@ fn modes(parser: &mut Parser) -> ParseResult<Modes> {
             modes.is_read_only = Some(true);
         } else if parser.eat("read write") {
             modes.is_read_only = Some(false);
-        } else if parser.eat("not deferrable") || parser.eat("deferrable") {
-            // A read-only transaction never waits for a snapshot, nor fails at one.
+        } else if let Some(is) = parser.choose(&[("not deferrable", false), ("deferrable", true)]) {
+            modes.is_deferrable = Some(is);
         } else {
             return Ok(modes);
         }
@@ -234,7 +248,7 @@ fn modes(parser: &mut Parser) -> ParseResult<Modes> {
 
 fn isolation(parser: &mut Parser) -> ParseResult<Isolation> {
     let level = parser.choose(&[
-        ("read uncommitted", Isolation::ReadCommitted),
+        ("read uncommitted", Isolation::ReadUncommitted),
         ("read committed", Isolation::ReadCommitted),
         ("repeatable read", Isolation::RepeatableRead),
         ("serializable", Isolation::Serializable),
@@ -257,8 +271,6 @@ impl Print for Lock {
 
 impl Print for Control {
     fn print(&self, out: &mut Printer<'_>) {
-        // A list of modes is not empty, and this one has no effect.
-        let some = |modes: &Modes| (*modes, when(*modes == Modes::default(), " NOT DEFERRABLE"));
         match self {
             Control::Begin { tag, modes } => out.put((tag, modes)),
             Control::Commit { chain } => out.put(("COMMIT", when(*chain, " AND CHAIN"))),
@@ -266,9 +278,9 @@ impl Print for Control {
             Control::Savepoint(name) => out.put(("SAVEPOINT ", Name(name))),
             Control::Release(name) => out.put(("RELEASE SAVEPOINT ", Name(name))),
             Control::RollbackTo(name) => out.put(("ROLLBACK TO SAVEPOINT ", Name(name))),
-            Control::Set(modes) => out.put(("SET TRANSACTION", some(modes))),
+            Control::Set(modes) => out.put(("SET TRANSACTION", modes)),
             Control::SetSession(modes) => {
-                out.put(("SET SESSION CHARACTERISTICS AS TRANSACTION", some(modes)))
+                out.put(("SET SESSION CHARACTERISTICS AS TRANSACTION", modes))
             }
             Control::SetConstraints {
                 names,
@@ -300,6 +312,10 @@ impl Print for Modes {
         out.put(
             self.is_read_only
                 .map(|is| if is { " READ ONLY" } else { " READ WRITE" }),
+        );
+        out.put(
+            self.is_deferrable
+                .map(|is| if is { " DEFERRABLE" } else { " NOT DEFERRABLE" }),
         );
     }
 }

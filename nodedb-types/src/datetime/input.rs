@@ -1,12 +1,12 @@
 //! Reads dates, times and timestamps as PostgreSQL's input functions do.
 //!
 //! The text is cut into fields (numbers, dates with separators, times, words, zone offsets), each
-//! field says what it sets, and a field that sets something twice is an error. Slashes and
-//! hyphens without a leading year mean month, day, year.
+//! field says what it sets, and a field that sets something twice is an error. Where the digits do
+//! not tell the year, the month and the day apart, the [`DateOrder`] does.
 
 use super::{
-    DATE_MAX, DATE_MIN, DAY_US, TimeZone, check_timestamp, days_from_civil, days_in_month,
-    field_overflow, invalid,
+    DATE_MAX, DATE_MIN, DAY_US, DateOrder, TimeZone, check_timestamp, days_from_civil,
+    days_in_month, field_overflow, invalid,
 };
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
@@ -39,10 +39,15 @@ pub const ZONE_SECONDS_MAX: i64 = 16 * 3600 - 1;
 
 /// Days since 1970-01-01. A time and a zone are allowed and ignored. 22007, 22008.
 pub fn parse_date(text: &str) -> Result<i32> {
+    parse_date_as(text, DateOrder::default())
+}
+
+/// [`parse_date`] with another order of fields.
+pub fn parse_date_as(text: &str, order: DateOrder) -> Result<i32> {
     if let Some(micros) = infinite(text) {
         return Ok(super::date_of_timestamp(micros));
     }
-    let fields = Fields::read("date", text)?;
+    let fields = Fields::read("date", text, order)?;
     let days = fields.days()?;
     fields.time_of_day()?;
     if !(i64::from(DATE_MIN)..=i64::from(DATE_MAX)).contains(&days) {
@@ -56,9 +61,14 @@ pub fn parse_date(text: &str) -> Result<i32> {
 
 /// Microseconds since 1970-01-01 00:00; a zone is allowed and ignored. 22007, 22008.
 pub fn parse_timestamp(text: &str) -> Result<i64> {
+    parse_timestamp_as(text, DateOrder::default())
+}
+
+/// [`parse_timestamp`] with another order of fields.
+pub fn parse_timestamp_as(text: &str, order: DateOrder) -> Result<i64> {
     match infinite(text) {
         Some(micros) => Ok(micros),
-        None => Fields::read("timestamp", text)?.micros(),
+        None => Fields::read("timestamp", text, order)?.micros(),
     }
 }
 
@@ -70,10 +80,15 @@ pub fn parse_timestamptz(text: &str) -> Result<i64> {
 
 /// [`parse_timestamptz`] with another zone for a text that has none.
 pub fn parse_timestamptz_in(text: &str, zone: &TimeZone) -> Result<i64> {
+    parse_timestamptz_as(text, zone, DateOrder::default())
+}
+
+/// [`parse_timestamptz_in`] with another order of fields.
+pub fn parse_timestamptz_as(text: &str, zone: &TimeZone, order: DateOrder) -> Result<i64> {
     if let Some(micros) = infinite(text) {
         return Ok(micros);
     }
-    let fields = Fields::read("timestamp with time zone", text)?;
+    let fields = Fields::read("timestamp with time zone", text, order)?;
     let local = fields.micros()?;
     if fields.epoch {
         // The moment when Unix's time began, wherever one is.
@@ -111,7 +126,12 @@ pub struct TimeOfDay {
 
 /// Reads a time of day. A zone whose offset varies needs a date. `kind`: the type's name in errors.
 pub fn parse_time(kind: &'static str, text: &str) -> Result<TimeOfDay> {
-    let fields = Fields::read_as(kind, text, true)?;
+    parse_time_as(kind, text, DateOrder::default())
+}
+
+/// [`parse_time`] with another order of the fields of its date.
+pub fn parse_time_as(kind: &'static str, text: &str, order: DateOrder) -> Result<TimeOfDay> {
+    let fields = Fields::read_as(kind, text, order, true)?;
     let has_date = fields.year.is_some() || fields.month.is_some() || fields.day.is_some();
     let days = has_date.then(|| fields.days()).transpose()?;
     if fields.time.is_none() || fields.epoch {
@@ -165,16 +185,25 @@ struct Fields<'a> {
     epoch: bool,
     /// A packed time needs no date before it.
     is_time: bool,
+    order: DateOrder,
+    is_month_named: bool,
 }
 
 impl<'a> Fields<'a> {
-    fn read(kind: &'static str, text: &'a str) -> Result<Fields<'a>> {
-        Fields::read_as(kind, text, false)
+    fn read(kind: &'static str, text: &'a str, order: DateOrder) -> Result<Fields<'a>> {
+        Fields::read_as(kind, text, order, false)
     }
 
-    fn read_as(kind: &'static str, text: &'a str, is_time: bool) -> Result<Fields<'a>> {
+    fn read_as(
+        kind: &'static str,
+        text: &'a str,
+        order: DateOrder,
+        is_time: bool,
+    ) -> Result<Fields<'a>> {
         let mut fields = Fields {
             is_time,
+            order,
+            is_month_named: false,
             kind,
             text,
             year: None,
@@ -280,7 +309,8 @@ impl<'a> Fields<'a> {
                 return Err(self.invalid());
             }
             let last = self.digits(scan)?;
-            let (year, day) = if first.digits > 2 {
+            let is_year_first = self.order == DateOrder::Ymd && last.digits <= 2;
+            let (year, day) = if first.digits > 2 || is_year_first {
                 (first, last)
             } else {
                 (last, first)
@@ -301,10 +331,10 @@ impl<'a> Fields<'a> {
             return Err(self.invalid());
         }
         let third = self.digits(scan)?;
-        if first.digits > 2 {
-            self.set_date(first, second.value, third.value)
-        } else {
-            self.set_date(third, first.value, second.value)
+        match self.order {
+            DateOrder::Mdy if first.digits <= 2 => self.set_date(third, first.value, second.value),
+            DateOrder::Dmy if first.digits <= 2 => self.set_date(third, second.value, first.value),
+            _ => self.set_date(first, second.value, third.value),
         }
     }
 
@@ -366,20 +396,32 @@ impl<'a> Fields<'a> {
             // Hours of `2024-01-15 10 PM`; without AM or PM this is an error, found at the end.
             return Err(self.invalid());
         }
-        if digits > 2 {
-            let failure = self.invalid();
-            return Fields::set(&mut self.year, number, failure);
+        self.date_part(number)
+    }
+
+    /// Takes a number as the year, the month or the day, by what is known so far.
+    fn date_part(&mut self, number: Number) -> Result<()> {
+        let part = Some(u32::try_from(number.value).map_err(|_| self.overflow())?);
+        let is_long = number.digits > 2;
+        let is_year = is_long || self.order == DateOrder::Ymd;
+        match (self.year, self.month, self.day) {
+            (None, None, None) if is_year => self.year = Some(number),
+            (None, None, None) if self.order == DateOrder::Dmy => self.day = part,
+            (Some(year), None, None) if number.digits == 3 && (1..=366).contains(&number.value) => {
+                self.year = None;
+                return self.set_days(days_from_civil(year.value, 1, 1) + number.value - 1);
+            }
+            (_, None, _) => self.month = part,
+            (None, Some(_), None) if self.is_month_named && is_year => self.year = Some(number),
+            // `8 Jan 1999`: what was taken for the year is the day.
+            (Some(year), Some(_), None) if self.is_month_named && is_long && year.digits <= 2 => {
+                (self.year, self.day) = (Some(number), Some(year.value as u32));
+            }
+            (_, Some(_), None) => self.day = part,
+            (None, Some(_), Some(_)) => self.year = Some(number),
+            (Some(_), Some(_), Some(_)) => return Err(self.invalid()),
         }
-        if self.month.is_some() && self.day.is_none() {
-            self.day = Some(value as u32);
-            Ok(())
-        } else if self.day.is_some() || self.month.is_some() {
-            let failure = self.invalid();
-            Fields::set(&mut self.year, number, failure)
-        } else {
-            self.day = Some(value as u32);
-            Ok(())
-        }
+        Ok(())
     }
 
     fn word(&mut self, scan: &mut Scan) -> Result<()> {
@@ -392,11 +434,16 @@ impl<'a> Fields<'a> {
             if self.day.is_none() && matches!(scan.rest, [b'-' | b'/', b'0'..=b'9', ..]) {
                 scan.rest = &scan.rest[1..];
             }
+            // A number that was taken for the month is the day.
+            if !self.is_month_named && self.day.is_none() {
+                self.day = self.month.take_if(|number| (1..=31).contains(number));
+            }
+            self.is_month_named = true;
             Fields::set(&mut self.month, month, failure)?;
             if self.day.is_none() && matches!(scan.rest.first(), Some(b'0'..=b'9')) {
                 let number = self.digits(scan)?;
                 self.bare(number, scan)?;
-                if self.day.is_some() && matches!(scan.rest, [b'-' | b'/', b'0'..=b'9', ..]) {
+                if !self.has_date() && matches!(scan.rest, [b'-' | b'/', b'0'..=b'9', ..]) {
                     scan.rest = &scan.rest[1..];
                 }
             }

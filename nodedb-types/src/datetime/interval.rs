@@ -9,7 +9,7 @@ use std::hash::{Hash, Hasher};
 
 use super::calendar::DAY_US;
 use super::input::micros_of_fraction;
-use super::invalid;
+use super::{IntervalStyle, invalid};
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 
@@ -224,12 +224,32 @@ impl Sum {
 /// Reads `1 year 2 mons 3 days 04:05:06`, `1-2 3 4:05:06`, `P1Y2M3DT4H5M6S` and `… ago`.
 /// 22007 for other text, 22008 for what an interval cannot hold.
 pub fn parse_interval(text: &str) -> Result<Interval> {
+    parse_interval_as(text, IntervalStyle::default())
+}
+
+/// [`parse_interval`] in a session with this `IntervalStyle`.
+pub fn parse_interval_as(text: &str, style: IntervalStyle) -> Result<Interval> {
     let trimmed = text.trim_matches(|c: char| c.is_ascii_whitespace());
     let sum = match trimmed.strip_prefix(['P', 'p']) {
         Some(designators) => iso_8601(designators, text)?,
+        None if style == IntervalStyle::SqlStandard
+            && let Some(unsigned) = after_sole_minus(trimmed) =>
+        {
+            let mut sum = verbose(unsigned, text)?;
+            sum.negate();
+            sum
+        }
         None => verbose(trimmed, text)?,
     };
     sum.finish().ok_or_else(|| overflow(text))
+}
+
+/// The text after a leading minus, if no other field has a sign. A hyphen after a digit is none.
+fn after_sole_minus(trimmed: &str) -> Option<&str> {
+    let fields = trimmed.strip_prefix('@').unwrap_or(trimmed);
+    let rest = fields.trim_ascii_start().strip_prefix('-')?;
+    let is_sign = |(at, _): (usize, &str)| !rest[..at].ends_with(|c: char| c.is_ascii_digit());
+    (!rest.match_indices(['+', '-']).any(is_sign)).then_some(rest)
 }
 
 struct Scan<'a> {

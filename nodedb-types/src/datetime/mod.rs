@@ -1,5 +1,5 @@
-//! Dates, times and intervals: text in and out as PostgreSQL 15 does with DateStyle `ISO, MDY` and
-//! IntervalStyle `postgres`.
+//! Dates, times and intervals: text in and out as PostgreSQL 15 does. `style.rs` has the output styles other than
+//! the default ones.
 //!
 //! A date counts days, a timestamp microseconds since 1970-01-01; an [`Interval`] keeps months,
 //! days and microseconds apart, because a month has no fixed length. `input.rs` reads dates and
@@ -18,16 +18,19 @@ pub mod calendar;
 mod daylight;
 mod input;
 mod interval;
+mod style;
 mod zone;
 
 use std::fmt::Write;
 
 pub use calendar::{DAY_US, civil_from_days, days_from_civil, days_in_month};
 pub use input::{
-    TimeOfDay, ZONE_SECONDS_MAX, parse_date, parse_time, parse_timestamp, parse_timestamptz,
+    TimeOfDay, ZONE_SECONDS_MAX, parse_date, parse_date_as, parse_time, parse_time_as,
+    parse_timestamp, parse_timestamp_as, parse_timestamptz, parse_timestamptz_as,
     parse_timestamptz_in,
 };
-pub use interval::{Interval, format_interval, parse_interval};
+pub use interval::{Interval, format_interval, parse_interval, parse_interval_as};
+pub use style::{DateFormat, DateOrder, DateStyle, IntervalStyle};
 pub use zone::TimeZone;
 
 use crate::failure::{Failure, Result};

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use std::sync::{Arc, LazyLock};
 
 use chrono::{DateTime, Offset, TimeZone as _};
-use chrono_tz::{OffsetName, TZ_VARIANTS, Tz};
+use chrono_tz::{OffsetComponents, OffsetName, TZ_VARIANTS, Tz};
 
 use super::calendar::{civil_from_days, days_from_civil, days_in_month};
 use super::daylight::Rules;
@@ -78,6 +78,22 @@ impl TimeZone {
             Ok(at) => Some(TimeZone::Named(NAMES[at])),
             Err(_) => posix(text),
         }
+    }
+
+    /// Every zone of the IANA database, by name.
+    pub fn all() -> impl Iterator<Item = TimeZone> {
+        NAMES.iter().copied().map(TimeZone::Named)
+    }
+
+    /// Whether a zone of the IANA database has daylight saving time at a moment before the year 2100.
+    pub fn is_daylight(&self, unix_seconds: i64) -> bool {
+        let (TimeZone::Named(zone), Some(moment)) =
+            (self, DateTime::from_timestamp(unix_seconds, 0))
+        else {
+            return false;
+        };
+        let offset = zone.offset_from_utc_datetime(&moment.naive_utc());
+        !offset.dst_offset().is_zero()
     }
 
     /// The zone that an operand of `AT TIME ZONE` or a word in a timestamp means: an abbreviation

@@ -9,6 +9,20 @@ pub(super) fn format_bytea(bytes: &[u8], out: &mut String) {
     out.push_str(&hex::encode(bytes));
 }
 
+/// Appends the escape form: printable ASCII as it is, and other bytes in octal.
+pub(super) fn format_escaped(bytes: &[u8], out: &mut String) {
+    for &byte in bytes {
+        match byte {
+            b'\\' => out.push_str(r"\\"),
+            b' '..=b'~' => out.push(byte.into()),
+            _ => {
+                out.push('\\');
+                out.extend([6, 3, 0].map(|shift| char::from(b'0' + (byte >> shift & 7))));
+            }
+        }
+    }
+}
+
 /// `\x` and hexadecimal digits with blanks between pairs, or the escape form (`\\` and `\ooo`).
 pub(super) fn parse_bytea(text: &str) -> Result<Vec<u8>> {
     match text.strip_prefix("\\x") {

@@ -131,6 +131,14 @@ impl Encoding {
         encoded.collect::<Result<Vec<u8>>>().map(Cow::Owned)
     }
 
+    /// Writes text as bytes, with `?` for a character that the encoding does not have. For messages and names.
+    pub fn encode_lossy(self, text: &str) -> Cow<'_, [u8]> {
+        match self.is_unconverted() || text.is_ascii() {
+            true => Cow::Borrowed(text.as_bytes()),
+            false => text.chars().map(|c| self.byte(c).unwrap_or(b'?')).collect(),
+        }
+    }
+
     /// The character of a byte in a single-byte encoding, or NUL.
     fn character(self, byte: u8) -> char {
         match (self, byte) {

@@ -21,6 +21,21 @@ pub fn format_float4(value: f32, out: &mut String) {
     }
 }
 
+/// Appends a float with at most `digits` significant digits, and at least one, as C's `%g` does.
+pub(super) fn format_rounded(value: f64, digits: i32, out: &mut String) {
+    if let Some(word) = special(value) {
+        return out.push_str(word);
+    }
+    let digits = digits.max(1);
+    let scientific = format!("{value:.*e}", digits as usize - 1);
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
+    let mantissa = match mantissa.contains('.') {
+        true => mantissa.trim_end_matches('0').trim_end_matches('.'),
+        false => mantissa,
+    };
+    push_shortest(&format!("{mantissa}e{exponent}"), digits, out);
+}
+
 fn special(value: f64) -> Option<&'static str> {
     match value {
         v if v.is_nan() => Some("NaN"),

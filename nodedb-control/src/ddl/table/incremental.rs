@@ -150,7 +150,7 @@ fn bind(
         database: String::new(),
         server_version: String::new(),
         process_id: 0,
-        time_zone: TimeZone::of_offset(zone_seconds),
+        style: text::Style::in_zone(TimeZone::of_offset(zone_seconds)),
         text: Default::default(),
         path: Arc::default(),
         row_security: true,

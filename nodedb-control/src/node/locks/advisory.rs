@@ -13,6 +13,7 @@ use nodedb_query::catalog::AdvisoryKey;
 use nodedb_types::DatabaseId;
 use nodedb_types::{Result, SessionId, TxnId};
 
+use super::view::{Request, Target};
 use crate::node::Node;
 
 /// Each database has its own advisory locks.
@@ -179,6 +180,25 @@ impl Advisory {
             all.by_key.remove(&key);
         }
         done
+    }
+
+    /// The locks that are held or awaited.
+    pub(super) fn requests(&self) -> Vec<Request> {
+        let mut all = Vec::new();
+        for (key, lock) in &self.lock().by_key {
+            let held = lock.holders.iter().map(|h| (&h.owner, h.is_shared, true));
+            let awaited = lock.queue.values().map(|w| (&w.owner, w.is_shared, false));
+            all.extend(
+                held.chain(awaited)
+                    .map(|(owner, is_shared, is_granted)| Request {
+                        target: Target::Advisory(*key),
+                        session: owner.session,
+                        is_exclusive: !is_shared,
+                        is_granted,
+                    }),
+            );
+        }
+        all
     }
 
     /// The edges of the wait-for graph.

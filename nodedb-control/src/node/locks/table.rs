@@ -5,7 +5,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures::channel::oneshot;
 use nodedb_bridge::plan::LockWait;
-use nodedb_types::{CollectionId, Result, TxnId};
+use nodedb_types::{CollectionId, Result, SessionId, TxnId};
+
+use super::view::{Request, Target};
 
 /// Stands for all statements that are no part of a transaction.
 pub(crate) const NO_TRANSACTION: TxnId = TxnId(0);
@@ -16,6 +18,8 @@ struct TableLock {
     writers: BTreeMap<TxnId, u32>,
     /// The transaction that holds or awaits the exclusive lock.
     taken: Option<TxnId>,
+    /// The sessions of those transactions.
+    sessions: BTreeMap<TxnId, SessionId>,
 }
 
 #[derive(Default)]
@@ -24,6 +28,8 @@ struct All {
     /// Waiters, which are woken when any lock is released.
     waiting: Vec<oneshot::Sender<()>>,
     waits: BTreeMap<u64, (TxnId, TxnId)>,
+    /// What each waiter asks for: the table, for its session, and whether exclusively.
+    awaited: BTreeMap<u64, (CollectionId, SessionId, bool)>,
     next: u64,
 }
 
@@ -36,6 +42,8 @@ pub(crate) struct Waiting<'a> {
     relations: &'a TableLocks,
     /// Of the waits for single transactions.
     ids: Vec<u64>,
+    /// Its key in `awaited`.
+    request: u64,
     pub(crate) left: oneshot::Receiver<()>,
 }
 
@@ -70,6 +78,13 @@ impl TableLock {
                 self.writers.remove(&who);
             }
         }
+        if !self.is_known(who) {
+            self.sessions.remove(&who);
+        }
+    }
+
+    fn is_known(&self, who: TxnId) -> bool {
+        self.taken == Some(who) || self.writers.contains_key(&who)
     }
 }
 
@@ -83,14 +98,22 @@ impl TableLocks {
     pub(crate) fn enter(
         &self,
         collection: CollectionId,
-        who: TxnId,
+        (who, session): (TxnId, SessionId),
         is_exclusive: bool,
     ) -> Result<(), Waiting<'_>> {
         let mut all = self.lock();
         let relation = all.by_id.entry(collection).or_default();
-        let Err(holders) = relation.enter(who, is_exclusive) else {
+        let entered = relation.enter(who, is_exclusive);
+        if who != NO_TRANSACTION && relation.is_known(who) {
+            relation.sessions.insert(who, session);
+        }
+        let Err(holders) = entered else {
             return Ok(());
         };
+        let request = all.next;
+        all.next += 1;
+        all.awaited
+            .insert(request, (collection, session, is_exclusive));
         let (sender, left) = oneshot::channel();
         all.waiting.push(sender);
         let mut ids = Vec::new();
@@ -106,6 +129,7 @@ impl TableLocks {
         Err(Waiting {
             relations: self,
             ids,
+            request,
             left,
         })
     }
@@ -132,6 +156,35 @@ impl TableLocks {
             .is_some_and(|lock| lock.taken.is_some())
     }
 
+    /// The locks that transactions hold, each transaction as a lock of its own, and the locks that are awaited.
+    pub(super) fn requests(&self) -> Vec<Request> {
+        let request = |target, session, is_exclusive, is_granted| Request {
+            target,
+            session,
+            is_exclusive,
+            is_granted,
+        };
+        let (all, mut found, mut transactions) = (self.lock(), Vec::new(), BTreeMap::new());
+        for (id, lock) in &all.by_id {
+            for (txn, session) in &lock.sessions {
+                transactions.insert(*txn, *session);
+                if lock.writers.contains_key(txn) {
+                    found.push(request(Target::Table(*id), *session, false, true));
+                }
+                if lock.taken == Some(*txn) && lock.writers.keys().all(|writer| writer == txn) {
+                    found.push(request(Target::Table(*id), *session, true, true));
+                }
+            }
+        }
+        for (txn, session) in transactions {
+            found.push(request(Target::Transaction(txn), session, true, true));
+        }
+        for (id, session, is_exclusive) in all.awaited.values() {
+            found.push(request(Target::Table(*id), *session, *is_exclusive, false));
+        }
+        found
+    }
+
     /// The edges of the wait-for graph.
     pub fn waits(&self) -> Vec<LockWait> {
         let all = self.lock();
@@ -143,6 +196,7 @@ impl TableLocks {
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         let mut all = self.relations.lock();
+        all.awaited.remove(&self.request);
         for id in &self.ids {
             all.waits.remove(id);
         }

@@ -141,6 +141,7 @@ impl Handler for IncrementalView {
         Modes {
             isolation: Some(Isolation::RepeatableRead),
             is_read_only: None,
+            is_deferrable: None,
         }
     }
 

@@ -13,12 +13,13 @@
 //! | 2 | number of fields; -1 ends the data |
 //! | | for each field: its length (4), -1 for NULL, and its bytes as in a result's binary form |
 
+use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{DataType, Result, Value};
 
 use super::columns::bad;
 
 /// Reads a value in its binary form, which the protocol's parameters have, too.
-pub type ReadBinary = fn(&[u8], &DataType) -> Result<Value>;
+pub type ReadBinary = fn(&[u8], &DataType, Encoding) -> Result<Value>;
 
 /// What stands before the first row that is sent.
 pub const HEADER: &[u8; 19] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
@@ -144,7 +145,7 @@ impl Tuples {
 pub fn read<'a>(
     row: &[u8],
     types: impl ExactSizeIterator<Item = &'a DataType>,
-    read_binary: ReadBinary,
+    (read_binary, encoding): (ReadBinary, Encoding),
     values: &mut Vec<Value>,
 ) -> Result<()> {
     let (count, mut rest) = row.split_at(2);
@@ -164,7 +165,7 @@ pub fn read<'a>(
             continue;
         };
         let (field, behind) = rest.split_at_checked(length).ok_or_else(short)?;
-        values.push(read_binary(field, data_type)?);
+        values.push(read_binary(field, data_type, encoding)?);
         rest = behind;
     }
     Ok(())
@@ -178,13 +179,13 @@ mod tests {
     fn rows(data: &[u8], piece: usize) -> Result<Vec<Vec<Value>>> {
         let types = [DataType::Int4, DataType::Text(None)];
         let (mut tuples, mut all) = (Tuples::default(), Vec::new());
-        let value = |bytes: &[u8], data_type: &DataType| match data_type {
+        let value: ReadBinary = |bytes, data_type, _| match data_type {
             DataType::Int4 => Ok(Value::Int4(i32::from(bytes[3]))),
             _ => Ok(Value::Text(String::from_utf8_lossy(bytes).into_owned())),
         };
         let mut take = |row: &[u8]| {
             let mut values = Vec::new();
-            read(row, types.iter(), value, &mut values)?;
+            read(row, types.iter(), (value, Encoding::Utf8), &mut values)?;
             all.push(values);
             Ok::<_, nodedb_types::Failure>(())
         };

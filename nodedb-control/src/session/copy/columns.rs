@@ -1,14 +1,14 @@
 //! Decodes the input of a COPY into column values.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
-use nodedb_types::datetime::TimeZone;
 use nodedb_types::delimited::{Dialect, Field, Rows};
+use nodedb_types::text::Style;
+use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{Collection, Failure, Result, SqlState, Value, text};
 
 use super::binary::{self, ReadBinary, Tuples};
-use super::options::{Encoding, Header, Options};
+use super::options::{Header, Options};
 
 /// What has been received and not been read yet.
 pub enum Input {
@@ -67,7 +67,7 @@ pub struct Columns {
     /// Theirs in the collection.
     pub positions: Vec<usize>,
     pub options: Options,
-    pub zone: TimeZone,
+    pub style: Style,
     pub read_binary: ReadBinary,
     /// The row with the columns' names is still to come.
     pub header: Header,
@@ -84,10 +84,20 @@ impl Columns {
         let Some(dialect) = &self.options.dialect else {
             let types = self.positions.iter();
             let types = types.map(|at| &self.collection.columns[*at].data_type);
-            binary::read(row, types, self.read_binary, values)?;
+            binary::read(
+                row,
+                types,
+                (self.read_binary, self.options.encoding),
+                values,
+            )?;
             return Ok(true);
         };
-        let fields = dialect.fields(row);
+        // Before escapes are read: those of bytes stand for UTF-8.
+        let converted = match self.options.encoding {
+            same if same.is_unconverted() => None,
+            other => Some(other.decode(row)?),
+        };
+        let fields = dialect.fields(converted.as_deref().map_or(row, str::as_bytes));
         match std::mem::replace(&mut self.header, Header::None) {
             Header::None => {}
             Header::Skipped => return Ok(false),
@@ -146,30 +156,10 @@ impl Columns {
             Some(field) => field,
         };
         let data_type = &self.collection.columns[self.positions[at]].data_type;
-        text::parse_in(
-            &decoded(field, self.options.encoding)?,
-            data_type,
-            &self.zone,
-        )
+        text::parse_in(&Encoding::Utf8.decode(field)?, data_type, &self.style)
     }
 }
 
 pub(super) fn bad(message: impl Into<String>) -> Failure {
     Failure::new(SqlState::BadCopyFormat, message)
-}
-
-fn decoded(bytes: &[u8], encoding: Encoding) -> Result<Cow<'_, str>> {
-    match encoding {
-        Encoding::Utf8 => std::str::from_utf8(bytes)
-            .map(Cow::Borrowed)
-            .map_err(|error| {
-                let first = bytes[error.valid_up_to()];
-                Failure::new(
-                    SqlState::CharacterNotInRepertoire,
-                    format!("invalid byte sequence for encoding \"UTF8\": 0x{first:02x}"),
-                )
-            }),
-        // Its characters are the first ones of Unicode.
-        Encoding::Latin1 => Ok(bytes.iter().copied().map(char::from).collect()),
-    }
 }

@@ -3,6 +3,7 @@
 use nodedb_query::catalog::ResultColumn;
 use nodedb_sql::name;
 use nodedb_types::delimited::{Dialect, Quoting};
+use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{Collection, Failure, Result, SqlState};
 use sqlparser::ast;
 
@@ -16,12 +17,6 @@ pub enum Header {
     Skipped,
     /// It must hold the columns' names.
     Matched,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Encoding {
-    Utf8,
-    Latin1,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,18 +43,13 @@ const OF_CSV: [&str; 5] = [
 /// Text format: characters that mean something behind a backslash.
 const NO_DELIMITERS: &str = "\\.abcdefghijklmnopqrstuvwxyz0123456789";
 
-/// Encodings that PostgreSQL has and that are not read here.
-const OTHER_ENCODINGS: [&str; 12] = [
-    "SQLASCII", "WIN1252", "WIN1251", "WIN1250", "LATIN2", "LATIN9", "EUCJP", "SJIS", "GBK",
-    "GB18030", "BIG5", "KOI8R",
-];
-
 impl Options {
     /// `positions`: of the statement's columns in the collection.
     pub fn new(
         given: &[(String, CopyValue)],
         collection: &Collection,
         positions: &[usize],
+        client: Encoding,
     ) -> Result<Options> {
         let dialect = dialect(given)?;
         let value = |wanted: &str| value(given, wanted);
@@ -75,7 +65,7 @@ impl Options {
         };
         Ok(Options {
             header: header(value("header"))?,
-            encoding: text(given, "encoding")?.map_or(Ok(Encoding::Utf8), encoding)?,
+            encoding: encoding(given, client)?,
             force_null: columns("force_null")?,
             force_not_null: columns("force_not_null")?,
             dialect,
@@ -88,24 +78,23 @@ pub struct OutOptions {
     /// `None`: the binary format.
     pub dialect: Option<Dialect>,
     pub has_header: bool,
+    pub encoding: Encoding,
     /// Columns whose values are always in quotes, by position.
     pub quoted: Vec<bool>,
 }
 
 impl OutOptions {
-    pub fn new(given: &[(String, CopyValue)], columns: &[ResultColumn]) -> Result<OutOptions> {
+    pub fn new(
+        given: &[(String, CopyValue)],
+        columns: &[ResultColumn],
+        client: Encoding,
+    ) -> Result<OutOptions> {
         let dialect = dialect(given)?;
         for name in ["force_null", "force_not_null"] {
             if value(given, name).is_some() {
                 let name = name.replace('_', " ");
                 return Err(only(format!("COPY {name} only available using COPY FROM")));
             }
-        }
-        let encoding = text(given, "encoding")?.map_or(Ok(Encoding::Utf8), encoding)?;
-        if encoding != Encoding::Utf8 {
-            return Err(Failure::unsupported(
-                "COPY TO in another encoding than UTF8",
-            ));
         }
         let has_header = match header(value(given, "header"))? {
             Header::None => false,
@@ -135,6 +124,7 @@ impl OutOptions {
         Ok(OutOptions {
             dialect,
             has_header,
+            encoding: encoding(given, client)?,
             quoted,
         })
     }
@@ -298,17 +288,19 @@ fn header(value: Option<&CopyValue>) -> Result<Header> {
     }
 }
 
-fn encoding(name: &str) -> Result<Encoding> {
-    let plain = name.chars().filter(char::is_ascii_alphanumeric);
-    let plain: String = plain.map(|c| c.to_ascii_uppercase()).collect();
-    match plain.as_str() {
-        "UTF8" | "UNICODE" => Ok(Encoding::Utf8),
-        "LATIN1" | "ISO88591" => Ok(Encoding::Latin1),
-        other if OTHER_ENCODINGS.contains(&other) => {
+/// The encoding that the option names, or the client's. The binary format always has the client's.
+fn encoding(given: &[(String, CopyValue)], client: Encoding) -> Result<Encoding> {
+    let Some(name) = text(given, "encoding")? else {
+        return Ok(client);
+    };
+    match Encoding::from_name(name) {
+        Some(_) if dialect(given)?.is_none() => Ok(client),
+        Some(encoding) => Ok(encoding),
+        None if Encoding::is_unsupported(name) => {
             Err(Failure::unsupported(format!("the encoding {name}"))
                 .with_hint("Convert the data to UTF-8: iconv -t UTF-8."))
         }
-        _ => Err(invalid(
+        None => Err(invalid(
             "argument to option \"encoding\" must be a valid encoding name",
         )),
     }

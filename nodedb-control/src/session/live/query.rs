@@ -218,6 +218,7 @@ impl LiveQuery {
         session.begin_block(Modes {
             isolation: Some(Isolation::RepeatableRead),
             is_read_only: Some(true),
+            is_deferrable: None,
         })?;
         let read = Box::pin(self.read(session)).await;
         session.roll_back_block().await;

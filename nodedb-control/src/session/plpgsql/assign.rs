@@ -6,7 +6,7 @@ use nodedb_query::{
     VariableUse, Variables, assigned, no_record_field, unassigned_record, with_element, with_slice,
 };
 use nodedb_sql::plpgsql::{Access, Slot, SqlId, Target};
-use nodedb_types::datetime::TimeZone;
+use nodedb_types::text::Style;
 use nodedb_types::value::{Element, Record};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
@@ -29,7 +29,7 @@ impl Machine<'_> {
         match target.path.is_empty()
             && !matches!(self.code.types[target.slot], VariableType::Cast(_))
         {
-            true => self.frame.set(target.slot, value, self.session.time_zone()),
+            true => self.frame.set(target.slot, value, self.session.style()),
             false => Box::pin(self.assign_part(target.slot, &target.path, value)).await,
         }
     }
@@ -37,7 +37,7 @@ impl Machine<'_> {
     /// The same for a part of a variable, or a variable whose type has a cast.
     pub async fn assign_part(&mut self, slot: Slot, path: &[Access], value: Value) -> Result<()> {
         let keys = self.keys(path).await?;
-        let (code, zone) = (self.code, self.session.time_zone().clone());
+        let (code, style) = (self.code, self.session.style().clone());
         let name = &code.body.variables[slot].name;
         if let (Content::Row(row), [Key::Field(field), rest @ ..]) =
             (self.frame.get(slot), &keys[..])
@@ -52,16 +52,16 @@ impl Machine<'_> {
                     field: Some(at),
                 })
             };
-            let value = updated(&old, layout.fields[at].data_type, rest, value, &zone)?;
+            let value = updated(&old, layout.fields[at].data_type, rest, value, &style)?;
             return self.frame.set_field(slot, at, value);
         }
         let old = || self.frame.get(slot).to_value();
         let value = match &code.types[slot] {
-            VariableType::Scalar(data_type) => updated(&old, *data_type, &keys, value, &zone)?,
+            VariableType::Scalar(data_type) => updated(&old, *data_type, &keys, value, &style)?,
             VariableType::Cast(cast) => {
                 let value = match cast.registry {
                     Some(_) if keys.is_empty() => value,
-                    _ => updated(&old, cast.data_type, &keys, value, &zone)?,
+                    _ => updated(&old, cast.data_type, &keys, value, &style)?,
                 };
                 self.cast(cast, value).await?
             }
@@ -71,7 +71,7 @@ impl Machine<'_> {
             }
             _ => return Err(not_subscriptable("record")),
         };
-        self.frame.set(slot, value, &zone)
+        self.frame.set(slot, value, &style)
     }
 
     async fn keys<'p>(&mut self, path: &'p [Access]) -> Result<Vec<Key<'p>>> {
@@ -120,7 +120,7 @@ impl Machine<'_> {
         };
         match targets {
             [only] if is_row(only) => {
-                return self.frame.set_row(only.slot, row, self.session.time_zone());
+                return self.frame.set_row(only.slot, row, self.session.style());
             }
             [first, ..] if is_row(first) => {
                 let message = "record variable cannot be part of multiple-item INTO list";
@@ -149,10 +149,10 @@ fn updated(
     of: DataType,
     keys: &[Key<'_>],
     new: Value,
-    zone: &TimeZone,
+    style: &Style,
 ) -> Result<Value> {
     match (keys, of) {
-        ([], _) => assigned(new, &of, zone),
+        ([], _) => assigned(new, &of, style),
         ([Key::Field(name), rest @ ..], DataType::Record(row)) => {
             let layout = Layout::new(row);
             let at = layout
@@ -167,7 +167,7 @@ fn updated(
                 layout.fields[at].data_type,
                 rest,
                 new,
-                zone,
+                style,
             )?;
             Record::new(row, &values).map(Value::Record)
         }
@@ -179,7 +179,7 @@ fn updated(
             Err(Failure::new(SqlState::DatatypeMismatch, message))
         }
         (_, DataType::Array(element)) => {
-            budget::scope(|| updated_array(&old()?, element, keys, new, zone))
+            budget::scope(|| updated_array(&old()?, element, keys, new, style))
         }
         (_, DataType::Jsonb) => Err(Failure::unsupported(
             "an assignment to a subscript of jsonb",
@@ -194,9 +194,9 @@ fn updated_array(
     element: Element,
     keys: &[Key<'_>],
     new: Value,
-    zone: &TimeZone,
+    style: &Style,
 ) -> Result<Value> {
-    let position = |value: &Value| match assigned(value.clone(), &DataType::Int4, zone)? {
+    let position = |value: &Value| match assigned(value.clone(), &DataType::Int4, style)? {
         Value::Int4(position) => Ok(position),
         _ => {
             let message = "array subscript in assignment must not be null";
@@ -222,12 +222,12 @@ fn updated_array(
             DataType::Array(element),
             rest,
             new,
-            zone,
+            style,
         )?;
         return with_slice(old, element, &bounds, &source);
     }
     let subscripts: Vec<i32> = bounds.iter().filter_map(|[_, at]| *at).collect();
     with_element(old, element, &subscripts, |old| {
-        updated(&|| Ok(old.clone()), element.into(), rest, new, zone)
+        updated(&|| Ok(old.clone()), element.into(), rest, new, style)
     })
 }

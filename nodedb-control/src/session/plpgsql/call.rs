@@ -82,9 +82,7 @@ impl Session {
             .enumerate()
             .filter(|(_, p)| p.mode.is_input());
         for ((slot, _), value) in inputs.zip(arguments) {
-            machine
-                .frame
-                .set(slot, value, machine.session.time_zone())?;
+            machine.frame.set(slot, value, machine.session.style())?;
         }
         machine.output = Some(Output::new(&callee));
         let operand = machine.run().await?;

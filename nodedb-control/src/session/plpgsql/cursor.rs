@@ -234,7 +234,7 @@ impl Machine<'_> {
         // Only a cursor that scrolls keeps the rows behind its position.
         let kind = (scrolls.unwrap_or(self.code.body.scrolls), false);
         let declared = self.session.declare(
-            name.clone(),
+            (name.clone(), ready.prepared.parsed.text.clone()),
             kind,
             &ready.prepared,
             &ready.parameters,
@@ -244,7 +244,7 @@ impl Machine<'_> {
         self.frame.invalidate();
         declared.map_err(|failure| ready.failed(failure.without_position()))?;
         self.frame
-            .set(slot, name.as_str().into(), self.session.time_zone())?;
+            .set(slot, name.as_str().into(), self.session.style())?;
         Ok(name)
     }
 

@@ -10,7 +10,7 @@ use nodedb_bridge::account::Charge;
 use nodedb_query::{Shape, VariableUse, assigned, value_bytes};
 use nodedb_sql::plpgsql::Slot;
 use nodedb_types::datatype::table::pseudo::RECORD;
-use nodedb_types::datetime::TimeZone;
+use nodedb_types::text::Style;
 use nodedb_types::value::Record;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
@@ -67,7 +67,7 @@ impl Row {
     }
 
     /// The row with other fields, by position. Missing ones are NULL, and further ones are left out.
-    pub fn converted(self, to: &Rc<Layout>, zone: &TimeZone) -> Result<Row> {
+    pub fn converted(self, to: &Rc<Layout>, style: &Style) -> Result<Row> {
         let is_same = self.layout.as_ref().is_some_and(|own| own.of == to.of);
         let values = match self.values {
             Some(values) if !is_same => {
@@ -75,7 +75,7 @@ impl Row {
                 let values = values.zip(to.fields.iter());
                 Some(
                     values
-                        .map(|(value, to)| assigned(value, &to.data_type, zone))
+                        .map(|(value, to)| assigned(value, &to.data_type, style))
                         .collect::<Result<_>>()?,
                 )
             }
@@ -217,29 +217,29 @@ impl<'a> Frame<'a> {
 
     /// Assigns a value to a whole variable. For a [`VariableType::Cast`] it has passed the cast.
     #[inline]
-    pub fn set(&mut self, slot: Slot, value: Value, zone: &TimeZone) -> Result<()> {
+    pub fn set(&mut self, slot: Slot, value: Value, style: &Style) -> Result<()> {
         match (&mut self.slots[slot], &value) {
             (Content::Scalar(Value::Int4(old)), Value::Int4(new)) => *old = *new,
             (Content::Scalar(Value::Int8(old)), Value::Int8(new)) => *old = *new,
-            _ => return self.convert_and_set(slot, value, zone),
+            _ => return self.convert_and_set(slot, value, style),
         }
         Ok(())
     }
 
-    fn convert_and_set(&mut self, slot: Slot, value: Value, zone: &TimeZone) -> Result<()> {
+    fn convert_and_set(&mut self, slot: Slot, value: Value, style: &Style) -> Result<()> {
         if value.is_null() {
             self.check_not_null(slot)?;
         }
         let value = match &self.code.types[slot] {
-            VariableType::Scalar(data_type) => assigned(value, data_type, zone)?,
-            VariableType::TriggerArguments => assigned(value, &TEXTS, zone)?,
+            VariableType::Scalar(data_type) => assigned(value, data_type, style)?,
+            VariableType::TriggerArguments => assigned(value, &TEXTS, style)?,
             VariableType::Cast(_) | VariableType::Operand => value,
             VariableType::Row(layout) if !matches!(value, Value::Record(_)) => {
-                let value = assigned(value, &DataType::Record(layout.of), zone)?;
-                return self.set_row(slot, Row::of_value(value)?, zone);
+                let value = assigned(value, &DataType::Record(layout.of), style)?;
+                return self.set_row(slot, Row::of_value(value)?, style);
             }
             VariableType::Row(_) | VariableType::Record => {
-                return self.set_row(slot, Row::of_value(value)?, zone);
+                return self.set_row(slot, Row::of_value(value)?, style);
             }
         };
         self.store(slot, Content::Scalar(value))
@@ -254,12 +254,12 @@ impl<'a> Frame<'a> {
     }
 
     /// Assigns a row to a row variable or a record.
-    pub fn set_row(&mut self, slot: Slot, row: Row, zone: &TimeZone) -> Result<()> {
+    pub fn set_row(&mut self, slot: Slot, row: Row, style: &Style) -> Result<()> {
         if row.values.is_none() && row.layout.is_none() {
             self.check_not_null(slot)?;
         }
         let row = match (&self.code.types[slot], &self.slots[slot]) {
-            (VariableType::Row(layout), _) => row.converted(layout, zone)?,
+            (VariableType::Row(layout), _) => row.converted(layout, style)?,
             (_, Content::Row(old)) if old.data_type() == row.data_type() => row,
             _ => {
                 self.invalidate();

@@ -194,7 +194,7 @@ impl<'a> Machine<'a> {
                             let value = Value::Int4(*next as i32);
                             (*next, *has_run) = (*next + *step, true);
                             self.frame
-                                .set(targets[0].slot, value, self.session.time_zone())?;
+                                .set(targets[0].slot, value, self.session.style())?;
                         }
                         is_within
                     }
@@ -333,11 +333,8 @@ impl<'a> Machine<'a> {
 
     /// The value of an expression as an `integer`. `if_null`: the message for NULL.
     pub async fn integer(&mut self, id: SqlId, if_null: &str) -> Result<i64> {
-        match nodedb_query::assigned(
-            self.value(id).await?,
-            &DataType::Int4,
-            self.session.time_zone(),
-        )? {
+        match nodedb_query::assigned(self.value(id).await?, &DataType::Int4, self.session.style())?
+        {
             Value::Int4(number) => Ok(number.into()),
             _ => Err(null_not_allowed(if_null)),
         }
@@ -462,7 +459,7 @@ impl<'a> Machine<'a> {
         // The body may have closed it, or a rollback.
         let _ = self.session.close_cursor(&name);
         match was_unnamed {
-            true => self.frame.set(slot, Value::Null, self.session.time_zone()),
+            true => self.frame.set(slot, Value::Null, self.session.style()),
             false => Ok(()),
         }
     }
@@ -498,11 +495,11 @@ impl<'a> Machine<'a> {
             }
             self.session.release_savepoint(&savepoint)?;
             if let Some(handler) = found {
-                let zone = self.session.time_zone();
+                let style = self.session.style();
                 self.frame
-                    .set(handlers.sqlstate, failure.sqlstate().into(), zone)?;
+                    .set(handlers.sqlstate, failure.sqlstate().into(), style)?;
                 self.frame
-                    .set(handlers.message, failure.message().into(), zone)?;
+                    .set(handlers.message, failure.message().into(), style)?;
                 self.stack.push(Control::Handler(failure));
                 self.work += HEAVY_WORK;
                 return Ok(handler.start);

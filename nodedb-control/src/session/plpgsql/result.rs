@@ -100,15 +100,15 @@ impl<'a> Machine<'a> {
 
     /// An operand as a value of the result's type. `mismatch`: the message for a row with other fields.
     fn returned(&self, operand: Content, mismatch: &str) -> Result<Value> {
-        let (output, zone) = (self.output()?, self.session.time_zone());
+        let (output, style) = (self.output()?, self.session.style());
         if !matches!(output.callee.returns, DataType::Record(_)) {
-            return assigned(operand.to_value()?, &output.callee.returns, zone);
+            return assigned(operand.to_value()?, &output.callee.returns, style);
         }
         let row = row_of(operand)?;
         match (&output.layout, &row.layout) {
             (Some(expected), Some(given)) if row.values.is_some() && given.of != expected.of => {
                 check_fields(&given.fields, &expected.types(), mismatch)?;
-                row.converted(expected, zone)?.to_value()
+                row.converted(expected, style)?.to_value()
             }
             _ => row.to_value(),
         }
@@ -198,13 +198,13 @@ impl<'a> Machine<'a> {
                 .next_row()
                 .await
                 .map_err(|failure| ready.failed(failure))?;
-            let zone = self.session.time_zone();
+            let style = self.session.style();
             let value = match (&mut row.values, &layout, returns) {
                 (None, ..) => break,
-                (_, Some(layout), _) => row.converted(layout, zone)?.to_value()?,
+                (_, Some(layout), _) => row.converted(layout, style)?.to_value()?,
                 (_, None, DataType::Record(_)) => row.to_value()?,
                 (Some(values), None, _) => {
-                    assigned(values.pop().unwrap_or(Value::Null), &returns, zone)?
+                    assigned(values.pop().unwrap_or(Value::Null), &returns, style)?
                 }
             };
             self.add_row(value)?;

@@ -173,9 +173,9 @@ impl Machine<'_> {
     pub async fn holds(&mut self, id: SqlId) -> Result<bool> {
         match self.evaluate(id).await?.0 {
             Value::Bool(truth) => Ok(truth),
-            other => Ok(
-                assigned(other, &DataType::Bool, self.session.time_zone())? == Value::Bool(true)
-            ),
+            other => {
+                Ok(assigned(other, &DataType::Bool, self.session.style())? == Value::Bool(true))
+            }
         }
     }
 
@@ -190,7 +190,7 @@ impl Machine<'_> {
             }
             (Value::Text(text), _) => written = text,
             (value, _) => budget::scope(|| {
-                text::format_in(&value, self.session.time_zone(), &mut written);
+                text::format_in(&value, self.session.style(), &mut written);
                 Ok(())
             })?,
         }
@@ -474,7 +474,7 @@ impl Machine<'_> {
                 return format!("{name} = NULL");
             }
             let mut written = String::new();
-            text::format_in(value, self.session.time_zone(), &mut written);
+            text::format_in(value, self.session.style(), &mut written);
             format!("{name} = '{}'", written.replace('\'', "''"))
         });
         failure.with_detail(format!(

@@ -54,7 +54,7 @@ fn value_of(name: &str, data: &TriggerData) -> Result<Value> {
 impl Machine<'_> {
     /// Gives the variables of a trigger their values. It takes the shown columns out of the rows of `data`.
     pub fn set_trigger(&mut self, data: &mut TriggerData) -> Result<()> {
-        let zone = self.session.time_zone();
+        let style = self.session.style();
         for (slot, row) in [(NEW, &mut data.new), (OLD, &mut data.old)] {
             let (Some(row), VariableType::Row(layout)) = (row, &self.code.types[slot]) else {
                 continue;
@@ -64,10 +64,10 @@ impl Machine<'_> {
                 .shown()
                 .map(|(at, _)| std::mem::replace(&mut row[at], Value::Null));
             let (layout, values) = (Some(layout.clone()), Some(shown.collect()));
-            self.frame.set_row(slot, Row { layout, values }, zone)?;
+            self.frame.set_row(slot, Row { layout, values }, style)?;
         }
         for (slot, name) in TRIGGER_VARIABLES.iter().enumerate().skip(OLD + 1) {
-            self.frame.set(slot, value_of(name, data)?, zone)?;
+            self.frame.set(slot, value_of(name, data)?, style)?;
         }
         self.frame.tables = data.tables.iter().map(|table| table.rows.clone()).collect();
         Ok(())
@@ -93,7 +93,7 @@ impl Machine<'_> {
                 "returned row structure does not match the structure of the triggering table";
             check_fields(&given.fields, &expected.types(), message)?;
         }
-        let values = row.converted(expected, self.session.time_zone())?.values;
+        let values = row.converted(expected, self.session.style())?.values;
         for ((at, _), value) in data.table.shown().zip(values.into_iter().flatten()) {
             whole[at] = value;
         }

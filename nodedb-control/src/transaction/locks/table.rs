@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures::future::{Either, select};
 use nodedb_bridge::request::Statement;
 use nodedb_types::DatabaseId;
-use nodedb_types::{CollectionId, Failure, Result, SqlState, TxnId};
+use nodedb_types::{CollectionId, Failure, Result, SessionId, SqlState, TxnId};
 
 use crate::node::Node;
 use crate::node::locks::table::NO_TRANSACTION;
@@ -79,7 +79,7 @@ impl Drop for UnderWay {
 async fn enter(
     node: Arc<Node>,
     collection: CollectionId,
-    who: TxnId,
+    (who, session): (TxnId, SessionId),
     is_exclusive: bool,
 ) -> Result<Held> {
     let held = || Held {
@@ -90,7 +90,10 @@ async fn enter(
     };
     // An exclusive request blocks others while it waits. If the wait is dropped, this releases them.
     let request = is_exclusive.then(held);
-    while let Err(mut waiting) = node.relations.enter(collection, who, is_exclusive) {
+    while let Err(mut waiting) = node
+        .relations
+        .enter(collection, (who, session), is_exclusive)
+    {
         // Nobody else drops the other end.
         let _ = (&mut waiting.left).await;
     }
@@ -136,7 +139,10 @@ pub async fn share(caller: &StatementContext, collection: CollectionId) -> Resul
     }
     let node = &caller.worker.node;
     let who = command.map_or(NO_TRANSACTION, |command| command.within.txn);
-    let is_free = node.relations.enter(collection, who, false).is_ok();
+    let is_free = node
+        .relations
+        .enter(collection, (who, caller.session), false)
+        .is_ok();
     let held = match is_free {
         true => Held {
             node: node.clone(),
@@ -160,7 +166,12 @@ async fn wait_to_share(
     collection: CollectionId,
     who: TxnId,
 ) -> Result<Held> {
-    let entered = enter(caller.worker.node.clone(), collection, who, false);
+    let entered = enter(
+        caller.worker.node.clone(),
+        collection,
+        (who, caller.session),
+        false,
+    );
     let entered = with_lock_timeout(caller, entered);
     match &caller.command {
         Some(command) => unless_deadlocked(caller, command, entered).await,
@@ -199,7 +210,7 @@ pub async fn take(
         let entered = enter(
             caller.worker.node.clone(),
             collection,
-            command.within.txn,
+            (command.within.txn, caller.session),
             true,
         );
         let held = unless_deadlocked(caller, command, with_lock_timeout(caller, entered)).await?;

@@ -21,6 +21,7 @@ use nodedb_sql::statement::cursor::PreparedStatement;
 use nodedb_sql::statement::setting::{Discard, SettingStatement};
 use nodedb_types::budget;
 use nodedb_types::limits::PREPARED_PER_SESSION_MAX;
+use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 pub(super) use self::run::execute;
@@ -33,6 +34,7 @@ use super::socket::{End, Socket};
 use super::value;
 use crate::buffers::Reservation;
 use crate::shared::Listening;
+use nodedb_control::node::listed::{Details, Listing};
 use nodedb_control::node::plans::{Kind, Prepared};
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
@@ -42,6 +44,9 @@ use nodedb_sql::parse;
 
 /// OID that a client gives a parameter whose type it leaves open: none, or `unknown`.
 const UNKNOWN_OIDS: [u32; 2] = [0, 705];
+
+/// Those of `xml`, `money` and the geometric types, and of arrays of the first three.
+const UNSUPPORTED_OIDS: [u32; 12] = [142, 790, 600, 601, 602, 603, 604, 628, 718, 143, 791, 1017];
 
 /// Messages that wait for their Sync, at the most.
 const DEFERRED_MAX: usize = 256;
@@ -104,6 +109,8 @@ struct Kept {
     types: Vec<u32>,
     /// The unnamed statement is charged only if it is large, when the session becomes idle.
     memory: Option<Charge>,
+    /// If it has a name.
+    listing: Option<Listing>,
 }
 
 /// A statement with its parameters, and how far its rows have been sent.
@@ -116,6 +123,8 @@ pub struct Portal {
     _memory: Option<Charge>,
     /// Of large parameters, if it has no name.
     _buffer: Option<Reservation>,
+    /// If it has a name.
+    _listing: Option<Listing>,
 }
 
 /// What is left to do of a message.
@@ -199,7 +208,13 @@ impl Extended {
             }
         }
         self.deferred.clear();
-        reply::failure(out, Severity::Error, failure, 0);
+        reply::failure(
+            out,
+            Severity::Error,
+            failure,
+            0,
+            session.settings.encoding(),
+        );
         session.fail();
     }
 
@@ -277,7 +292,7 @@ impl Extended {
         match run {
             Ok(()) => {}
             Err(Stop::Failed(failure)) => {
-                reply::failure(&mut socket.out, Severity::Error, &failure, 0);
+                socket.put_error(&failure, 0);
                 session.fail();
             }
             Err(Stop::End(end)) => return Err(end),
@@ -359,7 +374,7 @@ impl Extended {
     fn end(&mut self, socket: &mut Socket, session: &mut Session) {
         self.sync(session);
         for (name, value) in session.settings.take_reported() {
-            reply::parameter_status(&mut socket.out, name, &value);
+            reply::parameter_status(&mut socket.out, name, &value, session.settings.encoding());
         }
         super::notifications::write(&mut socket.out, session);
         reply::ready(&mut socket.out, session.status());
@@ -386,6 +401,7 @@ impl Extended {
         socket: &mut Socket,
         session: &Session,
     ) -> Result<NextStep, Failure> {
+        let encoding = socket.encoding;
         match message {
             Message::Bind(bind) => {
                 let Some(statement) = self.whole(&bind.statement)? else {
@@ -410,12 +426,14 @@ impl Extended {
                 if self.portals.get(&name).is_none()
                     && let Ok(columns) = session.cursor_columns(&name)
                 {
-                    self.answer(socket, |out| describe(out, Some(&columns), &[]));
+                    self.answer(socket, |out| describe(out, Some(&columns), &[], encoding));
                     return Ok(NextStep::Nothing);
                 }
                 let portal = self.portal(&name)?.clone();
                 let columns = columns(&portal.statement);
-                self.answer(socket, |out| describe(out, columns, &portal.formats));
+                self.answer(socket, |out| {
+                    describe(out, columns, &portal.formats, encoding)
+                });
             }
             Message::Close(Target::Statement(name)) => {
                 self.statements.remove(&name);
@@ -536,13 +554,11 @@ impl Extended {
     }
 
     fn describe(&mut self, name: &str, statement: &Statement, socket: &mut Socket) {
-        let types = statement.as_ref().map_or(&[][..], |s| &s.parameters);
-        let oid = |(at, data_type): (usize, &DataType)| {
-            let shown = self.shown(name, statement, at);
-            shown.map_or_else(|| data_type.oid(), CatalogType::oid)
-        };
-        let oids: Vec<u32> = types.iter().enumerate().map(oid).collect();
-        self.answer(socket, |out| describe_statement(out, statement, &oids));
+        let oids = parameter_oids(statement, self.declared(name));
+        let encoding = socket.encoding;
+        self.answer(socket, |out| {
+            describe_statement(out, statement, &oids, encoding)
+        });
     }
 
     async fn parse(
@@ -568,6 +584,9 @@ impl Extended {
                         Ok(Some(shown.computed_as()))
                     }
                     Some(data_type) => Ok(Some(data_type)),
+                    None if UNSUPPORTED_OIDS.contains(oid) => {
+                        Err(Failure::unsupported(format!("the type with OID {oid}")))
+                    }
                     None => Err(Failure::new(
                         SqlState::UndefinedObject,
                         format!("type with OID {oid} does not exist"),
@@ -578,7 +597,12 @@ impl Extended {
         // As PostgreSQL does, a failed Parse leaves no unnamed statement.
         self.statements.remove(&name);
         let more = name.len() + size_of_val(&types[..]);
-        let (statement, memory) = match session.prepare_client_text(text, &hints).await? {
+        let prepared = session.prepare_client_text(text, &hints).await?;
+        let details = (!name.is_empty()).then(|| Details::Statement {
+            parameters: parameter_oids(&prepared, &types),
+            head: None,
+        });
+        let (statement, memory) = match prepared {
             prepared if name.is_empty() => (prepared.map(KeptStatement::Whole), None),
             Some(prepared) => {
                 let (statement, memory) = session.keep_statement(text, prepared, more)?;
@@ -586,7 +610,14 @@ impl Extended {
             }
             None => (None, Some(session.keep(more)?)),
         };
+        let text = || {
+            statement
+                .as_ref()
+                .map(KeptStatement::text)
+                .unwrap_or_default()
+        };
         let kept = Kept {
+            listing: details.map(|details| session.list_object(&name, text(), details)),
             memory,
             statement,
             types,
@@ -607,14 +638,9 @@ impl Extended {
         }
     }
 
-    /// What a client sees parameter `at` of a statement as, if not as its own type.
-    fn shown(&self, name: &str, statement: &Statement, at: usize) -> Option<CatalogType> {
-        let kept = self.statements.get(name)?;
-        let declared = kept
-            .types
-            .get(at)
-            .and_then(|oid| CatalogType::from_oid(*oid));
-        declared.or_else(|| statement.as_ref()?.parameter_shown(at))
+    /// The types that the client has declared for a statement.
+    fn declared(&self, name: &str) -> &[u32] {
+        self.statements.get(name).map_or(&[], |kept| &kept.types)
     }
 
     /// The statement of this name; `None` if it was evicted.
@@ -669,15 +695,16 @@ impl Extended {
         check_formats(&bind.parameter_formats, types.len(), "parameter formats")?;
         let width = columns(statement).map_or(0, |c| c.len());
         check_formats(&bind.result_formats, width, "result formats")?;
-        let shown = |(at, data_type): (usize, &DataType)| {
+        let typed = |(at, data_type): (usize, &DataType)| {
             (
                 session.present_type(*data_type),
-                self.shown(&bind.statement, statement, at),
+                shown(self.declared(&bind.statement), statement, at),
             )
         };
         Ok(Decoder {
-            types: types.iter().enumerate().map(shown).collect(),
-            zone: session.time_zone().clone(),
+            types: types.iter().enumerate().map(typed).collect(),
+            style: session.style().clone(),
+            encoding: session.settings.encoding(),
         })
     }
 
@@ -707,7 +734,15 @@ impl Extended {
             // It keeps its statement, also when that is closed.
             session.keep(own + statement.as_ref().map_or(0, |s| s.kept_bytes()))
         });
+        if let Some(Kept {
+            listing: Some(listing),
+            ..
+        }) = self.statements.get(&bind.statement)
+        {
+            listing.count_run();
+        }
         let portal = Portal {
+            _listing: list_portal(&bind, &statement, session),
             statement,
             parameters: parameters.into(),
             formats: bind.result_formats,
@@ -736,7 +771,7 @@ impl Extended {
             // It runs now, for its client waits to send the rows.
             session.begin_implicit();
             self.run_deferred(socket, session, 0).await?;
-            if let Some(data) = session.copy_in(&statement.parsed, value::decode_binary)? {
+            if let Some(data) = session.copy_in(&statement.parsed, value::decode_encoded)? {
                 portal.run.replace(Run::Ended {
                     tag: Tag::Empty,
                     wrote: true,
@@ -779,6 +814,32 @@ impl Portal {
     }
 }
 
+/// The types of the parameters as the client sees them. `declared`: what it has said of them.
+fn parameter_oids(statement: &Statement, declared: &[u32]) -> Vec<u32> {
+    let types = statement.as_ref().map_or(&[][..], |s| &s.parameters);
+    let oid = |(at, of): (usize, &DataType)| {
+        shown(declared, statement, at).map_or_else(|| of.oid(), CatalogType::oid)
+    };
+    types.iter().enumerate().map(oid).collect()
+}
+
+/// What a client sees parameter `at` of a statement as, if not as its own type.
+fn shown(declared: &[u32], statement: &Statement, at: usize) -> Option<CatalogType> {
+    let declared = declared.get(at).and_then(|oid| CatalogType::from_oid(*oid));
+    declared.or_else(|| statement.as_ref()?.parameter_shown(at))
+}
+
+/// Lists a portal in `pg_cursors`, if it has a name.
+fn list_portal(bind: &Bind, statement: &Statement, session: &Session) -> Option<Listing> {
+    let prepared = statement.as_ref().filter(|_| !bind.portal.is_empty())?;
+    let details = Details::Cursor {
+        is_held: false,
+        is_binary: false,
+        scrolls: false,
+    };
+    Some(session.list_object(&bind.portal, prepared.parsed.text.clone(), details))
+}
+
 fn check_formats(formats: &[Format], wanted: usize, what: &str) -> Result<()> {
     match formats.len() {
         0 | 1 => Ok(()),
@@ -794,14 +855,14 @@ fn columns(statement: &Statement) -> Option<&Columns> {
     statement.as_ref().and_then(|s| s.columns.as_ref())
 }
 
-fn describe_statement(out: &mut BytesMut, statement: &Statement, oids: &[u32]) {
+fn describe_statement(out: &mut BytesMut, statement: &Statement, oids: &[u32], encoding: Encoding) {
     reply::parameter_description(out, oids.iter().copied());
-    describe(out, columns(statement), &[]);
+    describe(out, columns(statement), &[], encoding);
 }
 
-fn describe(out: &mut BytesMut, columns: Option<&Columns>, formats: &[Format]) {
+fn describe(out: &mut BytesMut, columns: Option<&Columns>, formats: &[Format], encoding: Encoding) {
     match columns {
-        Some(columns) => reply::row_description(out, columns, formats),
+        Some(columns) => reply::row_description(out, columns, formats, encoding),
         None => reply::empty(out, reply::NO_DATA),
     }
 }

@@ -8,7 +8,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use super::{Portal, Run};
 use crate::pgwire::reply;
-use crate::pgwire::results::{Stop, complete, count_rows, watched};
+use crate::pgwire::results::{Stop, check_alive, complete, count_rows, watched};
 use crate::pgwire::socket::{OUT_BYTES, Socket};
 use crate::pgwire::value::{self, Form};
 use nodedb_control::session::Session;
@@ -58,16 +58,13 @@ pub(in crate::pgwire) async fn execute(
         0 => u64::MAX,
         n => u64::from(n),
     };
-    let form = Form {
-        formats: &portal.formats,
-        zone: session.time_zone(),
-        escapes_bytes: session.settings.escapes_bytes(),
-    };
+    let form = Form::of(session, &portal.formats);
     let (sent, rest) = match rest.is_none() && !execution.has_batches() {
         true => (row(form, &mut execution, socket)?, None),
         // On the heap, so that the read of a row is not moved about with room for it.
         false => Box::pin(rows(form, &mut execution, rest, limit, socket)).await?,
     };
+    check_alive(session, &execution.tag)?;
     count_rows(session, sent);
     if sent == limit {
         let _paused = session.pause()?;

@@ -55,7 +55,7 @@ impl CallSite<'_> {
     /// call exist too, so these are included.
     pub fn routines(self, context: &BindContext<'_>) -> Vec<CollectionId> {
         let mut binder = Binder::new(context, &[]);
-        binder.defines_view = !matches!(
+        binder.definition.is_view = !matches!(
             self,
             CallSite::OfRow(..) | CallSite::OfValue(..) | CallSite::When(..)
         );
@@ -73,7 +73,7 @@ impl CallSite<'_> {
     /// The text of a view or of a policy's condition, in which every name of an object has its schema.
     pub(crate) fn with_every_schema(self, context: &BindContext<'_>) -> Result<String> {
         let mut binder = Binder::new(context, &[]);
-        (binder.defines_view, binder.path, binder.resolver) =
+        (binder.definition.is_view, binder.path, binder.resolver) =
             (true, Arc::default(), Some(Resolver::with_every_schema()));
         budget::scope(|| self.bind(&mut binder))?;
         let edits = binder.resolver.unwrap_or_default().edits;

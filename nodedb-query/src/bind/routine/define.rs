@@ -214,7 +214,7 @@ impl Binder<'_> {
             return Err(Failure::new(SqlState::SyntaxError, message));
         };
         let table: Vec<ast::Ident> = table.iter().map(|part| (*part).clone()).collect();
-        self.defines_view = true;
+        self.definition.is_view = true;
         let (_, relation) = self.table(&table.into(), None)?;
         let column = fold_case(column);
         let found = relation.columns.iter().find(|known| known.name == column);

@@ -90,7 +90,7 @@ impl Binder<'_> {
         binder.routines.inlining = [&self.routines.inlining[..], &[routine.id]].concat();
         binder.routines.is_resolved = routine.form != Form::Quoted;
         binder.routines.is_of_row = self.routines.is_of_row;
-        binder.routines.is_unchecked = self.routines.is_unchecked || self.defines_view;
+        binder.routines.is_unchecked = self.routines.is_unchecked || self.definition.is_view;
         if self.routines.is_of_row {
             // Every session must compute the same for a row.
             let schemas = vec![routine.name.schema().into(), PUBLIC.into()];
@@ -123,6 +123,7 @@ impl Binder<'_> {
         self.calls.sequences |= binder.calls.sequences;
         self.calls.locks |= binder.calls.locks;
         self.reads_catalog |= binder.reads_catalog;
+        self.effects.shows_row_counts |= binder.effects.shows_row_counts;
         self.routines.called.extend(binder.routines.called);
         Some(body)
     }

@@ -177,7 +177,10 @@ impl Binder<'_> {
     }
 
     /// The routines that a name can mean, each with the place of its schema in the search path.
-    fn routines_called(&self, written: &ast::ObjectName) -> Result<Vec<(usize, Arc<Routine>)>> {
+    pub(in crate::bind) fn routines_called(
+        &self,
+        written: &ast::ObjectName,
+    ) -> Result<Vec<(usize, Arc<Routine>)>> {
         let (schema, name, _) = schema_and_name(written)?;
         let catalog = &self.context.catalog;
         let named = |schema: &str| match schema {
@@ -335,7 +338,7 @@ impl Binder<'_> {
         let allowed = routine.access.allows(ObjectKind::Routine, &who);
         // Like PostgreSQL, a view is created without the check, and read with it.
         let is_evaluated =
-            !self.routines.is_unchecked && !self.defines_view && self.resolver.is_none();
+            !self.routines.is_unchecked && !self.definition.is_view && self.resolver.is_none();
         if is_evaluated && !allowed.has(Privilege::Execute) {
             return Err(denied(routine.kind.name(), &routine.name));
         }
@@ -389,7 +392,7 @@ impl Binder<'_> {
         let found = binder.declared_type(&written)?.data_type;
         self.pin_type(found);
         // A view that calls the routine names the columns of a table's row type.
-        if self.defines_view && self.context.catalog.user_type(name).is_none() {
+        if self.definition.is_view && self.context.catalog.user_type(name).is_none() {
             self.depend_on(name.clone());
         }
         Ok(found)

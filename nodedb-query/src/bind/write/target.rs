@@ -72,7 +72,7 @@ pub fn updatable_columns(
     context: &BindContext<'_>,
 ) -> Result<Vec<bool>> {
     let mut binder = Binder::new(context, &[]);
-    binder.defines_view = true;
+    binder.definition.is_view = true;
     let target = binder.view_target(view, command)?;
     let positions = target.views.iter().take(1).flat_map(|v| &v.positions);
     Ok(positions.map(Option::is_some).collect())

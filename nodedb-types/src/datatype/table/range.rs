@@ -19,7 +19,7 @@ use std::cmp::Ordering;
 
 use super::{TypeDefinition, array};
 use crate::datatype::{Cast, DataType, Datum, LogicalType, Methods};
-use crate::datetime::{DATE_MAX, TimeZone, is_finite_date};
+use crate::datetime::{DATE_MAX, is_finite_date};
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 use crate::value::Value;
@@ -66,14 +66,14 @@ macro_rules! definition {
             category: "R",
             methods: Some(&Methods {
                 input: |text| {
-                    text::parse(text, $kind, $kind.$of, &TimeZone::default())
+                    text::parse(text, $kind, $kind.$of, &crate::text::Style::default())
                         .map(|all| datum(&all, true))
                 },
                 output: |datum, out| {
                     text::format(
                         &$kind.shown(datum),
                         $kind.$of == $kind.multirange,
-                        &TimeZone::default(),
+                        &crate::text::Style::default(),
                         out,
                     )
                 },

@@ -11,7 +11,7 @@
 use super::time::{self, TIME};
 use super::{TypeDefinition, array};
 use crate::datatype::{Cast, DataType, Datum, LogicalType, Methods, Storage};
-use crate::datetime::{self, DAY_US, TimeZone, ZONE_SECONDS_MAX};
+use crate::datetime::{self, DAY_US, DateOrder, TimeZone, ZONE_SECONDS_MAX};
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 use crate::value::Value;
@@ -34,7 +34,7 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
     category: "D",
     datetime_precision: Some(6),
     methods: Some(&Methods {
-        input: |text| read(text, &TimeZone::default(), None),
+        input: |text| read(text, &TimeZone::default(), DateOrder::default(), None),
         output,
         receive,
         send: |datum| {
@@ -93,11 +93,21 @@ pub fn of_moment(micros: i64, zone: &TimeZone) -> Result<Value> {
 /// Reads the text form. A time without a zone is in `zone`, and one without a date is on the day of
 /// `now_us`. Fails with 0A000 if that day matters and is not given.
 pub fn parse_in(text: &str, zone: &TimeZone, now_us: Option<i64>) -> Result<Value> {
-    read(text, zone, now_us).map(|datum| LOGICAL.value(datum))
+    parse_as(text, zone, DateOrder::default(), now_us)
 }
 
-fn read(text: &str, zone: &TimeZone, now_us: Option<i64>) -> Result<Datum> {
-    let time = datetime::parse_time(DEFINITION.name, text)?;
+/// [`parse_in`] with another order of the fields of a date.
+pub fn parse_as(
+    text: &str,
+    zone: &TimeZone,
+    order: DateOrder,
+    now_us: Option<i64>,
+) -> Result<Value> {
+    read(text, zone, order, now_us).map(|datum| LOGICAL.value(datum))
+}
+
+fn read(text: &str, zone: &TimeZone, order: DateOrder, now_us: Option<i64>) -> Result<Datum> {
+    let time = datetime::parse_time_as(DEFINITION.name, text, order)?;
     let offset = match (time.offset.or(zone.fixed_offset()), time.midnight, now_us) {
         (Some(offset), ..) => offset,
         (None, Some(midnight), _) => zone.offset_of_local(midnight.saturating_add(time.micros))?,

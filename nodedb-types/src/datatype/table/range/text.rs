@@ -4,26 +4,31 @@ use std::iter::Peekable;
 use std::str::Chars;
 
 use super::{Bound, Kind, Range, merged, ranges, value};
-use crate::datetime::TimeZone;
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
+use crate::text::Style;
 use crate::value::{DataType, Value};
 use crate::{budget, text};
 
-/// Reads a value of a range or multirange type in a session's time zone.
-pub(crate) fn parse_in(text: &str, of: DataType, zone: &TimeZone) -> Result<Value> {
+/// Reads a value of a range or multirange type with a session's settings.
+pub(crate) fn parse_in(text: &str, of: DataType, style: &Style) -> Result<Value> {
     let kind = Kind::of_either(of).ok_or_else(|| Failure::internal("no range type"))?;
-    Ok(value(of, &parse(text, kind, of, zone)?))
+    Ok(value(of, &parse(text, kind, of, style)?))
 }
 
-/// Appends a range or multirange in a session's time zone.
-pub(crate) fn format_in(value: &Value, zone: &TimeZone, out: &mut String) {
+/// Appends a range or multirange with a session's settings.
+pub(crate) fn format_in(value: &Value, style: &Style, out: &mut String) {
     let of = value.data_type_hint();
     let is_multirange = of.and_then(Kind::of_either).map(|kind| kind.multirange) == of;
-    format(&ranges(value).unwrap_or_default(), is_multirange, zone, out);
+    format(
+        &ranges(value).unwrap_or_default(),
+        is_multirange,
+        style,
+        out,
+    );
 }
 
-pub(super) fn parse(text: &str, kind: Kind, of: DataType, zone: &TimeZone) -> Result<Vec<Range>> {
+pub(super) fn parse(text: &str, kind: Kind, of: DataType, style: &Style) -> Result<Vec<Range>> {
     let mut reader = Reader(text.chars().peekable());
     let (what, written) = match of == kind.multirange {
         true => ("multirange", reader.list()),
@@ -35,7 +40,7 @@ pub(super) fn parse(text: &str, kind: Kind, of: DataType, zone: &TimeZone) -> Re
     };
     let read = |text: Option<String>| {
         text.map_or(Ok(Value::Null), |text| {
-            text::parse_in(&text, &kind.subtype, zone)
+            text::parse_in(&text, &kind.subtype, style)
         })
     };
     let mut all = Vec::new();
@@ -102,11 +107,11 @@ impl Reader<'_> {
     }
 }
 
-pub(super) fn format(all: &[Range], is_multirange: bool, zone: &TimeZone, out: &mut String) {
+pub(super) fn format(all: &[Range], is_multirange: bool, style: &Style, out: &mut String) {
     // Of the characters that need quotes, the subtypes have only blanks.
     let bound = |bound: &Bound, out: &mut String| {
         let start = out.len();
-        text::format_in(&bound.value, zone, out);
+        text::format_in(&bound.value, style, out);
         if out[start..].contains(' ') {
             out.insert(start, '"');
             out.push('"');

@@ -1,0 +1,204 @@
+//! `ndb import` of a whole database: a SQLite file or a running PostgreSQL.
+//!
+//! A [`Source`] describes its objects as a [`Plan`] of statements, and reads rows in the text format of `COPY`.
+//!
+//! 1. What tables need is created: schemas, extensions, types, sequences and routines.
+//! 2. Each table is created with its columns and its primary key, loaded, and counted on both sides.
+//! 3. Everything else follows: defaults, constraints, indexes, views and triggers.
+//!
+//! A statement that fails is tried again after the others, which settles dependencies. What fails in the end is
+//! reported, and does not stop the rest.
+
+mod postgres;
+mod sqlite;
+mod target;
+
+use std::io::Write;
+use std::path::Path;
+
+use anyhow::{Result, bail};
+
+use crate::embedded::Embedded;
+use crate::shell::Exit;
+use target::{Loader, Target};
+
+/// One statement for the target.
+struct Step {
+    /// The object, for the report.
+    what: String,
+    sql: String,
+    /// A lesser form of it, and what that lacks.
+    otherwise: Option<(String, &'static str)>,
+}
+
+impl Step {
+    fn new(what: impl Into<String>, sql: impl Into<String>) -> Step {
+        Step {
+            what: what.into(),
+            sql: sql.into(),
+            otherwise: None,
+        }
+    }
+}
+
+/// Names are quoted, and the other fields are SQL of the target.
+#[derive(Clone)]
+struct Column {
+    name: String,
+    data_type: String,
+    collation: Option<String>,
+    generated: Option<String>,
+    is_required: bool,
+}
+
+#[derive(Clone)]
+struct Table {
+    name: String,
+    columns: Vec<Column>,
+    /// The constraint of its primary key.
+    key: Option<String>,
+    /// What follows `PARTITION BY`. Such a table has no rows of its own.
+    partitioning: Option<String>,
+}
+
+#[derive(Default)]
+struct Plan {
+    before: Vec<Step>,
+    tables: Vec<Table>,
+    after: Vec<Step>,
+    report: Report,
+}
+
+/// Where the target differs from the source.
+#[derive(Default)]
+struct Report {
+    /// Nothing of these is lost.
+    notes: Vec<String>,
+    missing: Vec<String>,
+}
+
+/// A database that is read at one snapshot. Tables and columns are named by their positions in its plan.
+trait Source {
+    async fn plan(&mut self) -> Result<Plan>;
+
+    async fn count(&self, table: usize) -> Result<u64>;
+
+    async fn read(&self, table: usize, columns: &[usize], into: &mut Loader<'_>) -> Result<()>;
+}
+
+fn is_url(source: &str) -> bool {
+    source.starts_with("postgres://") || source.starts_with("postgresql://")
+}
+
+/// Whether the argument of `ndb import` is a whole database.
+pub fn is_database(source: &Path) -> bool {
+    source.to_str().is_some_and(is_url) || sqlite::is_database(source)
+}
+
+/// Copies a database into the server at `url`, or into an embedded node in `data_dir`.
+pub async fn run(source: &Path, url: Option<&str>, data_dir: &Path) -> Result<Exit> {
+    match source.to_str().filter(|source| is_url(source)) {
+        Some(source) => run_from(postgres::Postgres::connect(source).await?, url, data_dir).await,
+        None => run_from(sqlite::Sqlite::open(source)?, url, data_dir).await,
+    }
+}
+
+async fn run_from(source: impl Source, url: Option<&str>, data_dir: &Path) -> Result<Exit> {
+    if let Some(url) = url {
+        return copy(source, &Target::connect(url).await?).await;
+    }
+    let node = Embedded::open(data_dir).await?;
+    let url = format!("postgres://nodedb@{}/nodedb", node.addresses().pg);
+    let copied = copy(source, &Target::connect(&url).await?).await;
+    node.close()?;
+    copied
+}
+
+async fn copy(mut source: impl Source, target: &Target) -> Result<Exit> {
+    let Plan {
+        before,
+        tables,
+        after,
+        mut report,
+    } = source.plan().await?;
+    for table in &tables {
+        if target.has(&table.name).await? {
+            bail!(
+                "the table {} exists already; nothing was imported\n  Import into a new database, or drop the table.",
+                table.name
+            );
+        }
+    }
+    let mut out = std::io::stdout();
+    let mut left: Vec<Step> = target
+        .run_all(before)
+        .await?
+        .into_iter()
+        .map(|(step, _)| step)
+        .collect();
+    let (mut complete, mut all_rows) = (0, 0);
+    for (at, table) in tables.iter().enumerate() {
+        let Some(made) = target.create(table, &mut report).await? else {
+            continue;
+        };
+        if made.partitioning.is_some() {
+            complete += 1;
+            continue;
+        }
+        let (expected, failure) = match source.count(at).await {
+            Ok(expected) => (
+                expected,
+                load(&source, at, &made, expected, target).await.err(),
+            ),
+            Err(error) => (0, Some(error)),
+        };
+        let (name, found) = (&table.name, target.count(&table.name).await?);
+        writeln!(out, "{name}: {found} of {expected} rows")?;
+        all_rows += found;
+        match failure {
+            Some(error) => report.missing.push(format!("rows of {name}: {error:#}")),
+            None if found != expected => report
+                .missing
+                .push(format!("rows of {name}: the counts differ")),
+            None => complete += 1,
+        }
+    }
+    left.extend(after);
+    target.finish(left, &mut report).await?;
+    writeln!(
+        out,
+        "{complete} of {} tables are complete, with {all_rows} rows in all",
+        tables.len()
+    )?;
+    for (heading, lines) in [
+        ("Notes", &report.notes),
+        ("Not taken over", &report.missing),
+    ] {
+        if !lines.is_empty() {
+            writeln!(out, "{heading}:\n  {}", lines.join("\n  "))?;
+        }
+    }
+    Ok(match report.missing.is_empty() {
+        true => Exit::Good,
+        false => Exit::StatementFailed,
+    })
+}
+
+async fn load(
+    source: &impl Source,
+    at: usize,
+    table: &Table,
+    rows: u64,
+    target: &Target,
+) -> Result<()> {
+    let stored = |(at, column): (usize, &Column)| column.generated.is_none().then_some(at);
+    let columns: Vec<usize> = table
+        .columns
+        .iter()
+        .enumerate()
+        .filter_map(stored)
+        .collect();
+    let mut loader = Loader::new(target, table, &columns, rows)?;
+    source.read(at, &columns, &mut loader).await?;
+    loader.flush().await
+}

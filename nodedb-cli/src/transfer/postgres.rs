@@ -1,0 +1,205 @@
+//! A running PostgreSQL, version 12 or later, as the source of an import.
+//!
+//! The queries of `postgres.sql` write the statements from its catalog. Catalog and rows are read in one transaction at
+//! REPEATABLE READ, so the source may be in use.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result, anyhow, bail};
+use futures::TryStreamExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::{Client, Config, NoTls};
+use tokio_rustls::rustls;
+
+use super::target::{Loader, count};
+use super::{Column, Plan, Source, Step, Table};
+use crate::dump::{Row, ask, configured, told};
+
+const PORT: u16 = 5432;
+/// The message that asks for TLS: its length and its code.
+const TLS_REQUEST: [u32; 2] = [8, 80_877_103];
+
+/// With an empty search path, all names of users come with their schemas.
+const SETTINGS: &str = "SET search_path = ''; SET DateStyle = 'ISO, MDY'; SET IntervalStyle = postgres; \
+    SET extra_float_digits = 3; SET row_security = off; SET statement_timeout = 0; \
+    SET idle_in_transaction_session_timeout = 0";
+
+pub(super) struct Postgres {
+    client: Client,
+    tables: Vec<Table>,
+}
+
+impl Postgres {
+    pub async fn connect(url: &str) -> Result<Postgres> {
+        let (config, server) = configured(url, PORT)?;
+        let connected = match config.get_ssl_mode() {
+            SslMode::Require => with_tls(config).await,
+            _ => config
+                .connect(NoTls)
+                .await
+                .map_err(Into::into)
+                .map(|(client, connection)| {
+                    tokio::spawn(connection);
+                    client
+                }),
+        };
+        let client = connected.with_context(|| format!("no connection to {server}"))?;
+        ask(&client, SETTINGS).await?;
+        ask(&client, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY").await?;
+        ask(&client, "SAVEPOINT reading").await?;
+        let tables = Vec::new();
+        Ok(Postgres { client, tables })
+    }
+
+    /// The rows of the queries of one section of `postgres.sql`.
+    async fn section(&self, name: &str) -> Result<Vec<Row>> {
+        let mut sections = include_str!("postgres.sql").split("\n-- # ").skip(1);
+        let shared = sections.next().and_then(|text| text.strip_prefix("shared"));
+        let own = sections.find_map(|text| text.strip_prefix(name));
+        let mut rows = Vec::new();
+        for query in own.unwrap_or_default().split_terminator(";\n") {
+            let sql = format!("{}\n{query}", shared.unwrap_or_default());
+            rows.extend(ask(&self.client, &sql).await?);
+        }
+        Ok(rows)
+    }
+
+    async fn steps(&self, section: &str) -> Result<Vec<Step>> {
+        let rows = self.section(section).await?;
+        Ok(rows
+            .iter()
+            .map(|row| Step::new(row.text(0), row.text(1)))
+            .collect())
+    }
+
+    /// A table that cannot be read does not end the transaction.
+    async fn go_on<T>(&self, done: Result<T>) -> Result<T> {
+        if done.is_err() {
+            ask(&self.client, "ROLLBACK TO reading").await?;
+        }
+        done
+    }
+}
+
+/// The server's certificate must be valid for its name, by the system's authorities or those of `SSL_CERT_FILE`.
+async fn with_tls(mut config: Config) -> Result<Client> {
+    let Some(Host::Tcp(host)) = config.get_hosts().first().cloned() else {
+        bail!("TLS needs a host name");
+    };
+    let port = config.get_ports().first().copied().unwrap_or(PORT);
+    let mut stream = tokio::net::TcpStream::connect((&*host, port)).await?;
+    stream
+        .write_all(TLS_REQUEST.map(u32::to_be_bytes).as_flattened())
+        .await?;
+    if stream.read_u8().await? != b'S' {
+        bail!("the server does not offer TLS");
+    }
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    #[expect(
+        deprecated,
+        reason = "the provider with post-quantum key exchange takes minutes to compile"
+    )]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let tls = rustls::ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?;
+    let tls = tls.with_root_certificates(roots);
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(tls.with_no_client_auth()));
+    let stream = connector.connect(host.try_into()?, stream).await?;
+    // The stream is encrypted already.
+    let (client, connection) = config
+        .ssl_mode(SslMode::Disable)
+        .connect_raw(stream, NoTls)
+        .await?;
+    tokio::spawn(connection);
+    Ok(client)
+}
+
+impl Source for Postgres {
+    async fn plan(&mut self) -> Result<Plan> {
+        let own = |row: &Row, at| row.field(at).map(str::to_owned);
+        let column = |row: &Row| {
+            Some(Column {
+                name: own(row, 3)?,
+                data_type: own(row, 4)?,
+                collation: own(row, 5),
+                generated: own(row, 6),
+                is_required: row.text(7) == "t",
+            })
+        };
+        let columns = self.section("tables").await?;
+        let table = |rows: &[Row]| Table {
+            name: rows[0].text(0).to_owned(),
+            key: own(&rows[0], 1),
+            partitioning: own(&rows[0], 2),
+            columns: rows.iter().filter_map(column).collect(),
+        };
+        self.tables = columns
+            .chunk_by(|a, b| a.text(0) == b.text(0))
+            .map(table)
+            .collect();
+        let mut plan = Plan {
+            before: self.steps("before").await?,
+            tables: self.tables.clone(),
+            after: self.steps("after").await?,
+            ..Plan::default()
+        };
+        for (section, lines) in [
+            ("notes", &mut plan.report.notes),
+            ("missing", &mut plan.report.missing),
+        ] {
+            lines.extend(
+                self.section(section)
+                    .await?
+                    .iter()
+                    .map(|row| row.text(0).to_owned()),
+            );
+        }
+        // A sequence has no snapshot, but it has passed every value that the snapshot shows.
+        for sequence in self.section("sequences").await? {
+            let (name, literal) = (sequence.text(0), sequence.text(1));
+            let read = ask(
+                &self.client,
+                &format!("SELECT last_value, is_called FROM {name}"),
+            )
+            .await;
+            let what = format!("the position of sequence {name}");
+            match self.go_on(read).await.as_deref() {
+                Ok([at]) => {
+                    let sql = format!("SELECT setval({literal}, {}, '{}')", at.text(0), at.text(1));
+                    plan.after.push(Step::new(what, sql));
+                }
+                _ => plan
+                    .report
+                    .missing
+                    .push(format!("{what}: it cannot be read")),
+            }
+        }
+        Ok(plan)
+    }
+
+    async fn count(&self, table: usize) -> Result<u64> {
+        let only = format!("ONLY {}", self.tables[table].name);
+        self.go_on(count(&self.client, &only).await).await
+    }
+
+    async fn read(&self, table: usize, columns: &[usize], into: &mut Loader<'_>) -> Result<()> {
+        let table = &self.tables[table];
+        let names: Vec<&str> = columns.iter().map(|at| &*table.columns[*at].name).collect();
+        let sql = format!(
+            "COPY (SELECT {} FROM ONLY {}) TO STDOUT",
+            names.join(", "),
+            table.name
+        );
+        let copied = async {
+            let failed = |error| anyhow!(told(&error));
+            let mut rows = std::pin::pin!(self.client.copy_out(&sql).await.map_err(failed)?);
+            while let Some(piece) = rows.try_next().await.map_err(failed)? {
+                into.add(&piece).await?;
+            }
+            Ok(())
+        };
+        self.go_on(copied.await).await
+    }
+}

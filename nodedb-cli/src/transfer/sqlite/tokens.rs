@@ -1,0 +1,236 @@
+//! SQLite's SQL as tokens, and its expressions in the target's dialect.
+//!
+//! Only spellings are translated. The target refuses what it does not know, such as SQLite's own functions.
+
+use std::collections::HashMap;
+
+use nodedb_types::quote::quoted;
+
+use crate::dump::literal;
+
+#[derive(Clone, PartialEq, Debug)]
+pub(super) enum Token {
+    /// A key word or a name without quotes.
+    Word(String),
+    /// A name in any of SQLite's quotes.
+    Quoted(String),
+    String(String),
+    /// A number, a blob or an operator, as the target writes it.
+    Other(String),
+}
+
+impl Token {
+    /// Whether it is this key word or operator.
+    pub fn is(&self, text: &str) -> bool {
+        matches!(self, Token::Word(own) | Token::Other(own) if own.eq_ignore_ascii_case(text))
+    }
+}
+
+/// The tokens of a text that SQLite has accepted.
+pub(super) fn tokens(mut sql: &str) -> Vec<Token> {
+    let mut all = Vec::new();
+    let is_letter = |c: char| c.is_alphanumeric() || "_$".contains(c) || !c.is_ascii();
+    let run =
+        |text: &str, wanted: &dyn Fn(char) -> bool| text.find(|c| !wanted(c)).unwrap_or(text.len());
+    while let Some(first) = sql.chars().next() {
+        let behind = |end: &str| sql.find(end).map_or(sql.len(), |at| at + end.len());
+        let (token, length) = match first {
+            _ if first.is_ascii_whitespace() => (None, 1),
+            _ if sql.starts_with("--") => (None, behind("\n")),
+            _ if sql.starts_with("/*") => (None, behind("*/")),
+            '\'' | '"' | '`' | '[' => {
+                let (text, length) = unquoted(sql, if first == '[' { ']' } else { first });
+                let kind = if first == '\'' {
+                    Token::String
+                } else {
+                    Token::Quoted
+                };
+                (Some(kind(text)), length)
+            }
+            'x' | 'X' if sql[1..].starts_with('\'') => {
+                let (digits, length) = unquoted(&sql[1..], '\'');
+                (
+                    Some(Token::Other(format!(
+                        "{}::bytea",
+                        literal(&format!("\\x{digits}"))
+                    ))),
+                    1 + length,
+                )
+            }
+            _ if first.is_ascii_digit()
+                || first == '.' && sql[1..].starts_with(|c: char| c.is_ascii_digit()) =>
+            {
+                let is_digit = |c: char| c.is_ascii_alphanumeric() || c == '.';
+                let mut length = run(sql, &is_digit);
+                let hex = sql[..length]
+                    .strip_prefix("0x")
+                    .and_then(|digits| u64::from_str_radix(digits, 16).ok());
+                if hex.is_none()
+                    && sql[..length].ends_with(['e', 'E'])
+                    && sql[length..].starts_with(['+', '-'])
+                {
+                    length += 1 + run(&sql[length + 1..], &is_digit);
+                }
+                let number = hex.map_or_else(
+                    || sql[..length].to_owned(),
+                    |bits| (bits as i64).to_string(),
+                );
+                (Some(Token::Other(number)), length)
+            }
+            _ if is_letter(first) => {
+                let length = run(sql, &is_letter);
+                (Some(Token::Word(sql[..length].to_owned())), length)
+            }
+            _ => {
+                let long = ["->>", "->", "||", "==", "!=", "<>", "<=", ">=", "<<", ">>"];
+                let operator = long
+                    .into_iter()
+                    .find(|own| sql.starts_with(own))
+                    .unwrap_or(&sql[..1]);
+                (
+                    Some(Token::Other(operator.replace("==", "="))),
+                    operator.len(),
+                )
+            }
+        };
+        all.extend(token);
+        sql = &sql[length..];
+    }
+    all
+}
+
+/// The text between the first character and `quote`, which is doubled within it, and the length of the whole.
+fn unquoted(sql: &str, quote: char) -> (String, usize) {
+    let (mut text, mut characters) = (String::new(), sql.char_indices().skip(1).peekable());
+    while let Some((at, c)) = characters.next() {
+        if c == quote && characters.next_if(|(_, next)| *next == quote).is_none() {
+            return (text, at + 1);
+        }
+        text.push(c);
+    }
+    (text, sql.len())
+}
+
+/// What is within the first pair of parentheses.
+pub(super) fn enclosed(tokens: &[Token]) -> &[Token] {
+    let start = tokens
+        .iter()
+        .position(|token| token.is("("))
+        .map_or(tokens.len(), |at| at + 1);
+    let mut depth = 1;
+    let length = tokens[start..].iter().take_while(|token| {
+        depth += i32::from(token.is("(")) - i32::from(token.is(")"));
+        depth > 0
+    });
+    &tokens[start..start + length.count()]
+}
+
+/// Splits at the commas outside of parentheses.
+pub(super) fn items(tokens: &[Token]) -> Vec<&[Token]> {
+    let mut depth = 0;
+    let is_comma = |token: &Token| {
+        depth += i32::from(token.is("(")) - i32::from(token.is(")"));
+        depth == 0 && token.is(",")
+    };
+    tokens.split(is_comma).collect()
+}
+
+/// The names that objects have in the target, by their names in lower case. SQLite ignores case even within quotes.
+#[derive(Clone, Default)]
+pub(super) struct Names(HashMap<String, String>);
+
+impl Names {
+    /// Adds a name. As in PostgreSQL it keeps its case only if `definition` has it in quotes.
+    pub fn add(&mut self, name: &str, definition: &[Token]) -> String {
+        let is_quoted = definition.iter().find_map(|token| match token {
+            Token::Word(own) if own == name => Some(false),
+            Token::Quoted(own) | Token::String(own) if own == name => Some(true),
+            _ => None,
+        });
+        let lower = name.to_lowercase();
+        let spelled = quoted(if is_quoted == Some(true) {
+            name
+        } else {
+            &lower
+        });
+        self.0.insert(lower, spelled.clone());
+        spelled
+    }
+
+    pub fn get(&self, name: &str) -> Option<&String> {
+        self.0.get(&name.to_lowercase())
+    }
+
+    /// Adds those of `others` that are not here.
+    pub fn complete(&mut self, others: &Names) {
+        for (lower, spelled) in &others.0 {
+            self.0
+                .entry(lower.clone())
+                .or_insert_with(|| spelled.clone());
+        }
+    }
+
+    /// The text of an expression over these columns, for the target.
+    pub fn translate(&self, tokens: &[Token]) -> String {
+        self.translate_query(&Names::default(), tokens)
+    }
+
+    /// The same for a statement that names tables too. Its place tells a table from a column of the same name.
+    pub fn translate_query(&self, tables: &Names, tokens: &[Token]) -> String {
+        let find = |at: usize, name: &str| {
+            let before = at.checked_sub(1).map(|at| &tokens[at]);
+            let is_table = before
+                .is_some_and(|own| ["from", "join", "view"].iter().any(|word| own.is(word)))
+                || tokens.get(at + 1).is_some_and(|next| next.is("."));
+            let table = tables.get(name);
+            table.filter(|_| is_table).or(self.get(name)).or(table)
+        };
+        let word = |at: usize, word: &String| {
+            let is_call = tokens.get(at + 1).is_some_and(|next| next.is("("));
+            match &*word.to_ascii_lowercase() {
+                // SQLite's LIKE ignores case.
+                "like" => "ILIKE".to_owned(),
+                "ifnull" if is_call => "coalesce".to_owned(),
+                // Only a name that keeps its case needs quotes. Others may be key words here.
+                lower => match find(at, word)
+                    .filter(|name| !is_call && name.trim_matches('"') != lower)
+                {
+                    Some(name) => name.clone(),
+                    None if lower == "user" => find(at, word).unwrap_or(word).clone(),
+                    None => word.clone(),
+                },
+            }
+        };
+        let text = |(at, token): (usize, &Token)| match token {
+            Token::Word(own) => word(at, own),
+            Token::Quoted(name) => find(at, name).cloned().unwrap_or_else(|| quoted(name)),
+            Token::String(text) => literal(text),
+            Token::Other(text) => text.clone(),
+        };
+        tokens
+            .iter()
+            .enumerate()
+            .map(text)
+            .collect::<Vec<_>>()
+            .join(" ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expressions_get_the_targets_spelling() {
+        let mut names = Names::default();
+        let definition = tokens("CREATE TABLE t ([Full Name], Age, `Town`)");
+        for name in ["Full Name", "Age", "Town"] {
+            names.add(name, &definition);
+        }
+        let sql = "ifnull([AGE], 0x10) == 1.5e-3 /* x */ AND town LIKE 'it''s' || x'00' AND \"full name\" -- y";
+        assert_eq!(
+            names.translate(&tokens(sql)),
+            "coalesce ( age , 16 ) = 1.5e-3 AND \"Town\" ILIKE 'it''s' || '\\x00'::bytea AND \"Full Name\""
+        );
+    }
+}

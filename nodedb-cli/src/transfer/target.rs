@@ -1,0 +1,244 @@
+//! The server that a database is copied into.
+
+use anyhow::{Result, anyhow};
+use bytes::Bytes;
+use futures::SinkExt;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
+use tokio_postgres::Client;
+
+use super::{Column, Report, Step, Table};
+use crate::dump::{ask, connect, literal, told};
+
+/// Bytes of rows in one `COPY`, about: each is a statement that must fit the server's memory.
+const COPY_BYTES: usize = 8 << 20;
+/// Bytes of one message of a `COPY`.
+const PIECE_BYTES: usize = 256 << 10;
+
+pub(super) struct Target(Client);
+
+impl Target {
+    pub async fn connect(url: &str) -> Result<Target> {
+        let client = connect(url).await?;
+        let settings = "SET search_path = public; SET TimeZone = 'UTC'; SET DateStyle = 'ISO, MDY'; \
+            SET IntervalStyle = postgres; SET check_function_bodies = off; SET statement_timeout = 0";
+        ask(&client, settings).await?;
+        Ok(Target(client))
+    }
+
+    /// Runs one statement, and gives the reason if the server refuses it. Fails if the connection is lost.
+    async fn refusal(&self, sql: &str) -> Result<Option<String>> {
+        // The extended protocol takes a single statement, whatever the source's text holds.
+        match self.0.execute(sql, &[]).await {
+            Ok(_) => Ok(None),
+            Err(error) => match error.as_db_error() {
+                Some(error) => Ok(Some(format!(
+                    "{} ({})",
+                    error.message(),
+                    error.code().code()
+                ))),
+                None => Err(anyhow!("the connection to the target is lost: {error}")),
+            },
+        }
+    }
+
+    pub async fn has(&self, table: &str) -> Result<bool> {
+        let found = ask(
+            &self.0,
+            &format!("SELECT to_regclass({}) IS NOT NULL", literal(table)),
+        )
+        .await?;
+        Ok(found.iter().any(|row| row.text(0) == "t"))
+    }
+
+    pub async fn count(&self, table: &str) -> Result<u64> {
+        count(&self.0, table).await
+    }
+
+    /// Runs steps until no more succeed. Gives the others, each with the reason.
+    pub async fn run_all(&self, mut steps: Vec<Step>) -> Result<Vec<(Step, String)>> {
+        loop {
+            let (tried, mut failed) = (steps.len(), Vec::new());
+            let bar = progress(tried as u64, "{bar:32} {pos} of {len}  {wide_msg}")?;
+            for step in steps {
+                bar.set_message(step.what.clone());
+                failed.extend(self.refusal(&step.sql).await?.map(|why| (step, why)));
+                bar.inc(1);
+            }
+            if failed.is_empty() || failed.len() == tried {
+                return Ok(failed);
+            }
+            steps = failed.into_iter().map(|(step, _)| step).collect();
+        }
+    }
+
+    /// Runs the last steps, and reports those that fail.
+    pub async fn finish(&self, steps: Vec<Step>, report: &mut Report) -> Result<()> {
+        for (step, why) in self.run_all(steps).await? {
+            let what = step.what;
+            report.missing.push(match step.otherwise {
+                Some((sql, lacks)) if self.refusal(&sql).await?.is_none() => {
+                    format!("{what}, {lacks}: {why}")
+                }
+                _ => format!("{what}: {why}"),
+            });
+        }
+        Ok(())
+    }
+
+    /// Creates a table, or as much of it as keeps its rows. Gives what it has created.
+    pub async fn create(&self, wanted: &Table, report: &mut Report) -> Result<Option<Table>> {
+        let (mut table, name) = (wanted.clone(), &wanted.name);
+        if self.refusal(&definition(&table)).await?.is_none() {
+            return Ok(Some(table));
+        }
+        for column in &mut table.columns {
+            self.fit(name, column, report).await?;
+        }
+        let Some(why) = self.refusal(&definition(&table)).await? else {
+            return Ok(Some(table));
+        };
+        for (keeps_expressions, keeps_key) in [(false, true), (true, false), (false, false)] {
+            let (mut lesser, mut lost) = (table.clone(), Vec::new());
+            for column in &mut lesser.columns {
+                if column.generated.take_if(|_| !keeps_expressions).is_some() {
+                    lost.push(format!(
+                        "the expression of {name}.{}, whose values are copied: {why}",
+                        column.name
+                    ));
+                }
+            }
+            if lesser.key.take_if(|_| !keeps_key).is_some() {
+                lost.push(format!("the primary key of {name}: {why}"));
+            }
+            if !lost.is_empty() && self.refusal(&definition(&lesser)).await?.is_none() {
+                report.missing.extend(lost);
+                return Ok(Some(lesser));
+            }
+        }
+        report.missing.push(format!("table {name}: {why}"));
+        Ok(None)
+    }
+
+    /// Replaces a type that the server does not have by `text`, and leaves out such a collation.
+    async fn fit(&self, table: &str, column: &mut Column, report: &mut Report) -> Result<()> {
+        let name = format!("{table}.{}", column.name);
+        // Without a row, the constraints of a domain do not apply.
+        let probe = |data_type: &str| format!("SELECT NULL::{data_type} WHERE false");
+        if let Some(why) = self.refusal(&probe(&column.data_type)).await? {
+            report.missing.push(format!(
+                "the type of {name}, whose values are copied as text: {why}"
+            ));
+            column.data_type = "text".to_owned();
+        }
+        if let Some(collation) = &column.collation
+            && let Some(why) = self
+                .refusal(&format!("SELECT ''::text COLLATE {collation}"))
+                .await?
+        {
+            report
+                .missing
+                .push(format!("the collation of {name}: {why}"));
+            column.collation = None;
+        }
+        Ok(())
+    }
+}
+
+/// The rows of what may follow `FROM`.
+pub(super) async fn count(client: &Client, table: &str) -> Result<u64> {
+    let counted = ask(client, &format!("SELECT count(*) FROM {table}")).await?;
+    Ok(counted.first().map_or("", |row| row.text(0)).parse()?)
+}
+
+fn definition(table: &Table) -> String {
+    let clause = |before: &str, text: &Option<String>, after: &str| {
+        text.as_ref()
+            .map_or_else(String::new, |text| format!("{before}{text}{after}"))
+    };
+    let column = |column: &Column| {
+        let collation = clause(" COLLATE ", &column.collation, "");
+        let generated = clause(" GENERATED ALWAYS AS (", &column.generated, ") STORED");
+        let required = if column.is_required { " NOT NULL" } else { "" };
+        format!(
+            "{} {}{collation}{generated}{required}",
+            column.name, column.data_type
+        )
+    };
+    let parts: Vec<String> = table
+        .columns
+        .iter()
+        .map(column)
+        .chain(table.key.clone())
+        .collect();
+    let partitioning = clause(" PARTITION BY ", &table.partitioning, "");
+    format!(
+        "CREATE TABLE {} ({}){partitioning}",
+        table.name,
+        parts.join(", ")
+    )
+}
+
+/// It is drawn only on a terminal.
+fn progress(total: u64, template: &str) -> Result<ProgressBar> {
+    let bar = ProgressBar::with_draw_target(Some(total), ProgressDrawTarget::stderr_with_hz(5));
+    Ok(bar
+        .with_style(ProgressStyle::with_template(template)?)
+        .with_finish(ProgressFinish::AndClear))
+}
+
+/// Sends the rows of a table, in one `COPY` for each batch.
+pub(super) struct Loader<'a> {
+    client: &'a Client,
+    statement: String,
+    batch: Vec<u8>,
+    bar: ProgressBar,
+}
+
+impl<'a> Loader<'a> {
+    pub fn new(
+        target: &'a Target,
+        table: &Table,
+        columns: &[usize],
+        rows: u64,
+    ) -> Result<Loader<'a>> {
+        let names: Vec<&str> = columns.iter().map(|at| &*table.columns[*at].name).collect();
+        let list = match names.is_empty() {
+            true => String::new(),
+            false => format!(" ({})", names.join(", ")),
+        };
+        let bar = progress(rows, "{msg} {bar:32} {pos} of {len} rows  {eta}")?;
+        Ok(Loader {
+            client: &target.0,
+            statement: format!("COPY {}{list} FROM STDIN", table.name),
+            batch: Vec::new(),
+            bar: bar.with_message(table.name.clone()),
+        })
+    }
+
+    /// Adds a piece of the rows. A line feed ends a row.
+    pub async fn add(&mut self, piece: &[u8]) -> Result<()> {
+        self.batch.extend_from_slice(piece);
+        match self.batch.len() >= COPY_BYTES && piece.ends_with(b"\n") {
+            true => self.flush().await,
+            false => Ok(()),
+        }
+    }
+
+    /// Commits the rows that were added.
+    pub async fn flush(&mut self) -> Result<()> {
+        let mut batch = Bytes::from(std::mem::take(&mut self.batch));
+        let sent = async {
+            let mut sink = std::pin::pin!(self.client.copy_in::<_, Bytes>(&self.statement).await?);
+            while !batch.is_empty() {
+                sink.send(batch.split_to(batch.len().min(PIECE_BYTES)))
+                    .await?;
+            }
+            sink.finish().await
+        };
+        let rows = sent
+            .await
+            .map_err(|error| anyhow!(told(&error).replace("\n  ", "; ")))?;
+        self.bar.inc(rows);
+        Ok(())
+    }
+}

@@ -1,0 +1,123 @@
+//! `pg_locks` and `pg_blocking_pids`.
+//!
+//! Row locks are on the cores. As in PostgreSQL they are not listed, and a session that waits for one is shown as
+//! waiting for its holder's transaction. That is known from its first check for a deadlock on.
+
+use nodedb_query::catalog::{AdvisoryKey, Fields, table_oid};
+use nodedb_types::access::Authority;
+use nodedb_types::{CollectionId, SessionId, TxnId, Value};
+
+use crate::catalog::Snapshot;
+use crate::node::Node;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Target {
+    Table(CollectionId),
+    Transaction(TxnId),
+    Advisory(super::advisory::Key),
+}
+
+/// A lock that a session holds or awaits.
+pub(super) struct Request {
+    pub target: Target,
+    pub session: SessionId,
+    pub is_exclusive: bool,
+    pub is_granted: bool,
+}
+
+fn requests(node: &Node) -> Vec<Request> {
+    let mut all = node.relations.requests();
+    all.extend(node.advisory.requests());
+    for activity in node.sessions.activities() {
+        all.extend(
+            activity
+                .row_lock_holders()
+                .into_iter()
+                .map(|holder| Request {
+                    target: Target::Transaction(holder),
+                    session: activity.session,
+                    is_exclusive: false,
+                    is_granted: false,
+                }),
+        );
+    }
+    all
+}
+
+/// The sessions that hold a lock which a session awaits, or await it exclusively while that one asks for a share.
+pub(in crate::node) fn blockers(node: &Node, process_id: i32) -> Vec<i32> {
+    let all = requests(node);
+    let is_own = |request: &Request| request.session.0 as i32 == process_id;
+    let mut found = Vec::new();
+    for wanted in all.iter().filter(|own| is_own(own) && !own.is_granted) {
+        let blocks = |other: &&Request| {
+            let conflicts = match other.is_granted {
+                true => other.is_exclusive || wanted.is_exclusive,
+                false => other.is_exclusive && !wanted.is_exclusive,
+            };
+            conflicts && other.target == wanted.target && !is_own(other)
+        };
+        found.extend(
+            all.iter()
+                .filter(blocks)
+                .map(|other| other.session.0 as i32),
+        );
+    }
+    found.sort_unstable();
+    found.dedup();
+    found
+}
+
+/// The rows that a role sees in a database. Only a superuser sees those of other databases.
+pub(in crate::node) fn rows(node: &Node, reader: &Authority, catalog: &Snapshot) -> Vec<Fields> {
+    let row = |request: Request| {
+        let database = node.sessions.activity(request.session)?.database;
+        if database != catalog.database_id() && !reader.is_superuser {
+            return None;
+        }
+        let of_database = ("database", Value::from(i64::from(database.oid())));
+        let mut modes = ["ShareLock", "ExclusiveLock"];
+        let mut row: Fields = match request.target {
+            Target::Table(id) => {
+                // The locks of definitions, and of tables that are not committed, have no table here.
+                let published = node.catalogs.get(database)?.load();
+                let table = catalog
+                    .collection_by_id(id)
+                    .or(published.collection_by_id(id))?;
+                modes = ["RowExclusiveLock", "AccessExclusiveLock"];
+                vec![
+                    ("locktype", "relation".into()),
+                    of_database,
+                    ("relation", table_oid(table).into()),
+                ]
+            }
+            Target::Transaction(id) => {
+                vec![
+                    ("locktype", "transactionid".into()),
+                    ("transactionid", (id.0 as i64).into()),
+                ]
+            }
+            Target::Advisory((_, key)) => {
+                let (high, low, kind) = match key {
+                    AdvisoryKey::One(key) => ((key >> 32) as u32, key as u32, 1),
+                    AdvisoryKey::Two(high, low) => (high as u32, low as u32, 2),
+                };
+                vec![
+                    ("locktype", "advisory".into()),
+                    of_database,
+                    ("classid", i64::from(high).into()),
+                    ("objid", i64::from(low).into()),
+                    ("objsubid", Value::Int2(kind)),
+                ]
+            }
+        };
+        row.extend([
+            ("pid", Value::Int4(request.session.0 as i32)),
+            ("mode", modes[usize::from(request.is_exclusive)].into()),
+            ("granted", request.is_granted.into()),
+            ("fastpath", false.into()),
+        ]);
+        Some(row)
+    };
+    requests(node).into_iter().filter_map(row).collect()
+}

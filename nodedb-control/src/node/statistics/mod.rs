@@ -1,0 +1,220 @@
+//! The counters of `pg_stat_database`, `pg_stat_user_tables` and `pg_stat_user_indexes`, and [`statements`].
+//!
+//! Counters are atomics in memory, and begin at zero with each start. A worker finds those of a table in its own
+//! [`Cache`], so counting takes no lock, except for an index other than the primary key.
+
+pub mod statements;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use nodedb_query::catalog::Fields;
+use nodedb_types::{Collection, CollectionId, DatabaseId, IndexId, Value};
+
+use crate::catalog::{Catalogs, Snapshot};
+
+/// Tables in a worker's cache. At the limit it is emptied.
+const CACHED_MAX: usize = 4096;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A number of events.
+#[derive(Default)]
+pub struct Counter(AtomicU64);
+
+impl Counter {
+    pub fn add(&self, events: u64) {
+        self.0.fetch_add(events, Ordering::Relaxed);
+    }
+
+    pub fn set(&self, events: u64) {
+        self.0.store(events, Ordering::Relaxed);
+    }
+
+    fn get(&self) -> i64 {
+        self.0.load(Ordering::Relaxed) as i64
+    }
+
+    fn value(&self) -> Value {
+        self.get().into()
+    }
+}
+
+/// Rows that were written, whether or not their transactions committed.
+#[derive(Default)]
+pub struct Written {
+    pub inserted: Counter,
+    pub updated: Counter,
+    pub deleted: Counter,
+}
+
+/// How often a command ran, and when it last did.
+#[derive(Default)]
+pub struct Runs {
+    count: Counter,
+    last_us: AtomicI64,
+}
+
+impl Runs {
+    pub fn add(&self, now_us: i64) {
+        self.last_us.store(now_us, Ordering::Relaxed);
+        self.count.add(1);
+    }
+
+    fn last(&self) -> Value {
+        let last = Value::TimestampTz(self.last_us.load(Ordering::Relaxed));
+        if self.count.get() > 0 {
+            last
+        } else {
+            Value::Null
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct DatabaseCounters {
+    pub commits: Counter,
+    pub rollbacks: Counter,
+    pub deadlocks: Counter,
+    pub sessions: Counter,
+    pub written: Written,
+    /// By the id that a table was created with.
+    tables: Mutex<HashMap<CollectionId, Arc<TableCounters>>>,
+}
+
+#[derive(Default)]
+pub struct TableCounters {
+    pub scans: Counter,
+    pub key_lookups: Counter,
+    index_scans: Mutex<BTreeMap<IndexId, u64>>,
+    pub written: Written,
+    /// As counted for the last statement that showed them.
+    pub rows: Counter,
+    pub vacuums: Runs,
+    pub analyses: Runs,
+}
+
+impl DatabaseCounters {
+    /// Those of a table of `catalog`. Whenever their number doubles, those of dropped tables are discarded.
+    pub fn table(&self, table: &Collection, catalog: &Snapshot) -> Arc<TableCounters> {
+        let mut tables = lock(&self.tables);
+        if !tables.contains_key(&table.first_id()) && tables.len() == tables.capacity() {
+            let known: std::collections::HashSet<_> = catalog
+                .all_collections()
+                .map(|own| own.first_id())
+                .collect();
+            // A worker may count for a table that is not committed yet.
+            tables.retain(|id, counters| known.contains(id) || Arc::strong_count(counters) > 1);
+            let kept = tables.len();
+            tables.reserve(kept);
+        }
+        tables.entry(table.first_id()).or_default().clone()
+    }
+
+    /// The columns of `pg_stat_database`.
+    pub(super) fn fields(&self, connected: usize) -> Fields {
+        vec![
+            ("numbackends", Value::Int4(connected as i32)),
+            ("xact_commit", self.commits.value()),
+            ("xact_rollback", self.rollbacks.value()),
+            ("tup_inserted", self.written.inserted.value()),
+            ("tup_updated", self.written.updated.value()),
+            ("tup_deleted", self.written.deleted.value()),
+            ("conflicts", Value::Int8(0)),
+            ("deadlocks", self.deadlocks.value()),
+            ("sessions", self.sessions.value()),
+        ]
+    }
+}
+
+impl TableCounters {
+    /// Counts a scan of an index. At its first one, `exists` tells which other indexes to keep counting.
+    pub fn scan_index(&self, index: IndexId, exists: impl Fn(IndexId) -> bool) {
+        let mut scans = lock(&self.index_scans);
+        if !scans.contains_key(&index) {
+            scans.retain(|known, _| exists(*known));
+        }
+        *scans.entry(index).or_default() += 1;
+    }
+
+    /// The columns of `pg_stat_user_indexes`. `None`: the primary key.
+    pub(super) fn index_fields(&self, index: Option<IndexId>) -> Fields {
+        let scans = match index {
+            Some(index) => lock(&self.index_scans).get(&index).map_or(0, |n| *n as i64),
+            None => self.key_lookups.get(),
+        };
+        vec![("idx_scan", scans.into())]
+    }
+
+    /// The columns of `pg_stat_user_tables`.
+    pub(super) fn fields(&self, has_index: bool) -> Fields {
+        let index_scans = lock(&self.index_scans).values().sum::<u64>() as i64;
+        vec![
+            ("seq_scan", self.scans.value()),
+            (
+                "idx_scan",
+                has_index
+                    .then(|| index_scans + self.key_lookups.get())
+                    .into(),
+            ),
+            ("n_tup_ins", self.written.inserted.value()),
+            ("n_tup_upd", self.written.updated.value()),
+            ("n_tup_del", self.written.deleted.value()),
+            ("n_tup_hot_upd", Value::Int8(0)),
+            ("n_live_tup", self.rows.value()),
+            ("last_vacuum", self.vacuums.last()),
+            ("last_analyze", self.analyses.last()),
+            ("vacuum_count", self.vacuums.count.value()),
+            ("autovacuum_count", Value::Int8(0)),
+            ("analyze_count", self.analyses.count.value()),
+            ("autoanalyze_count", Value::Int8(0)),
+        ]
+    }
+}
+
+/// The statistics of a node.
+#[derive(Default)]
+pub struct Statistics {
+    databases: Mutex<HashMap<DatabaseId, Arc<DatabaseCounters>>>,
+    pub statements: statements::Statements,
+}
+
+impl Statistics {
+    /// Those of a database. When one is added, those of dropped databases are discarded.
+    pub fn database(&self, id: DatabaseId, catalogs: &Catalogs) -> Arc<DatabaseCounters> {
+        let mut databases = lock(&self.databases);
+        if !databases.contains_key(&id) {
+            databases.retain(|known, _| catalogs.get(*known).is_some());
+        }
+        databases.entry(id).or_default().clone()
+    }
+}
+
+/// The counters of a table and of its database.
+pub type TableAndDatabase = (Arc<TableCounters>, Arc<DatabaseCounters>);
+
+/// The counters that a worker has used. `None` for a collection that is no user's table.
+#[derive(Default)]
+pub struct Cache(RefCell<HashMap<CollectionId, Option<TableAndDatabase>>>);
+
+impl Cache {
+    /// Calls `count` with the counters of a table, which `find` looks up if they are not here.
+    pub fn with(
+        &self,
+        id: CollectionId,
+        find: impl FnOnce() -> Option<TableAndDatabase>,
+        count: impl FnOnce(&TableCounters, &DatabaseCounters),
+    ) {
+        let mut cached = self.0.borrow_mut();
+        if cached.len() >= CACHED_MAX {
+            cached.clear();
+        }
+        if let Some((table, database)) = cached.entry(id).or_insert_with(find) {
+            count(table, database);
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The settings that say how text is written and read: the time zone, formats, and the client's encoding.
+
+use std::borrow::Cow;
+
+use nodedb_types::datetime::{DateStyle, IntervalStyle, TimeZone};
+use nodedb_types::text::encoding::Encoding;
+
+use super::{Checked, Refusal, Settings};
+
+/// Farthest offset that is given as a number.
+const ZONE_HOURS_MAX: f64 = 167.0;
+
+fn date_style(value: &str) -> Option<DateStyle> {
+    DateStyle::default().changed(value, DateStyle::default())
+}
+
+impl Settings {
+    /// A new value with the parts that it leaves as they are: `DateStyle` has two.
+    pub(super) fn completed<'v>(&self, name: &str, value: &'v str) -> Cow<'v, str> {
+        if name != "DateStyle" {
+            return value.into();
+        }
+        let initial = self
+            .initial
+            .get("datestyle")
+            .and_then(|own| date_style(own));
+        let changed = self
+            .style
+            .formats
+            .dates
+            .changed(value, initial.unwrap_or_default());
+        changed.map_or(value.into(), |style| style.name().into())
+    }
+
+    /// Takes over a checked value.
+    pub(super) fn note_style(&mut self, name: &str, value: &str) {
+        let formats = &mut self.style.formats;
+        match name {
+            "bytea_output" => formats.escapes_bytes = value == "escape",
+            "client_encoding" => self.encoding = Encoding::from_name(value).unwrap_or_default(),
+            "DateStyle" => formats.dates = date_style(value).unwrap_or_default(),
+            "extra_float_digits" => formats.float_digits = value.parse().ok().filter(|n| *n <= 0),
+            "IntervalStyle" => formats.intervals = IntervalStyle::named(value).unwrap_or_default(),
+            "TimeZone" => self.style.zone = TimeZone::named(value).unwrap_or_default(),
+            _ => {}
+        }
+    }
+}
+
+pub(super) fn encoding(value: &str) -> Checked {
+    match Encoding::from_name(value) {
+        Some(encoding) => Ok(encoding.name().to_owned()),
+        None if Encoding::is_unsupported(value) => Err(Refusal::Unsupported),
+        None => Err(Refusal::Invalid),
+    }
+}
+
+pub(super) fn dates(value: &str) -> Checked {
+    date_style(value)
+        .map(DateStyle::name)
+        .ok_or(Refusal::Invalid)
+}
+
+pub(super) fn intervals(value: &str) -> Checked {
+    let style = IntervalStyle::named(value).ok_or(Refusal::Invalid)?;
+    Ok(style.name().to_owned())
+}
+
+/// Hours east of UTC, or what [`TimeZone::named`] knows.
+pub(super) fn time_zone(value: &str) -> Checked {
+    let zone = match value.trim().parse::<f64>() {
+        Ok(hours) if hours.abs() <= ZONE_HOURS_MAX => {
+            Some(TimeZone::of_offset((hours * 3600.0) as i32))
+        }
+        Ok(_) => None,
+        Err(_) => TimeZone::named(value),
+    };
+    zone.map(|zone| zone.name().to_owned())
+        .ok_or(Refusal::Invalid)
+}

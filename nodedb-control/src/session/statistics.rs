@@ -1,0 +1,218 @@
+//! What a session adds to the node's statistics: its transactions, and its statements for `pg_stat_statements`.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use futures::{StreamExt, stream};
+use nodedb_bridge::plan::{SetExpr, SetQuery};
+use nodedb_bridge::request::Op;
+use nodedb_query::extension::STAT_STATEMENTS;
+use nodedb_sql::normalize::{fingerprint, without_constants};
+use nodedb_sql::parse::{Parsed, Statement, without_secrets};
+use nodedb_sql::statement::cursor::PreparedStatement;
+use nodedb_types::Collection;
+use nodedb_types::limits::STATEMENT_STATISTICS_TEXT_BYTES_MAX;
+
+use super::Session;
+use super::kept::KeptStatement;
+use crate::node::activity::{Origin, now_us};
+use crate::node::listed::{Details, Listing};
+use crate::node::plans::Prepared;
+use crate::node::statistics::DatabaseCounters;
+use crate::node::statistics::statements::Key;
+use crate::node::{Node, Worker};
+
+/// Tables whose rows are counted at the same time.
+const COUNTS_AT_A_TIME: usize = 16;
+
+pub(super) struct Counted {
+    /// `None` for a session of the node itself.
+    database: Option<Arc<DatabaseCounters>>,
+    /// The present statement has ended a transaction.
+    has_ended: bool,
+    /// A version of the catalog, and whether it has `pg_stat_statements`.
+    measures: Cell<Option<(u64, bool)>>,
+}
+
+impl Counted {
+    pub fn new(worker: &Worker, origin: Origin) -> Counted {
+        let database = origin.client.map(|_| worker.database_counters());
+        Counted {
+            database: database.inspect(|database| database.sessions.add(1)),
+            has_ended: false,
+            measures: Cell::new(None),
+        }
+    }
+
+    pub fn begin_statement(&mut self) {
+        self.has_ended = false;
+    }
+
+    pub fn end_transaction(&mut self, commits: bool) {
+        self.has_ended = true;
+        match &self.database {
+            Some(database) if commits => database.commits.add(1),
+            Some(database) => database.rollbacks.add(1),
+            None => {}
+        }
+    }
+
+    /// A statement has succeeded, and no transaction is open. It was one of its own, unless it has ended one.
+    pub fn succeed_alone(&mut self) {
+        if !self.has_ended {
+            self.end_transaction(true);
+        }
+        self.has_ended = false;
+    }
+
+    /// The same for one that has failed.
+    pub fn fail_alone(&mut self) {
+        if !self.has_ended {
+            self.end_transaction(false);
+        }
+        self.has_ended = false;
+    }
+}
+
+/// A statement that is being measured.
+pub(super) struct Measurement {
+    node: Arc<Node>,
+    key: Key,
+    parsed: Arc<Parsed>,
+    begun_ns: u64,
+    /// Those that it has returned so far.
+    pub rows: u64,
+}
+
+impl Measurement {
+    /// The statement has ended without an error.
+    pub fn record(self) {
+        let took_ns = self
+            .node
+            .clock
+            .time()
+            .monotonic_ns()
+            .saturating_sub(self.begun_ns);
+        let whole = &self.parsed.text;
+        let text = || match self.parsed.statement {
+            Statement::Sql(_) => without_constants(whole),
+            _ => {
+                let cut = &whole[..whole.floor_char_boundary(STATEMENT_STATISTICS_TEXT_BYTES_MAX)];
+                without_secrets(cut.trim()).into_owned()
+            }
+        };
+        self.node
+            .statistics
+            .statements
+            .record(self.key, took_ns, self.rows, text);
+    }
+}
+
+impl Session {
+    /// Lists a prepared statement or a cursor for as long as the result lives.
+    pub fn list_object(&self, name: &str, text: Arc<str>, details: Details) -> Listing {
+        let now_us = now_us(&self.worker.node.clock);
+        self.activity().listed.add(name, text, details, now_us)
+    }
+
+    fn measures_statements(&self) -> bool {
+        let version = self.worker.catalog.version();
+        let known = self
+            .kept
+            .counted
+            .measures
+            .get()
+            .filter(|(known, _)| *known == version);
+        let (_, measures) = known.unwrap_or_else(|| {
+            let installed = self.worker.catalog.load().extensions();
+            (
+                version,
+                installed
+                    .iter()
+                    .any(|own| own.package.id == STAT_STATEMENTS.id),
+            )
+        });
+        self.kept.counted.measures.set(Some((version, measures)));
+        measures
+    }
+
+    /// Begins to measure a client's statement, if the database has the extension. `EXECUTE` counts as what it runs.
+    pub(super) fn measure(&self, prepared: &Prepared) -> Option<Box<Measurement>> {
+        if self.kept.counted.database.is_none() || !self.measures_statements() {
+            return None;
+        }
+        let prepared = match &prepared.parsed.statement {
+            Statement::Prepared(statement) => match &**statement {
+                PreparedStatement::Execute { name, .. } => {
+                    match &self.named_statement(name).ok()?.statement {
+                        KeptStatement::Whole(prepared) => prepared,
+                        KeptStatement::Evicted(_) => prepared,
+                    }
+                }
+                _ => return None,
+            },
+            _ => prepared,
+        };
+        let parsed = prepared.parsed.clone();
+        let query_id = *prepared.query_id.get_or_init(|| match parsed.statement {
+            Statement::Sql(_) => fingerprint(&parsed.text, false),
+            // An id must not allow guessing a password.
+            _ => {
+                let end = parsed
+                    .text
+                    .floor_char_boundary(STATEMENT_STATISTICS_TEXT_BYTES_MAX);
+                fingerprint(&without_secrets(&parsed.text[..end]), true)
+            }
+        });
+        let node = self.worker.node.clone();
+        Some(Box::new(Measurement {
+            key: Key {
+                role: self.info.role,
+                database: self.worker.database(),
+                query_id,
+            },
+            begun_ns: node.clock.time().monotonic_ns(),
+            node,
+            parsed,
+            rows: 0,
+        }))
+    }
+
+    /// Notes a `VACUUM` or an `ANALYZE` of these tables, or of all if there are none.
+    pub(super) fn count_maintenance(&self, tables: &[Arc<Collection>], is_analyze: bool) {
+        let (catalog, database) = (self.catalog(), self.worker.database_counters());
+        let all = catalog.all_collections().filter(|_| tables.is_empty());
+        for table in tables.iter().chain(all) {
+            let counters = database.table(table, &catalog);
+            let runs = if is_analyze {
+                &counters.analyses
+            } else {
+                &counters.vacuums
+            };
+            runs.add(now_us(&self.worker.node.clock));
+        }
+    }
+
+    /// Counts the committed rows of every table, for `n_live_tup`.
+    pub(super) async fn count_rows(&self) {
+        let (worker, catalog) = (&self.worker, self.worker.catalog.load());
+        let (database, snapshot) = (worker.database_counters(), worker.slot.acquire());
+        let statement = worker.system_statement(snapshot.snapshot());
+        let count = async |table: &Arc<Collection>| {
+            let query = Arc::new(SetQuery::count(table.id, Vec::new(), SetExpr::All));
+            let gathered = worker
+                .dispatcher
+                .gather(&statement, |_| Op::Query(query.clone()))
+                .await;
+            // A table that was dropped meanwhile keeps its last count.
+            if let Ok(rows) = gathered.count().await {
+                database.table(table, &catalog).rows.set(rows);
+            }
+        };
+        let counts = stream::iter(catalog.all_collections()).map(count);
+        counts
+            .buffer_unordered(COUNTS_AT_A_TIME)
+            .collect::<()>()
+            .await;
+    }
+}

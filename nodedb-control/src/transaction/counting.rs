@@ -1,0 +1,116 @@
+//! Counts the reads and writes of statements for `pg_stat_user_tables` and `pg_stat_user_indexes`.
+
+use std::sync::Arc;
+
+use nodedb_bridge::plan::{Order, RankSpec, RowAction, SetQuery, Source};
+use nodedb_query::plan::{self, WritePlan, WriteSource};
+use nodedb_types::{CollectionId, IndexId};
+
+use super::StatementContext;
+use crate::catalog::Snapshot;
+use crate::node::statistics::{DatabaseCounters, TableCounters};
+
+/// What is counted of a write, which consumes its plan.
+#[derive(Clone, Copy)]
+pub(crate) struct CountedWrite {
+    table: CollectionId,
+    command: plan::Command,
+    /// It finds its rows by their keys, without a read of its own.
+    is_by_key: bool,
+}
+
+impl CountedWrite {
+    pub fn of(plan: &WritePlan) -> CountedWrite {
+        let rewrites =
+            |row: &nodedb_bridge::plan::RowWrite| matches!(row.action, RowAction::Rewrite(_));
+        CountedWrite {
+            table: plan.collection.id,
+            // The partitions count their own rows.
+            command: match plan.source {
+                WriteSource::Partitions(_) => plan::Command::Select,
+                _ => plan.command,
+            },
+            is_by_key: matches!(&plan.source, WriteSource::Keyed(rows) if rows.first().is_some_and(rewrites)),
+        }
+    }
+
+    pub fn load(table: CollectionId) -> CountedWrite {
+        CountedWrite {
+            table,
+            command: plan::Command::Copy,
+            is_by_key: false,
+        }
+    }
+}
+
+impl StatementContext {
+    fn counted_catalog(&self) -> Arc<Snapshot> {
+        match &self.command {
+            Some(command) => command.open.catalog(),
+            None => self.worker.catalog.load(),
+        }
+    }
+
+    fn count(&self, table: CollectionId, count: impl FnOnce(&TableCounters, &DatabaseCounters)) {
+        let find = || {
+            let (catalog, database) = (self.counted_catalog(), self.worker.database_counters());
+            Some((
+                database.table(catalog.collection_by_id(table)?, &catalog),
+                database,
+            ))
+        };
+        self.worker.counted.with(table, find, count);
+    }
+
+    pub(crate) fn count_key_lookup(&self, table: CollectionId) {
+        self.count(table, |counters, _| counters.key_lookups.add(1));
+    }
+
+    /// A query that uses no index is a sequential scan.
+    pub(crate) fn count_scan(&self, query: &SetQuery) {
+        let exists = |id: IndexId| {
+            self.counted_catalog()
+                .indexes_of(query.collection)
+                .any(|index| index.id == id)
+        };
+        let (mut uses_key, ordering) = match query.order {
+            Order::Key(_) => (true, None),
+            Order::Index { index, .. } => (false, Some(index)),
+            Order::Rank(RankSpec { index, .. }) => (false, index),
+            Order::Any => (false, None),
+        };
+        self.count(query.collection, |counters, _| {
+            let mut uses_index = ordering
+                .inspect(|index| counters.scan_index(*index, exists))
+                .is_some();
+            for source in &query.sources {
+                match source {
+                    Source::Index { index, .. } if ordering != Some(*index) => {
+                        counters.scan_index(*index, exists);
+                        uses_index = true;
+                    }
+                    Source::Keys(_) | Source::KeyList(_) => uses_key = true,
+                    Source::Index { .. } | Source::Expression(_) => {}
+                }
+            }
+            counters.key_lookups.add(uses_key.into());
+            counters.scans.add((!uses_key && !uses_index).into());
+        });
+    }
+
+    /// Cores report only how many rows have changed. So those of an upsert count as inserted, and those of a `MERGE` as
+    /// updated.
+    pub(crate) fn count_write(&self, write: CountedWrite, rows: u64) {
+        self.count(write.table, |table, database| {
+            table.key_lookups.add(write.is_by_key.into());
+            for written in [&table.written, &database.written] {
+                match write.command {
+                    plan::Command::Insert | plan::Command::Copy => written.inserted.add(rows),
+                    plan::Command::Update | plan::Command::Merge => written.updated.add(rows),
+                    plan::Command::Delete => written.deleted.add(rows),
+                    plan::Command::Select => {}
+                }
+            }
+        });
+    }
+}

@@ -1,0 +1,110 @@
+//! Literals and casts that depend on `DateStyle`, `IntervalStyle`, `extra_float_digits` and `bytea_output`.
+//!
+//! Below the binder, values have their default text. As for time zones ([`super::zone`]), the affected expressions are
+//! replaced by calls that name the session's [`Style`].
+
+use nodedb_types::text::{Formats, Style, parse_in};
+use nodedb_types::value::Element;
+use nodedb_types::{DataType, Failure, Result, Value};
+
+use super::Binder;
+use crate::expr::Expr;
+use crate::expr::types::plain;
+use crate::function::Function;
+use crate::function::record::{READ_IN_STYLE, SHOWN_IN_STYLE, TEXT_IN_STYLE, type_in_style};
+
+const TEXT: DataType = DataType::Text(None);
+
+impl Binder<'_> {
+    fn formats(&self) -> Formats {
+        match self.definition.has_default_formats {
+            true => Formats::default(),
+            false => self.context.session.style.formats,
+        }
+    }
+
+    pub(super) fn style(&self) -> Style {
+        Style {
+            zone: self.context.session.style.zone.clone(),
+            formats: self.formats(),
+        }
+    }
+
+    pub(super) fn in_default_formats<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
+        let before = std::mem::replace(&mut self.definition.has_default_formats, true);
+        let bound = bind(self);
+        self.definition.has_default_formats = before;
+        bound
+    }
+
+    /// Reads a literal. Definitions are stored as they were written, so one that the session reads in its own way
+    /// fails there with 0A000.
+    pub(super) fn read_literal(&self, text: &str, of: DataType) -> Result<Value> {
+        let style = self.style();
+        let value = parse_in(text, &of, &style);
+        let is_stored = self.definition.is_stored || self.defines || self.resolver.is_some();
+        if is_stored && style.formats.change_input(of) {
+            let usual = parse_in(text, &of, &Style::in_zone(style.zone));
+            if usual.as_ref().ok() != value.as_ref().ok() {
+                let what = format!(
+                    "in a definition, the literal '{text}', which depends on DateStyle or IntervalStyle,"
+                );
+                return Err(
+                    Failure::unsupported(what).with_hint("Write it in the form of ISO 8601.")
+                );
+            }
+        }
+        value
+    }
+
+    /// A call of a function whose second argument is the session's style.
+    pub(super) fn call_in_style(
+        &self,
+        function: &'static Function,
+        mut arguments: Vec<Expr>,
+        returns: DataType,
+    ) -> Expr {
+        arguments.insert(1, Expr::Constant(Value::Text(self.style().name()), TEXT));
+        super::record::call(function, arguments, returns)
+    }
+
+    /// A cast whose result depends on the formats. Any other expression is handed back.
+    pub(super) fn cast_in_formats(
+        &mut self,
+        e: Expr,
+        to: DataType,
+        explicit: bool,
+    ) -> Result<std::result::Result<Expr, Expr>> {
+        let (from, formats) = (plain(e.data_type()), self.formats());
+        let is_texts = |of| matches!(of, DataType::Array(Element::Text(_)));
+        let is_record = |of: DataType| matches!(of.element_or_self(), DataType::Record(_));
+        let text = if plain(to) == TEXT && formats.change_output(from) {
+            self.call_in_style(&TEXT_IN_STYLE, vec![e], TEXT)
+        } else if is_texts(to) && formats.change_output(from) {
+            // The text of an array is that of the array of its elements' texts.
+            self.call_in_style(&TEXT_IN_STYLE, vec![e], TEXT)
+        } else if (from == TEXT || is_texts(from) && !is_record(to)) && formats.change_input(to) {
+            // A time without an offset needs the present date, which the cast in a zone has.
+            if to == nodedb_types::datatype::table::timetz::TIMETZ {
+                return Ok(Err(e));
+            }
+            let text = self.convert(e, TEXT, true)?;
+            return Ok(Ok(self.call_in_style(&READ_IN_STYLE, vec![text], to)));
+        } else {
+            return Ok(Err(e));
+        };
+        self.convert(text, to, explicit).map(Ok)
+    }
+
+    /// Replaces the argument of a function that writes it out, if the formats change its text. Says whether they do.
+    pub(super) fn show_in_formats(&self, e: &mut Expr, is_json: bool) -> bool {
+        let of = e.data_type();
+        if !self.formats().change_output(of) {
+            return false;
+        }
+        let returns = type_in_style(of, &self.style(), is_json);
+        let given = std::mem::replace(e, Expr::bool(true));
+        *e = self.call_in_style(&SHOWN_IN_STYLE, vec![given, Expr::bool(is_json)], returns);
+        true
+    }
+}

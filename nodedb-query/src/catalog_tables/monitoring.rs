@@ -1,0 +1,124 @@
+//! The views of the node's state: locks, cursors, prepared statements and `pg_stat_statements`. Control has their rows.
+//! Also the time zones, and the roles with their passwords.
+
+use std::sync::{Arc, LazyLock};
+
+use nodedb_types::Value;
+use nodedb_types::datetime::{Interval, TimeZone};
+use nodedb_types::role::{Right, Role};
+
+use super::layout::Layout;
+use super::pg_other::configuration;
+use super::{NULL, PG_CATALOG, Row, Snapshot, Table, named};
+use crate::catalog::{Catalog, StateView};
+use crate::extension::STAT_STATEMENTS;
+
+pub(super) static TABLES: &[Table] = &[
+    named("pg_authid", roles),
+    named("pg_cursors", |snapshot| state(snapshot, StateView::Cursors)),
+    named("pg_locks", |snapshot| state(snapshot, StateView::Locks)),
+    named("pg_prepared_statements", |snapshot| {
+        state(snapshot, StateView::PreparedStatements)
+    }),
+    named("pg_shadow", users),
+    named("pg_stat_statements", |snapshot| {
+        state(snapshot, StateView::Statements)
+    }),
+    named("pg_stat_statements_info", |snapshot| {
+        state(snapshot, StateView::StatementsInfo)
+    }),
+    named("pg_timezone_names", time_zones),
+];
+
+static OF_EXTENSION: LazyLock<Vec<Layout>> = LazyLock::new(|| {
+    let lines = include_str!("pg_stat_statements.txt").lines();
+    lines
+        .map(|line| Layout::read(line).expect("the file is well-formed"))
+        .collect()
+});
+
+/// A view of `pg_stat_statements`, if that is installed. It is in the extension's schema, and always in sight.
+pub(super) fn extension_view(
+    schema: &str,
+    name: &str,
+    catalog: &dyn Catalog,
+) -> Option<&'static Layout> {
+    let layout = OF_EXTENSION.iter().find(|layout| *layout.name == *name)?;
+    let all = catalog.extensions();
+    let installed = all.iter().find(|own| *own.package == STAT_STATEMENTS)?;
+    [PG_CATALOG, installed.name.schema()]
+        .contains(&schema)
+        .then_some(layout)
+}
+
+/// Whether a table of `pg_catalog` has password verifiers, so that only superusers may read it.
+pub(crate) fn is_secret(name: &str) -> bool {
+    ["pg_authid", "pg_shadow"].contains(&name)
+}
+
+fn state(snapshot: &Snapshot, view: StateView) -> Vec<Row> {
+    snapshot.catalog.state(view, snapshot.session.process_id)
+}
+
+fn verifier(role: &Role) -> Value {
+    role.password.as_ref().map(ToString::to_string).into()
+}
+
+fn roles(snapshot: &Snapshot) -> Vec<Row> {
+    let row = |role: Arc<Role>| {
+        row! {
+            oid: i64::from(role.id.0),
+            rolname: &*role.name,
+            rolsuper: role.has(Right::Superuser),
+            rolinherit: role.has(Right::Inherit),
+            rolcreaterole: role.has(Right::CreateRole),
+            rolcreatedb: role.has(Right::CreateDb),
+            rolcanlogin: role.has(Right::Login),
+            rolreplication: role.has(Right::Replication),
+            rolbypassrls: role.has(Right::BypassRls),
+            rolconnlimit: role.connections_max.map_or(-1, |most| most as i32),
+            rolpassword: verifier(&role),
+            rolvaliduntil: role.valid_until.map_or(NULL, Value::TimestampTz),
+        }
+    };
+    snapshot.catalog.roles().into_iter().map(row).collect()
+}
+
+fn users(snapshot: &Snapshot) -> Vec<Row> {
+    let row = |role: Arc<Role>| {
+        row! {
+            usename: &*role.name,
+            usesysid: i64::from(role.id.0),
+            usecreatedb: role.has(Right::CreateDb),
+            usesuper: role.has(Right::Superuser),
+            userepl: role.has(Right::Replication),
+            usebypassrls: role.has(Right::BypassRls),
+            passwd: verifier(&role),
+            valuntil: role.valid_until.map_or(NULL, Value::TimestampTz),
+            useconfig: configuration(role.settings.get(&None)),
+        }
+    };
+    let roles = snapshot.catalog.roles().into_iter();
+    roles
+        .filter(|role| role.has(Right::Login))
+        .map(row)
+        .collect()
+}
+
+fn time_zones(snapshot: &Snapshot) -> Vec<Row> {
+    let now = snapshot.catalog.now_us().div_euclid(1_000_000);
+    let row = |zone: TimeZone| {
+        let (seconds, abbreviation) = zone.at(now);
+        let offset = Interval {
+            micros: i64::from(seconds) * 1_000_000,
+            ..Interval::default()
+        };
+        row! {
+            name: zone.name(),
+            abbrev: &*abbreviation,
+            utc_offset: Value::Interval(offset),
+            is_dst: zone.is_daylight(now),
+        }
+    };
+    TimeZone::all().map(row).collect()
+}

@@ -1,0 +1,105 @@
+//! The settings of a session that the text forms of values depend on.
+
+use crate::datatype::table::range::Kind;
+use crate::datatype::table::time::TIME;
+use crate::datatype::table::timetz::TIMETZ;
+use crate::datetime::{DateFormat, DateOrder, DateStyle, IntervalStyle, TimeZone};
+use crate::value::DataType;
+
+/// Everything that [`parse_in`](super::parse_in) and [`format_in`](super::format_in) depend on.
+#[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
+pub struct Style {
+    pub zone: TimeZone,
+    pub formats: Formats,
+}
+
+/// The part of a [`Style`] that only changes text, and no computation.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
+pub struct Formats {
+    pub dates: DateStyle,
+    pub intervals: IntervalStyle,
+    /// `extra_float_digits`, from -15 to 0. `None`: the shortest exact form.
+    pub float_digits: Option<i8>,
+    /// `bytea_output` is `escape`.
+    pub escapes_bytes: bool,
+}
+
+/// The type of the elements of an array, of the bounds of a range, or the type itself.
+fn innermost(of: DataType) -> DataType {
+    let of = of.element_or_self();
+    Kind::of_either(of).map_or(of.unrounded(), |kind| kind.subtype)
+}
+
+impl Formats {
+    /// Whether values of a type may be written otherwise than by default.
+    pub fn change_output(self, of: DataType) -> bool {
+        self != Formats::default()
+            && match innermost(of) {
+                DataType::Date | DataType::Timestamp | DataType::TimestampTz => {
+                    self.dates.format != DateFormat::Iso
+                }
+                DataType::Interval => self.intervals != IntervalStyle::default(),
+                DataType::Float4 | DataType::Float8 => self.float_digits.is_some(),
+                DataType::Bytea => self.escapes_bytes,
+                DataType::Record(_) => true,
+                _ => false,
+            }
+    }
+
+    /// Whether a text may be read as another value of a type than by default.
+    pub fn change_input(self, of: DataType) -> bool {
+        let dates = self.dates.order != DateOrder::default();
+        let intervals = self.intervals == IntervalStyle::SqlStandard;
+        (dates || intervals)
+            && match innermost(of) {
+                DataType::Date | DataType::Timestamp | DataType::TimestampTz | TIME | TIMETZ => {
+                    dates
+                }
+                DataType::Interval => intervals,
+                DataType::Record(_) => true,
+                _ => false,
+            }
+    }
+}
+
+impl Style {
+    /// The default formats in a time zone.
+    pub fn in_zone(zone: TimeZone) -> Style {
+        Style {
+            zone,
+            formats: Formats::default(),
+        }
+    }
+
+    /// Whether values of a type may be written otherwise than by [`format`](super::format).
+    pub fn changes_output(&self, of: DataType) -> bool {
+        self.formats.change_output(of) || !self.zone.is_utc() && of.has_time_zone()
+    }
+
+    /// A text that [`Style::named`] reads back, so that a style can be the argument of a function.
+    pub fn name(&self) -> String {
+        let Formats {
+            dates,
+            intervals,
+            float_digits,
+            escapes_bytes,
+        } = self.formats;
+        let (dates, intervals, digits) =
+            (dates.name(), intervals.name(), float_digits.unwrap_or(1));
+        let bytes = if escapes_bytes { "escape" } else { "hex" };
+        format!("{dates};{intervals};{digits};{bytes};{}", self.zone.name())
+    }
+
+    /// The style that has this [`Style::name`].
+    pub fn named(name: &str) -> Option<Style> {
+        let mut parts = name.splitn(5, ';');
+        let formats = Formats {
+            dates: DateStyle::default().changed(parts.next()?, DateStyle::default())?,
+            intervals: IntervalStyle::named(parts.next()?)?,
+            float_digits: Some(parts.next()?.parse().ok()?).filter(|digits| *digits <= 0),
+            escapes_bytes: parts.next()? == "escape",
+        };
+        let zone = TimeZone::named(parts.next()?)?;
+        Some(Style { zone, formats })
+    }
+}
