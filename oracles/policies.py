@@ -134,7 +134,7 @@ def tables_of(gen):
     return {**gen.TABLES, "d": DOCUMENTS}
 
 
-def create(table, columns):
+def create(table, columns, is_partitioned=False):
     """Statements that make an empty table."""
     parts = [f"{name} {type_}" + " PRIMARY KEY" * (name == "id") for name, type_ in columns]
     more = []
@@ -144,7 +144,12 @@ def create(table, columns):
             "CREATE INDEX ON d USING fulltext (body)", "CREATE INDEX ON d USING hnsw (v vector_l2_ops)",
             "CREATE INDEX ON d USING rtree (at)", "CREATE INDEX ON d (n)",
         ]  # fmt: skip
-    return [f"DROP TABLE IF EXISTS {table}", f"CREATE TABLE {table} ({', '.join(parts)})", *more, f"GRANT ALL ON {table} TO ada"]
+        partitioning = ""
+    if is_partitioned:
+        partitioning = " PARTITION BY HASH (id)"
+        more = [f"CREATE TABLE {table}_{n} PARTITION OF {table} FOR VALUES WITH (MODULUS 2, REMAINDER {n})" for n in range(2)]
+        more += [f"CREATE INDEX ON {table} ({name})" for name, _ in columns[1:3]]
+    return [f"DROP TABLE IF EXISTS {table}", f"CREATE TABLE {table} ({', '.join(parts)}){partitioning}", *more, f"GRANT ALL ON {table} TO ada"]
 
 
 def setup(case, seed, gen):
@@ -153,7 +158,8 @@ def setup(case, seed, gen):
     sites = {"guarded": [], "alone": [], "bare": []}
     start = ["DROP CHANGE STREAM IF EXISTS changes", "DROP TABLE IF EXISTS members CASCADE", *MEMBERS, *(s for s in case.before if "{t}" not in s)]
     for table, columns in tables_of(gen).items():
-        start += create(table, columns)
+        # Change streams and text indexes need plain tables.
+        start += create(table, columns, table not in "rd" and r.random() < 0.5)
         if table == "r":
             start.append("CREATE CHANGE STREAM changes ON r")
         start += [s.format(t=table) for s in case.before if "{t}" in s]

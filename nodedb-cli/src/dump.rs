@@ -204,9 +204,9 @@ async fn copy(client: &Client, table: &Table, out: &mut impl Write) -> Result<()
 pub struct Row(Vec<Option<String>>);
 
 impl Row {
-    /// A field; `None` for NULL.
+    /// A field; `None` for NULL, and beyond the last one.
     pub fn field(&self, at: usize) -> Option<&str> {
-        self.0[at].as_deref()
+        self.0.get(at)?.as_deref()
     }
 
     /// A field that is not NULL.

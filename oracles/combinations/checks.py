@@ -1,7 +1,10 @@
 """What must hold at the end of a round."""
 
+import difflib
 import os
 import shutil
+import subprocess
+
 from dataclasses import dataclass
 from typing import Callable
 
@@ -150,6 +153,41 @@ def same_after_dump(round_):
     os.remove(file)
 
 
+def pg_dump(node):
+    done = subprocess.run(["pg_dump", node.url], capture_output=True, text=True, timeout=300)
+    if done.returncode:
+        raise Difference(f"pg_dump fails: {done.stderr}")
+    return done.stdout
+
+
+def comparable(dump):
+    """The lines of a dump with each table's rows sorted, and without psql's random keys."""
+    lines, rows = [], None
+    for line in dump.split("\n"):
+        if rows is None:
+            lines += [] if line.startswith(("\\restrict", "\\unrestrict")) else [line]
+            rows = [] if line.startswith("COPY ") else None
+        elif line == "\\.":
+            lines, rows = lines + sorted(rows), None
+        else:
+            rows.append(line)
+    return lines
+
+
+def same_after_pg_dump(round_):
+    node = round_.node
+    dump = pg_dump(node)
+    with Node(node.ndb, f"{node.directory}-piped", round_.draw.randint(1, 3)) as copy:
+        copy.connection.must(ROLES)
+        done = subprocess.run(["psql", "-qXv", "ON_ERROR_STOP=1", copy.url], input=dump, capture_output=True, text=True, timeout=300)
+        if done.returncode:
+            raise Difference(f"psql cannot restore what pg_dump wrote: {done.stderr}\n{dump}")
+        if changed := list(difflib.unified_diff(comparable(dump), comparable(pg_dump(copy)), lineterm="")):
+            raise Difference("the restored database gives another pg_dump:\n" + "\n".join(changed))
+        for table in round_.schema.tables:
+            agree("after pg_dump and psql", table.select(), node.connection.run(table.select()), copy.connection.run(table.select()))
+
+
 def same_after_restore(round_):
     node, restored = round_.node, f"{round_.node.directory}-restored"
     fingerprint = round_.fingerprint()
@@ -203,6 +241,7 @@ CHECKS = [
     Check(attacks.attack),
     Check(escalations.escalate),
     Check(same_after_dump, is_slow=True),
+        Check(same_after_pg_dump, is_slow=True),
     Check(same_after_restore, is_slow=True),
     Check(same_after_kill, is_slow=True),
     # Last, because PostgreSQL does not get its writes.

@@ -22,8 +22,8 @@ const TLS_REQUEST: [u32; 2] = [8, 80_877_103];
 
 /// With an empty search path, all names of users come with their schemas.
 const SETTINGS: &str = "SET search_path = ''; SET DateStyle = 'ISO, MDY'; SET IntervalStyle = postgres; \
-    SET extra_float_digits = 3; SET row_security = off; SET statement_timeout = 0; \
-    SET idle_in_transaction_session_timeout = 0";
+    SET standard_conforming_strings = on; SET extra_float_digits = 3; \
+    SET row_security = off; SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0";
 
 pub(super) struct Postgres {
     client: Client,
@@ -67,10 +67,13 @@ impl Postgres {
 
     async fn steps(&self, section: &str) -> Result<Vec<Step>> {
         let rows = self.section(section).await?;
-        Ok(rows
-            .iter()
-            .map(|row| Step::new(row.text(0), row.text(1)))
-            .collect())
+        let step = |row: &Row| Step {
+            otherwise: row
+                .field(2)
+                .map(|sql| (sql.to_owned(), "which admits no row instead")),
+            ..Step::new(row.text(0), row.text(1))
+        };
+        Ok(rows.iter().map(step).collect())
     }
 
     /// A table that cannot be read does not end the transaction.

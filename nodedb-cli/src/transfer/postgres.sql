@@ -107,7 +107,9 @@ FROM pg_trigger t JOIN relations r ON r.oid = tgrelid WHERE NOT tgisinternal AND
 SELECT format('policy %I of %I.%I', policyname, schemaname, tablename),
     concat(format('CREATE POLICY %I ON %I.%I AS %s FOR %s TO ', policyname, schemaname, tablename, permissive, cmd),
         (SELECT string_agg(quote_ident(role), ', ') FROM unnest(roles) AS role),
-        ' USING (' || qual || ')', ' WITH CHECK (' || with_check || ')')
+        ' USING (' || qual || ')', ' WITH CHECK (' || with_check || ')'),
+    CASE permissive WHEN 'RESTRICTIVE' THEN format('CREATE POLICY %I ON %I.%I AS RESTRICTIVE FOR %s %s (false)',
+        policyname, schemaname, tablename, cmd, CASE cmd WHEN 'INSERT' THEN 'WITH CHECK' ELSE 'USING' END) END
 FROM pg_policies ORDER BY 1;
 SELECT 'row security of ' || name, concat('ALTER TABLE ', name, ' ENABLE ROW LEVEL SECURITY',
     CASE WHEN relforcerowsecurity THEN ', FORCE ROW LEVEL SECURITY' END)

@@ -274,3 +274,24 @@ async fn large_values_pass_every_protocol_a_dump_and_a_backup() {
     let events = "SELECT after ->> 'body' FROM STREAM changes WHERE (key ->> 'id')::int < 3";
     assert!(rows(&restored.connect().await, events).await == values.map(|value| [Some(value)]));
 }
+
+#[tokio::test]
+async fn a_stream_keeps_its_first_events_when_the_log_of_an_earlier_transaction_is_gone() {
+    let folder = Folder::new("large-stream");
+    let server = start(folder.path(), "1", "1GB");
+    let client = server.connect().await;
+    rows(&client, "CREATE TABLE t (id INT PRIMARY KEY, body TEXT)").await;
+    // Its Prepare records begin in an earlier segment than its outcome.
+    insert(&client, 0, &letters(4, 20 * MIB)).await;
+    let began = Instant::now();
+    while sum(&metrics(&server).await, "ndb_wal_bytes", "") > (8 * MIB) as f64 {
+        assert!(began.elapsed() < Duration::from_secs(60), "the log stays");
+        rows(&client, "CHECKPOINT").await;
+    }
+    rows(&client, "CREATE CHANGE STREAM s ON t").await;
+    for id in 1..4 {
+        insert(&client, id, "short").await;
+    }
+    insert(&client, 4, &letters(5, 600_000)).await;
+    assert_eq!(rows(&client, "SELECT op FROM STREAM s").await.len(), 4);
+}

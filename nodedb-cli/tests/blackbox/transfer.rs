@@ -106,7 +106,8 @@ async fn a_sqlite_file_is_copied_with_its_schema() {
     let folder = Folder::new("transfer-sqlite");
     let (source, to) = (sqlite(&folder, SQLITE), start(&folder, "to"));
     let report = "\"Author\": 1 of 1 rows\nbook: 2 of 2 rows\n2 of 2 tables are complete, with 3 rows in all\n\
-        Notes:\n  book.year is text: not all of its values are INT\n";
+        Notes:\n  book.year is text: not all of its values are INT\n  \
+        book.doubled is computed again, by the target's rules\n";
     assert_eq!(import(&source, &to), (Some(0), report.to_owned()));
     let answers = [
         (
@@ -140,6 +141,41 @@ async fn a_sqlite_file_is_copied_with_its_schema() {
     assert_answers(&to, &answers).await;
     let (code, said) = import(&source, &to);
     assert!(code == Some(1) && said.contains("exists already"), "{said}");
+}
+
+#[tokio::test]
+async fn patterns_and_unique_constraints_keep_their_meaning() {
+    let folder = Folder::new("transfer-meaning");
+    let sql = r"CREATE TABLE files (path TEXT, UNIQUE (path COLLATE NOCASE));
+        CREATE VIEW on_c AS SELECT path FROM files WHERE path LIKE 'c:\%';
+        INSERT INTO files VALUES ('C:\a'), ('c:%')";
+    let to = start(&folder, "to");
+    let (code, said) = import(&sqlite(&folder, sql), &to);
+    assert_eq!(code, Some(0), "{said}");
+    let answers = [
+        ("SELECT * FROM on_c", r"C:\a"),
+        (r"INSERT INTO files VALUES ('c:\A')", "23505"),
+    ];
+    assert_answers(&to, &answers).await;
+}
+
+#[tokio::test]
+async fn a_restrictive_policy_that_is_not_taken_over_hides_all_rows() {
+    let folder = Folder::new("transfer-policy");
+    let (from, to) = (start(&folder, "from"), start(&folder, "to"));
+    let schema = "CREATE ROLE clerk; CREATE TABLE t (n int); INSERT INTO t VALUES (1); \
+        ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY every ON t USING (true); \
+        CREATE POLICY few ON t AS RESTRICTIVE TO clerk USING (n > 1)";
+    from.connect()
+        .await
+        .batch_execute(schema)
+        .await
+        .expect(schema);
+    let (code, said) = import(&url(&from), &to);
+    assert!(code == Some(3) && said.contains("admits no row"), "{said}");
+    let read =
+        "CREATE ROLE clerk; GRANT SELECT ON t TO clerk; SET ROLE clerk; SELECT count(*) FROM t";
+    assert_answers(&to, &[(read, "0")]).await;
 }
 
 #[tokio::test]

@@ -162,7 +162,21 @@ pub fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Use> {
             .flat_map(|index| of_index(catalog, table, index)),
     );
     all.extend(of_triggers(catalog, &table.name, &table.triggers));
+    all.extend(of_partition_key(catalog, table));
     all
+}
+
+/// A table cannot lose a part of its partition key, so the whole table depends on the key's types.
+fn of_partition_key(catalog: &Snapshot, table: &Collection) -> Vec<Use> {
+    let mut types = Vec::new();
+    for column in table.partition_key().iter().map(|at| &table.columns[*at]) {
+        types.extend(type_of(column));
+        if let Some(expression) = column.default.as_ref().filter(|_| column.is_hidden) {
+            types.extend(named(catalog, expression, false));
+        }
+    }
+    let whole = |id| (Address::Table(table.name.clone()), id);
+    types.into_iter().map(whole).collect()
 }
 
 fn of_triggers(catalog: &Snapshot, relation: &RelationName, triggers: &Triggers) -> Vec<Use> {

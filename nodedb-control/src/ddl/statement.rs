@@ -114,25 +114,7 @@ async fn dispatch(
             let names = rewrite::truncated(&catalog, &tables)?;
             Box::pin(rewrite::truncate(ddl, names, restart, cascade, stop)).await
         }
-        SchemaStatement::Sequence(SequenceStatement {
-            name,
-            options,
-            action,
-        }) => match action {
-            Action::Create { if_not_exists, .. } => {
-                sequence::create(
-                    ddl,
-                    catalog.new_relation(&name)?,
-                    options,
-                    if_not_exists,
-                    stop,
-                )
-                .await
-            }
-            Action::Alter { if_exists } => {
-                sequence::alter(ddl, catalog.relation(&name)?, options, if_exists, stop).await
-            }
-        },
+        SchemaStatement::Sequence(statement) => change_sequence(ddl, statement, stop).await,
         SchemaStatement::Comment(comment) => comment::comment(ddl, comment, stop).await,
         SchemaStatement::Role(statement) => change_role(ddl, statement, stop).await,
         SchemaStatement::Grant(statement) => Box::pin(grant::run(ddl, statement, stop)).await,
@@ -349,6 +331,36 @@ async fn alter_table(ddl: &DdlContext, altered: AlterTable, stop: &mut Stop) -> 
         notices.extend(outcome?.into_notices());
     }
     Ok(Outcome::noted(notices))
+}
+
+async fn change_sequence(
+    ddl: &DdlContext,
+    statement: SequenceStatement,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let (
+        catalog,
+        SequenceStatement {
+            name,
+            options,
+            action,
+        },
+    ) = (ddl.catalog(), statement);
+    match action {
+        Action::Create { if_not_exists, .. } => {
+            sequence::create(
+                ddl,
+                catalog.new_relation(&name)?,
+                options,
+                if_not_exists,
+                stop,
+            )
+            .await
+        }
+        Action::Alter { if_exists } => {
+            sequence::alter(ddl, catalog.relation(&name)?, options, if_exists, stop).await
+        }
+    }
 }
 
 async fn change_role(

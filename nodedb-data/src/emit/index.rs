@@ -43,8 +43,6 @@ pub struct Block {
     /// Everything logged before the block in this chain, or in any chain of an earlier start, has
     /// a timestamp below this.
     stamp: Option<CommitTs>,
-    /// The earliest frame that an outcome in it needs.
-    prepared: Option<(ChainId, Position)>,
 }
 
 /// One chain, as far as it has been looked through.
@@ -56,6 +54,8 @@ pub struct ChainIndex {
     /// The largest commit of what was released, if all of that had been looked through.
     lost: Option<CommitTs>,
     pub blocks: VecDeque<Block>,
+    /// For each segment with Prepare records, of any chain: the newest outcome in this chain that needs it.
+    needed_until: BTreeMap<(ChainId, u32), CommitTs>,
 }
 
 /// The index of all chains.
@@ -139,6 +139,7 @@ impl LogIndex {
                 finished: false,
                 lost: (first == Position::START).then_some(CommitTs(0)),
                 blocks: VecDeque::new(),
+                needed_until: BTreeMap::new(),
             });
             known.chain.segments = segments;
             known.release_before(first);
@@ -199,9 +200,9 @@ impl LogIndex {
                 }
             };
             from = from.max(after_lost());
-            for block in &known.blocks {
-                if block.prepared.is_some_and(|(id, at)| !self.holds(id, at)) {
-                    from = from.max(CommitTs(block.max_ts.0 + 1));
+            for (&(id, segment), outcome) in &known.needed_until {
+                if !self.holds(id, Position::new(segment, 0)) {
+                    from = from.max(CommitTs(outcome.0 + 1));
                 }
             }
         }
@@ -252,6 +253,11 @@ impl ChainIndex {
             self.lost = self.lost.map(|lost| lost.max(block.max_ts));
             self.blocks.pop_front();
         }
+        let oldest = self
+            .blocks
+            .front()
+            .map_or(CommitTs(u64::MAX), |block| block.bound);
+        self.needed_until.retain(|_, outcome| *outcome >= oldest);
         if self.indexed < first {
             self.lost = None;
         }
@@ -272,7 +278,6 @@ impl ChainIndex {
                 min_ts: CommitTs(u64::MAX),
                 bound: CommitTs(u64::MAX),
                 stamp: None,
-                prepared: None,
             });
         }
         let block = self.blocks.back_mut().expect("there is one");
@@ -287,8 +292,13 @@ impl ChainIndex {
             }
             if header.kind == RecordKind::Decided {
                 let prepared = PreparedAt::decode(header.shard, record.payload)?;
-                let first = prepared.frames.iter().min().copied();
-                block.prepared = [block.prepared, first].into_iter().flatten().min();
+                for (chain, at) in prepared.frames {
+                    let until = self
+                        .needed_until
+                        .entry((chain, at.segment()))
+                        .or_insert(header.commit_ts);
+                    *until = header.commit_ts.max(*until);
+                }
             }
         }
         let mut bound = block.min_ts;

@@ -224,7 +224,10 @@ pub(super) fn check_generated(
     }
     let bind = |offset| {
         let session = SessionInfo {
-            style: Style::in_zone(TimeZone::of_offset(offset)),
+            style: Style {
+                zone: TimeZone::of_offset(offset),
+                formats: context.session.style.formats,
+            },
             ..context.session.clone()
         };
         let context = BindContext {
@@ -362,7 +365,7 @@ impl Binder<'_> {
             return Ok(known.clone());
         }
         let bound = self.stored_default(text)?;
-        let bound = self.assigned(collection, target, bound)?;
+        let bound = self.without_variables(|binder| binder.assigned(collection, target, bound))?;
         let place = (collection.id, target);
         self.defaults.insert(place, bound.clone());
         Ok(bound)

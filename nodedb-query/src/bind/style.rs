@@ -37,15 +37,18 @@ impl Binder<'_> {
         bound
     }
 
-    /// Reads a literal. Definitions are stored as they were written, so one that the session reads in its own way
-    /// fails there with 0A000.
+    /// Reads a literal. Definitions are stored as they were written, and every session reads them in the default formats.
+    /// So a new definition fails with 0A000 if the session's formats give its literal another value.
     pub(super) fn read_literal(&self, text: &str, of: DataType) -> Result<Value> {
-        let style = self.style();
-        let value = parse_in(text, &of, &style);
-        let is_stored = self.definition.is_stored || self.defines || self.resolver.is_some();
-        if is_stored && style.formats.change_input(of) {
-            let usual = parse_in(text, &of, &Style::in_zone(style.zone));
-            if usual.as_ref().ok() != value.as_ref().ok() {
+        let in_default_formats = || parse_in(text, &of, &Style::in_zone(self.style().zone));
+        // Outside of a query or a write, a stored definition may be a new one that is being checked.
+        let may_be_new = self.definition.is_stored && !self.effects.is_statement;
+        if may_be_new || self.defines || self.resolver.is_some() {
+            let style = &self.context.session.style;
+            let value = parse_in(text, &of, style);
+            if style.formats.change_input(of)
+                && in_default_formats().ok().as_ref() != value.as_ref().ok()
+            {
                 let what = format!(
                     "in a definition, the literal '{text}', which depends on DateStyle or IntervalStyle,"
                 );
@@ -53,8 +56,12 @@ impl Binder<'_> {
                     Failure::unsupported(what).with_hint("Write it in the form of ISO 8601.")
                 );
             }
+            return value;
         }
-        value
+        match self.definition.is_stored || self.is_in_resolved_body() {
+            true => in_default_formats(),
+            false => parse_in(text, &of, &self.style()),
+        }
     }
 
     /// A call of a function whose second argument is the session's style.

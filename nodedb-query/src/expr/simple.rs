@@ -305,6 +305,13 @@ pub fn assigned(value: Value, to: &DataType, style: &Style) -> Result<Value> {
         if casts_on_assignment(from, *to) && !is_styled {
             return cast::cast(value, to, false);
         }
+        // Only the default formats are read back as the same value.
+        let exact = Style::in_zone(style.zone.clone());
+        let style = if is_text(from) || is_text(*to) {
+            style
+        } else {
+            &exact
+        };
         let mut written = String::new();
         text::format_in(&value, style, &mut written);
         text::parse_in(&written, to, style)

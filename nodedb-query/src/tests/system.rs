@@ -54,7 +54,7 @@ fn a_description_of_a_table() {
     assert_eq!(lines.len(), 5);
     assert_eq!(
         lines[0],
-        "packages_pkey|t|t|f|t|CREATE UNIQUE INDEX packages_pkey ON public.packages USING btree (id)|PRIMARY KEY (id)|p|f|f|f|0"
+        "packages_pkey|t|t|f|t|CREATE UNIQUE INDEX packages_pkey ON packages USING btree (id)|PRIMARY KEY (id)|p|f|f|f|0"
     );
     assert!(
         lines[1].contains("USING hnsw (embedding vector_cosine_ops)"),

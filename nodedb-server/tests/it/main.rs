@@ -19,6 +19,7 @@ mod node;
 mod notices;
 mod notifications;
 mod ordered;
+mod partitions;
 mod protocol;
 mod queues;
 mod reference;

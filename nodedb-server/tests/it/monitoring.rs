@@ -4,12 +4,7 @@ use tokio::time::timeout;
 use tokio_postgres::{Client, NoTls};
 
 use crate::node::{Folder, block_on, connect, open};
-use crate::transactions::SOON;
-
-async fn run(client: &Client, sql: &str) {
-    let done = client.batch_execute(sql).await;
-    done.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
-}
+use crate::transactions::{SOON, run};
 
 async fn texts(client: &Client, sql: &str) -> Vec<String> {
     let rows = client.query(sql, &[]).await;

@@ -165,13 +165,24 @@ impl Sqlite {
     }
 
     fn unique_constraints(&self, table: &SourceTable) -> Result<Vec<Step>> {
-        let sql = "SELECT l.name, i.name FROM pragma_index_list(?) l, pragma_index_info(l.name) i \
-            WHERE l.origin = 'u' ORDER BY l.seq DESC, i.seqno";
-        let parts: Vec<(String, String)> =
+        let sql = "SELECT l.name, i.name, upper(i.coll) = 'NOCASE' FROM pragma_index_list(?) l, pragma_index_xinfo(l.name) i \
+            WHERE l.origin = 'u' AND i.key ORDER BY l.seq DESC, i.seqno";
+        let parts: Vec<(String, String, bool)> =
             self.all(sql, [&table.own_name], |row| row.try_into())?;
-        let step = |parts: &[(String, String)]| {
-            let columns = table.listed(parts.iter().map(|(_, column)| column));
-            table.constraint(&format!("UNIQUE ({columns})"))
+        let step = |parts: &[(String, String, bool)]| {
+            let element = |(_, column, ignores_case): &(String, String, bool)| {
+                let name = table.listed([column].into_iter());
+                match *ignores_case && table.is_text_with_case(column) {
+                    true => format!("lower({name})"),
+                    false => name,
+                }
+            };
+            let elements = parts.iter().map(element).collect::<Vec<_>>().join(", ");
+            let mut step = table.constraint(&format!("UNIQUE ({elements})"));
+            if elements != table.listed(parts.iter().map(|part| &part.1)) {
+                step.sql = format!("CREATE UNIQUE INDEX ON {} ({elements})", table.name);
+            }
+            step
         };
         Ok(parts.chunk_by(|a, b| a.0 == b.0).map(step).collect())
     }
@@ -322,6 +333,14 @@ impl SourceTable {
         names.collect::<Vec<_>>().join(", ")
     }
 
+    /// Whether a column is a text that is not declared `COLLATE NOCASE`.
+    fn is_text_with_case(&self, own_name: &str) -> bool {
+        let mut columns = self.columns.iter().zip(items(enclosed(&self.definition)));
+        columns.any(|(column, written)| {
+            column.own_name == own_name && column.kind() == Kind::Text && !has_nocase(written)
+        })
+    }
+
     fn constraint(&self, definition: &str) -> Step {
         let name = &self.name;
         Step::new(
@@ -346,11 +365,7 @@ impl SourceTable {
                     "{whole_name} is {data_type}: not all of its values are {declared}"
                 ));
             }
-            if column.kind() == Kind::Text
-                && written
-                    .windows(2)
-                    .any(|two| two[0].is("collate") && two[1].is("nocase"))
-            {
+            if column.kind() == Kind::Text && has_nocase(written) {
                 plan.before.push(Step::new(
                     "extension citext",
                     "CREATE EXTENSION IF NOT EXISTS citext",
@@ -369,6 +384,11 @@ impl SourceTable {
                 .windows(2)
                 .position(|two| two[0].is("as") && two[1].is("("));
             let expression = expression.filter(|_| column.is_generated);
+            if expression.is_some() {
+                plan.report.notes.push(format!(
+                    "{whole_name} is computed again, by the target's rules"
+                ));
+            }
             columns.push(Column {
                 name: column.name.clone(),
                 data_type,
@@ -415,6 +435,12 @@ impl SourceTable {
             partitioning: None,
         });
     }
+}
+
+fn has_nocase(definition: &[Token]) -> bool {
+    definition
+        .windows(2)
+        .any(|two| two[0].is("collate") && two[1].is("nocase"))
 }
 
 impl Source for Sqlite {

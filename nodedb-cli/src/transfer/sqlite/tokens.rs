@@ -204,6 +204,14 @@ impl Names {
         let text = |(at, token): (usize, &Token)| match token {
             Token::Word(own) => word(at, own),
             Token::Quoted(name) => find(at, name).cloned().unwrap_or_else(|| quoted(name)),
+            // SQLite's patterns have no escape character unless they name one.
+            Token::String(text)
+                if at > 0
+                    && tokens[at - 1].is("like")
+                    && !tokens.get(at + 1).is_some_and(|next| next.is("escape")) =>
+            {
+                literal(&text.replace('\\', "\\\\"))
+            }
             Token::String(text) => literal(text),
             Token::Other(text) => text.clone(),
         };

@@ -19,6 +19,7 @@ use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::access::{Access, ObjectKind, Privilege};
 use nodedb_types::failure::Object;
+use nodedb_types::text::Formats;
 use nodedb_types::{
     Collection, CollectionId, Failure, Index, IndexId, RelationName, Result, SqlState, Value,
 };
@@ -256,6 +257,10 @@ pub(super) async fn copy(
     report: impl Fn(u64),
 ) -> Result<u64> {
     let mut caller = ddl.reader();
+    if new.consumer().is_some() {
+        // Later changes of an incremental view are computed in the default formats.
+        Arc::make_mut(&mut caller.info).style.formats = Formats::default();
+    }
     if let Some(routines) = &caller.routines {
         routines.restrict_to(run_as.role());
     }

@@ -90,6 +90,7 @@ impl Binder<'_> {
         binder.routines.inlining = [&self.routines.inlining[..], &[routine.id]].concat();
         binder.routines.is_resolved = routine.form != Form::Quoted;
         binder.routines.is_of_row = self.routines.is_of_row;
+        binder.definition.has_default_formats = self.definition.has_default_formats;
         binder.routines.is_unchecked = self.routines.is_unchecked || self.definition.is_view;
         if self.routines.is_of_row {
             // Every session must compute the same for a row.

@@ -101,6 +101,12 @@ impl Binder<'_> {
         bound
     }
 
+    /// Whether this is the unquoted body of a routine, which was resolved when it was created.
+    pub(super) fn is_in_resolved_body(&self) -> bool {
+        let variables = self.notes.variables.as_ref();
+        self.routines.is_resolved || variables.is_some_and(|all| all.is_resolved)
+    }
+
     /// A call in an expression; `None` if it is not a routine's.
     pub(super) fn routine_call(&mut self, call: &ast::Function) -> Result<Option<Expr>> {
         let ast::FunctionArguments::List(list) = &call.args else {
@@ -200,13 +206,10 @@ impl Binder<'_> {
             return Ok(Vec::new());
         }
         let path = self.path.schemas.iter().map(|schema| &**schema);
-        let variables = self.notes.variables.as_ref();
         // The server's own statements have no positions, and must not call a user's overload of `count` (S2).
         let written = name_parts(written)?[0];
         let is_internal = written.span == Span::empty() && written.quote_style.is_none();
-        let is_resolved = is_internal
-            || self.routines.is_resolved
-            || variables.is_some_and(|all| all.is_resolved);
+        let is_resolved = is_internal || self.is_in_resolved_body();
         let schemas: Vec<&str> = match self.routines.is_of_row && self.routines.inlining.is_empty()
         {
             _ if is_resolved => Vec::new(),
@@ -429,7 +432,13 @@ impl Binder<'_> {
         }
         for (at, parameter) in routine.parameters.iter().enumerate() {
             if let Some(text) = parameter.default.as_ref().filter(|_| values[at].is_empty()) {
-                let value = self.default_argument(&parse::expression(text)?)?;
+                let value = self.without_variables(|binder| {
+                    let value = binder.default_argument(&parse::expression(text)?)?;
+                    match (declared[at], type_of(&value)) {
+                        (Wanted::Is(to), None) => binder.coerce(value, to),
+                        _ => Ok(value),
+                    }
+                })?;
                 typed.push((declared[at], type_of(&value)));
                 values[at].push(value);
             }
