@@ -284,7 +284,11 @@ async fn a_stream_keeps_its_first_events_when_the_log_of_an_earlier_transaction_
     // Its Prepare records begin in an earlier segment than its outcome.
     insert(&client, 0, &letters(4, 20 * MIB)).await;
     let began = Instant::now();
-    while sum(&metrics(&server).await, "ndb_wal_bytes", "") > (8 * MIB) as f64 {
+    while folder
+        .path()
+        .join("wal/wal-00000001-00000-00000001.log")
+        .exists()
+    {
         assert!(began.elapsed() < Duration::from_secs(60), "the log stays");
         rows(&client, "CHECKPOINT").await;
     }

@@ -16,6 +16,7 @@ use super::Session;
 use super::authority::redacted;
 use super::execution::{Execution, Tag};
 use super::settings::{Settings, check_settings_bytes};
+use crate::ddl::table::partition::inherit::with_those_of_partitions;
 use crate::node::activity::Protocol;
 use crate::node::cancel::Deadline;
 use crate::transaction::Transaction;
@@ -587,7 +588,19 @@ impl Session {
             let triggers = catalog.all_collections().flat_map(|table| &table.triggers);
             let triggers =
                 triggers.filter_map(|trigger| Some((&*trigger.name, trigger.constraint?)));
-            keys.map(|key| (&*key.name, key.timing)).chain(triggers)
+            let indexes = catalog
+                .all_collections()
+                .flat_map(|table| catalog.indexes_of(table.id));
+            let indexes = indexes.filter(|index| index.is_constraint()).map(|index| {
+                let exclusion = index.properties.exclusion.as_ref();
+                (
+                    &*index.name,
+                    exclusion.map_or(ReferenceTiming::Always, |own| own.timing),
+                )
+            });
+            keys.map(|key| (&*key.name, key.timing))
+                .chain(triggers)
+                .chain(indexes)
         };
         for name in names {
             let mut named = all().filter(|(known, _)| known == name).peekable();
@@ -604,6 +617,7 @@ impl Session {
                 ));
             }
         }
+        let names = &with_those_of_partitions(&catalog, names);
         if let Some(command) = self.caller([].into(), limits).command {
             command
                 .open

@@ -224,6 +224,9 @@ fn decode_array(
             Ok(length) => item(take(length)?)?,
         });
     }
+    if !rest.is_empty() {
+        return Err(bad());
+    }
     value::Array::shaped(element, &shape, &items)
 }
 

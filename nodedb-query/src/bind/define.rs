@@ -96,6 +96,7 @@ pub fn policy_condition(
         };
         let mut binder = Binder::recording(context);
         let (scan, _) = binder.scan_of(collection)?;
+        binder.resolver = Some(Resolver::qualifying(qualifies_from));
         binder.new_policy(collection, &scan.columns, written)?;
         if policy_resolutions(collection, &condition, context).ok() == binder.resolutions {
             return Ok(condition);
@@ -210,6 +211,8 @@ pub(super) struct Mode {
     pub is_view: bool,
     /// It is a stored one, whose literals every session must read alike.
     pub is_stored: bool,
+    /// It is the stored text of a view or a policy, so its literals were checked when it was created.
+    pub is_existing: bool,
     /// Its value is stored, so it must not depend on the session's formats.
     pub has_default_formats: bool,
 }

@@ -285,7 +285,13 @@ impl Binder<'_> {
             ast::Value::Placeholder(name) => self.placeholder(name),
             ast::Value::SingleQuotedByteStringLiteral(digits) => bits('b', digits),
             ast::Value::HexStringLiteral(digits) => bits('x', digits),
-            other => Ok(Expr::Unknown(Unknown::Text(string_value(other)?, position))),
+            other => {
+                let text = string_value(other)?;
+                if let Some(resolver) = &mut self.resolver {
+                    resolver.note_literal(&text, position, value.span);
+                }
+                Ok(Expr::Unknown(Unknown::Text(text, position)))
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! Calls of the functions of extensions.
 //!
 //! A name without a schema finds such a function whatever the search path is, because stored definitions are bound
-//! without one. A routine of the same name is preferred, so `CREATE EXTENSION` does not change what a definition calls.
+//! without one. Among routines of the same name it has the place of its extension's schema in the search path.
 
 use nodedb_types::name::PUBLIC;
 use nodedb_types::{DataType, Result};

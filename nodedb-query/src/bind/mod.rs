@@ -633,7 +633,7 @@ impl<'a> Binder<'a> {
                 let value = if explicit && is_cut {
                     crate::expr::cast::cast(Value::Text(text), &to, true)
                 } else {
-                    self.read_literal(&text, to)
+                    self.read_literal(&text, position, to)
                 };
                 match value {
                     Ok(value) => {

@@ -173,7 +173,7 @@ impl Binder<'_> {
         // It is kept with names that do not depend on who reads them.
         let path = std::mem::take(&mut self.path);
         let policy_reads = self.policy_reads.replace(condition.reads.clone());
-        let bound = self.unresolved(|binder| binder.new_policy(collection, columns, &written));
+        let bound = self.existing(|binder| binder.new_policy(collection, columns, &written));
         self.policy_reads = policy_reads;
         self.path = path;
         self.reads = reads;

@@ -14,6 +14,7 @@
 //! A [`Rename`] uses the same notes. The definition is bound before the change, and printed with the new name. Aliases
 //! keep the old name wherever other parts of the text use it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nodedb_sql::name::ident;
@@ -24,7 +25,7 @@ use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, RelationName, Result};
 use sqlparser::ast::{self, Expr, Ident, SelectItem, Spanned};
-use sqlparser::tokenizer::Span;
+use sqlparser::tokenizer::{Location, Span};
 
 use super::name::{NamedColumn, NamedRelation, Scope, fold_case, name_parts};
 use super::select::output_name;
@@ -105,6 +106,8 @@ pub(super) struct Resolver {
     is_name_needed: bool,
     /// References that got the new name so far.
     followed: usize,
+    /// The string literals so far, by their texts: where each was parsed, and its position in characters.
+    literals: BTreeMap<String, BTreeMap<Location, u32>>,
 }
 
 impl Resolver {
@@ -120,6 +123,29 @@ impl Resolver {
             qualifies_public: true,
             ..Resolver::default()
         })
+    }
+
+    pub(super) fn note_literal(&mut self, text: &str, position: u32, span: Span) {
+        if position > 0 {
+            self.literals
+                .entry(text.to_owned())
+                .or_default()
+                .insert(span.start, position);
+        }
+    }
+
+    /// Gives a noted literal another text. `position` is 0 if it is not known. False if the literal cannot be told from
+    /// others, or belongs to an existing definition that follows a rename.
+    pub(super) fn replace_literal(&mut self, text: &str, position: u32, new: String) -> bool {
+        let noted = self.literals.get(text).into_iter().flatten();
+        let mut found = noted.filter(|(_, own)| position == 0 || **own == position);
+        let (Some((at, _)), None, None) = (found.next(), found.next(), &self.rename) else {
+            return false;
+        };
+        self.edits
+            .operands
+            .insert(*at, Expr::value(ast::Value::SingleQuotedString(new)));
+        true
     }
 
     /// The name that a relation has from now on.

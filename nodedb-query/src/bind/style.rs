@@ -3,7 +3,9 @@
 //! Below the binder, values have their default text. As for time zones ([`super::zone`]), the affected expressions are
 //! replaced by calls that name the session's [`Style`].
 
-use nodedb_types::text::{Formats, Style, parse_in};
+use nodedb_types::datatype::table::timetz::TIMETZ;
+use nodedb_types::datetime::TimeZone;
+use nodedb_types::text::{Formats, Style, format_in, parse_in};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, Value};
 
@@ -37,31 +39,61 @@ impl Binder<'_> {
         bound
     }
 
-    /// Reads a literal. Definitions are stored as they were written, and every session reads them in the default formats.
-    /// So a new definition fails with 0A000 if the session's formats give its literal another value.
-    pub(super) fn read_literal(&self, text: &str, of: DataType) -> Result<Value> {
-        let in_default_formats = || parse_in(text, &of, &Style::in_zone(self.style().zone));
+    /// Binds the stored text of a view or a policy.
+    pub(super) fn existing<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
+        let before = std::mem::replace(&mut self.definition.is_existing, true);
+        let bound = self.unresolved(bind);
+        self.definition.is_existing = before;
+        bound
+    }
+
+    /// Reads a literal at a position, which is 0 if it is not known.
+    ///
+    /// Definitions are stored as text, and every session reads their literals in UTC and the default formats. If the
+    /// literal of a new definition depends on the session, it is stored in ISO form with its offset. Where the text cannot
+    /// be edited, a literal that would change its value fails with 0A000.
+    pub(super) fn read_literal(
+        &mut self,
+        text: &str,
+        position: u32,
+        of: DataType,
+    ) -> Result<Value> {
+        let in_zone = |zone| parse_in(text, &of, &Style::in_zone(zone));
+        let is_stored = self.definition.is_stored;
         // Outside of a query or a write, a stored definition may be a new one that is being checked.
-        let may_be_new = self.definition.is_stored && !self.effects.is_statement;
-        if may_be_new || self.defines || self.resolver.is_some() {
-            let style = &self.context.session.style;
-            let value = parse_in(text, &of, style);
-            if style.formats.change_input(of)
-                && in_default_formats().ok().as_ref() != value.as_ref().ok()
-            {
-                let what = format!(
-                    "in a definition, the literal '{text}', which depends on DateStyle or IntervalStyle,"
-                );
-                return Err(
-                    Failure::unsupported(what).with_hint("Write it in the form of ISO 8601.")
-                );
-            }
-            return value;
+        let may_be_new =
+            self.defines || self.resolver.is_some() || is_stored && !self.effects.is_statement;
+        if self.definition.is_existing || !may_be_new {
+            return match is_stored || self.is_in_resolved_body() {
+                true => in_zone(TimeZone::default()),
+                false => parse_in(text, &of, &self.style()),
+            };
         }
-        match self.definition.is_stored || self.is_in_resolved_body() {
-            true => in_default_formats(),
-            false => parse_in(text, &of, &self.style()),
+        let style = &self.context.session.style;
+        let has_zone = of.has_time_zone() || of == TIMETZ;
+        if !has_zone && !style.formats.change_input(of) {
+            return parse_in(text, &of, style);
         }
+        let (own, stored) = (parse_in(text, &of, style), in_zone(TimeZone::default()));
+        let is_same = own.as_ref().ok() == stored.as_ref().ok();
+        if is_same && stored.as_ref().ok() == in_zone(TimeZone::of_offset(3600)).as_ref().ok() {
+            return own;
+        }
+        let is_replaced = own.as_ref().is_ok_and(|value| {
+            let mut fixed = String::new();
+            format_in(value, &Style::in_zone(style.zone.clone()), &mut fixed);
+            self.resolver
+                .as_mut()
+                .is_some_and(|resolver| resolver.replace_literal(text, position, fixed))
+        });
+        if is_same || is_replaced {
+            return own;
+        }
+        let what = format!(
+            "in a definition, the literal '{text}', which depends on TimeZone, DateStyle or IntervalStyle,"
+        );
+        Err(Failure::unsupported(what)
+            .with_hint("Write it in the form of ISO 8601, with the offset of its time zone."))
     }
 
     /// A call of a function whose second argument is the session's style.
@@ -92,7 +124,7 @@ impl Binder<'_> {
             self.call_in_style(&TEXT_IN_STYLE, vec![e], TEXT)
         } else if (from == TEXT || is_texts(from) && !is_record(to)) && formats.change_input(to) {
             // A time without an offset needs the present date, which the cast in a zone has.
-            if to == nodedb_types::datatype::table::timetz::TIMETZ {
+            if to == TIMETZ {
                 return Ok(Err(e));
             }
             let text = self.convert(e, TEXT, true)?;

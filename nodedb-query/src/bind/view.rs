@@ -104,7 +104,7 @@ impl Binder<'_> {
         let policy_reads = self.policy_reads.take();
         let around = self.view.replace(view.clone());
         let bind = |binder: &mut Self| binder.seeing(0, bind);
-        let bound = self.unresolved(|binder| binder.nested(bind));
+        let bound = self.existing(|binder| binder.nested(bind));
         self.view = around;
         self.policy_reads = policy_reads;
         self.path = path;

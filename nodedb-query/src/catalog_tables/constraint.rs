@@ -206,7 +206,10 @@ impl Constraint {
             {
                 Some(own) => {
                     let element = |(at, operator)| {
-                        format!("{} WITH {operator}", index::element(table, index, at, show))
+                        format!(
+                            "{} WITH {operator}",
+                            index::element(table, index, at, show, None)
+                        )
                     };
                     let elements: Vec<String> =
                         own.operators.iter().enumerate().map(element).collect();

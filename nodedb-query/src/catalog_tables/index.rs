@@ -123,17 +123,19 @@ pub(super) type Show<'a> = &'a dyn Fn(&str) -> String;
 
 /// The `CREATE INDEX` statement.
 pub fn index_definition(table: &Collection, index: &Index) -> String {
-    definition(table, &qualified(&table.name), index, &str::to_owned)
+    definition(table, &qualified(&table.name), index, &str::to_owned, None)
 }
 
+/// `trigram_schema`: what qualifies the operator classes of `pg_trgm`.
 pub(super) fn definition(
     table: &Collection,
     table_name: &str,
     index: &Index,
     show: Show<'_>,
+    trigram_schema: Option<&str>,
 ) -> String {
     let columns: Vec<String> = (0..index.columns.len())
-        .map(|at| element(table, index, at, show))
+        .map(|at| element(table, index, at, show, trigram_schema))
         .collect();
     let is_unique = index.unique.is_some()
         || index
@@ -186,8 +188,17 @@ pub(super) fn options(index: &Index) -> String {
 }
 
 /// The column or expression at a position of the index, with its operator class and its order.
-pub(super) fn element(table: &Collection, index: &Index, at: usize, show: Show<'_>) -> String {
-    let class = index.declared_class(at).map(|class| format!(" {class}"));
+pub(super) fn element(
+    table: &Collection,
+    index: &Index,
+    at: usize,
+    show: Show<'_>,
+    trigram_schema: Option<&str>,
+) -> String {
+    let class = index.declared_class(at).map(|class| match trigram_schema {
+        Some(schema) if class.ends_with("_trgm_ops") => format!(" {}.{class}", quoted(schema)),
+        _ => format!(" {class}"),
+    });
     let order = index.declared_order(at);
     let words = match (order.descending, order.nulls_first) {
         (false, false) => "",
@@ -270,7 +281,7 @@ fn index_view(snapshot: &Snapshot) -> Vec<Row> {
             schemaname: table.name.schema(),
             tablename: &*table.name,
             indexname: &*index.name,
-            indexdef: definition(&table, &qualified(&table.name), &index, &|text| snapshot.expression(text)),
+            indexdef: definition(&table, &qualified(&table.name), &index, &|text| snapshot.expression(text), snapshot.trigram_schema().as_deref()),
         }
     };
     all(&snapshot.catalog).into_iter().map(row).collect()

@@ -356,7 +356,13 @@ impl AccessLookup {
                 } else {
                     qualified(&table.name)
                 };
-                Some(index::definition(table, &name, index, show))
+                Some(index::definition(
+                    table,
+                    &name,
+                    index,
+                    show,
+                    snapshot.trigram_schema().as_deref(),
+                ))
             }
             Definition::IndexColumn(number) => {
                 let listed = index()?;

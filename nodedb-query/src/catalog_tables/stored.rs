@@ -203,6 +203,13 @@ impl Snapshot {
         format!("{};", self.definition(CallSite::View(view)))
     }
 
+    /// The schema of `pg_trgm`, unless it is in the search path.
+    pub(super) fn trigram_schema(&self) -> Option<String> {
+        let mut all = self.catalog.extensions().into_iter();
+        let found = all.find(|own| own.package.name == "pg_trgm" && !self.is_in_path(&own.name))?;
+        Some(found.name.schema().to_owned())
+    }
+
     /// A relation's name, with its schema unless the name alone means it.
     pub(super) fn shown_name(&self, name: &RelationName) -> String {
         match self

@@ -103,7 +103,7 @@ impl Channel {
         let collections = self.run("SHOW COLLECTIONS").expect("a list of collections");
         for row in collections {
             let name = row[0].as_deref().expect("a name");
-            self.run(&format!("DROP TABLE {} CASCADE", quoted(name)))
+            self.run(&format!("DROP TABLE IF EXISTS {} CASCADE", quoted(name)))
                 .unwrap_or_else(|e| panic!("cannot drop {name}: {e:?}"));
         }
         let routines =

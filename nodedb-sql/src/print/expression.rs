@@ -40,7 +40,10 @@ fn node(e: &Expr, out: &mut Printer<'_>) {
             access_chain.iter().for_each(|step| out.put(step));
         }
         Expr::Value(value) => out.put(value),
-        Expr::TypedString(typed) => out.put((&typed.data_type, " ", &typed.value)),
+        Expr::TypedString(typed) => match out.edits.operands.get(&typed.value.span.start) {
+            Some(edited) => out.put((&typed.data_type, " ", edited)),
+            None => out.put((&typed.data_type, " ", &typed.value)),
+        },
         Expr::Interval(interval) => out.put(interval),
         Expr::Nested(inner) => out.put(("(", inner, ")")),
         Expr::Tuple(_) if let Some(table) = extension::graph_table(e) => out.put(table),

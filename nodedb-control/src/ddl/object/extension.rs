@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_query::extension::{Extension, PACKAGES, PLPGSQL, Package};
+use nodedb_query::routine::Routine;
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::create_extension::CreateExtension;
 use nodedb_types::access::{ObjectKind, Privilege};
@@ -85,6 +86,9 @@ pub async fn create(ddl: &DdlContext, new: &CreateExtension, stop: &mut Stop) ->
     ddl.keep_role(owner, stop).await?;
     namespace::share(ddl, &schema, stop).await?;
     let extension = Extension::new(package, &schema, owner);
+    ddl.catalog()
+        .all_routines()
+        .try_for_each(|routine| check_distinct(&extension, routine))?;
     let stored = super::lock(ddl, Kind::Extension, &extension.name, stop).await?;
     let object = Object::Extension(Arc::new(extension));
     match stored {
@@ -96,6 +100,28 @@ pub async fn create(ddl: &DdlContext, new: &CreateExtension, stop: &mut Stop) ->
         },
     }
     Ok(Outcome::Done)
+}
+
+/// Fails with 42723 if the extension has a function like this routine in the same schema.
+fn check_distinct(extension: &Extension, routine: &Routine) -> Result<()> {
+    if extension.name.schema() == routine.name.schema()
+        && extension.package.has_function_like(routine)
+    {
+        let message = format!(
+            "function \"{}\" already exists with same argument types",
+            routine.name
+        );
+        return Err(Failure::new(SqlState::DuplicateFunction, message));
+    }
+    Ok(())
+}
+
+/// Fails with 42723 if an installed extension has a function like this routine.
+pub(super) fn check_routine(ddl: &DdlContext, routine: &Routine) -> Result<()> {
+    ddl.catalog()
+        .extensions()
+        .iter()
+        .try_for_each(|extension| check_distinct(extension, routine))
 }
 
 /// Locks an extension that the role owns. `None` if it is not installed.

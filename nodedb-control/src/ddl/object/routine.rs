@@ -64,6 +64,7 @@ async fn create(
         .await?;
     let mut new = bind()?;
     check_leakproof(ddl, &new, None)?;
+    super::extension::check_routine(ddl, &new)?;
     let key = new.key();
     if let Some(old) = ddl.catalog().routine(&key) {
         if !written.or_replace {
@@ -302,6 +303,7 @@ pub(in crate::ddl) async fn change(
         return Ok(());
     }
     lock_name(ddl, &new.name, stop).await?;
+    super::extension::check_routine(ddl, &new)?;
     let key = new.key();
     if ddl.catalog().routine(&key).is_some() {
         let (shown, schema) = (key.replace(',', ", "), key.schema());

@@ -607,6 +607,7 @@ async fn set_type(
         && definition::is_wider(from, to)
         && !is_computed
         && declared.domain.is_none()
+        && changed.columns[at].collation == collection.columns[at].collation
         && matches!(
             shown_as,
             None | Some(CatalogType::Varchar | CatalogType::Varchars)

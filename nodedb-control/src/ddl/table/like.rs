@@ -15,6 +15,7 @@ use nodedb_sql::statement::table::{
     ColumnClause, ColumnDefinition, Constraint, ConstraintKind, CreateTable,
 };
 use nodedb_sql::{parse, sql};
+use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::comment::{Comments, Described};
 use nodedb_types::sequence::Sequence;
 use nodedb_types::{Collection, Column, Failure, Index, RelationName, Result};
@@ -66,6 +67,15 @@ pub fn expand(create: &CreateTable, ddl: &DdlContext) -> Result<Expanded> {
     let mut added = 0;
     for like in &create.likes {
         let source = catalog.relation(&like.source)?;
+        let view = catalog.view(&source).map(|view| &view.access);
+        let access = view.or(catalog.collection(&source).map(|table| &table.access));
+        if access.is_some_and(|access| {
+            !access
+                .allows(ObjectKind::Table, &ddl.who())
+                .has(Privilege::Select)
+        }) {
+            return Err(nodedb_query::denied("table", &source));
+        }
         let columns: Result<Vec<_>> = match catalog.view(&source) {
             Some(view) => view
                 .columns

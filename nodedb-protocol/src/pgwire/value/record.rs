@@ -41,7 +41,7 @@ pub(super) fn decode(mut bytes: &[u8], of: RowType) -> Result<Value> {
     let mut values = Vec::with_capacity(expected);
     for field in fields.iter() {
         let (given, expected) = (word(&mut bytes)? as u32, field.data_type.oid());
-        if DataType::from_oid(given) != DataType::from_oid(expected) {
+        if is_other_type(given, field.data_type) {
             return mismatch(format!("wrong data type: {given}, expected {expected}"));
         }
         values.push(match usize::try_from(word(&mut bytes)?) {
@@ -56,4 +56,12 @@ pub(super) fn decode(mut bytes: &[u8], of: RowType) -> Result<Value> {
         true => Record::new(of, &values).map(Value::Record),
         false => Err(bad()),
     }
+}
+
+/// Whether the OID in a binary value names another type than the expected one. Those of users' types differ from server
+/// to server, so only built-in ones are compared.
+fn is_other_type(given: u32, expected: DataType) -> bool {
+    const FIRST_USER_OID: u32 = 16_384;
+    given.min(expected.oid()) < FIRST_USER_OID
+        && DataType::from_oid(given) != DataType::from_oid(expected.oid())
 }

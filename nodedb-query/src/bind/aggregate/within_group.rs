@@ -106,6 +106,7 @@ impl Binder<'_> {
             if plain(key.expr.data_type()) == DataType::Text(None) && !key.expr.is_volatile() {
                 finish.directions.clear();
                 order.push(key.clone());
+                self.collate_keys(&mut order)?;
             }
             self.ordered_value(name, key.expr.clone(), finish)?
         } else {

@@ -297,8 +297,8 @@ impl Binder<'_> {
             let declared = self.wanted_by(routine)?;
             candidates.extend(Candidate::of(routine, *rank, &declared, given));
         }
-        if schema.is_none() && Package::of_function(&name).is_none() {
-            candidates.extend(built_in(&name, given));
+        if let Some(rank) = self.rank_of_built_in(schema.as_deref(), &name) {
+            candidates.extend(built_in(&name, given).map(|own| Candidate { rank, ..own }));
         }
         let mut best = overload::best(candidates, &given.types);
         let shown = || shown_call(schema.as_deref(), &name, given);
@@ -335,6 +335,38 @@ impl Binder<'_> {
         Err(self.at(failure, span))
     }
 
+    /// The place of a built-in function among the routines of its name, as [`Binder::routines_called`] counts. `None` if
+    /// the name cannot mean it.
+    fn rank_of_built_in(&self, schema: Option<&str>, name: &str) -> Option<usize> {
+        let Some(package) = Package::of_function(name) else {
+            return schema.is_none().then_some(0);
+        };
+        let mut installed = self.context.catalog.extensions().into_iter();
+        let extension = installed.find(|extension| extension.package == package)?;
+        let home = extension.name.schema();
+        match schema {
+            Some(schema) => (schema == home).then_some(0),
+            // A stored definition names the schema of a routine that has the name of such a function.
+            None if self.routines.is_of_row
+                || self.path.is_of_definitions()
+                || home == PG_CATALOG =>
+            {
+                Some(0)
+            }
+            None => {
+                let mut path = self
+                    .path
+                    .schemas
+                    .iter()
+                    .filter(|schema| &***schema != OWN_TEMPORARY);
+                Some(
+                    path.position(|schema| &**schema == home)
+                        .map_or(usize::MAX, |at| at + 1),
+                )
+            }
+        }
+    }
+
     /// Checks that the role may call a routine, and notes the call for a definition that is being stored.
     fn note_routine(&mut self, written: &ast::ObjectName, routine: &Routine) -> Result<()> {
         let who = self.context.catalog.who();
@@ -348,7 +380,8 @@ impl Binder<'_> {
         self.note_called(routine.id);
         if let (Some(resolver), [only]) = (&mut self.resolver, &name_parts(written)?[..]) {
             let schema = routine.name.schema();
-            if schema != PG_CATALOG && (schema != PUBLIC || resolver.qualifies_public) {
+            let is_taken = Package::of_function(&routine.name).is_some();
+            if schema != PG_CATALOG && (schema != PUBLIC || resolver.qualifies_public || is_taken) {
                 let parts = vec![name::ident(schema), name::ident(&routine.name)];
                 resolver.edits.names.insert(only.span.start, parts);
             }

@@ -304,9 +304,7 @@ impl Binder<'_> {
             std::mem::take(&mut self.path),
         );
         let bound = self.unresolved(|binder| {
-            binder.without_variables(|binder| {
-                binder.clause_condition(written, "WHEN", "trigger WHEN conditions")
-            })
+            binder.clause_condition(written, "WHEN", "trigger WHEN conditions")
         });
         (self.scopes, self.path) = (scopes, path);
         let bound = bound?;

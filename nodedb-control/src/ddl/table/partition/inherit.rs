@@ -108,6 +108,26 @@ pub fn counterparts(
         .collect()
 }
 
+/// The names of constraints, and of the indexes that enforce them in partitions.
+pub fn with_those_of_partitions(catalog: &Snapshot, names: &[String]) -> Vec<String> {
+    let mut all = names.to_vec();
+    let roots = catalog
+        .all_collections()
+        .filter(|table| table.is_partitioned() && table.bound().is_none());
+    let mut parents: Vec<_> = roots.collect();
+    while let Some(parent) = parents.pop() {
+        for partition in catalog.partitions(parent) {
+            for (index, own) in counterparts(catalog, parent, partition) {
+                if all.iter().any(|name| *name == *index.name) {
+                    all.extend(own.map(|own| own.name.to_string()));
+                }
+            }
+            parents.push(partition);
+        }
+    }
+    all
+}
+
 /// Fails with 42804 unless a table has the columns and checks of the table that it is to be a partition of.
 pub(super) fn check_definition(
     ddl: &DdlContext,
@@ -402,7 +422,16 @@ async fn repeat(
         // Only the state of a trigger can have changed.
         (added.triggers, removed.triggers) = (Vec::new(), Vec::new());
     }
-    for partition in catalog.partitions(new).map(|own| &own.name) {
+    for partition in catalog.partitions(new) {
+        // Triggers and checks run with the rights of the partition's writers.
+        let allowed = partition.access.allows(ObjectKind::Table, &ddl.who());
+        if !added.triggers.is_empty() && !allowed.has(Privilege::Trigger) {
+            return Err(nodedb_query::denied("table", &partition.name));
+        }
+        if !added.checks.is_empty() {
+            ddl.owns(&partition.access, "table", &partition.name)?;
+        }
+        let partition = &partition.name;
         remove(
             ddl,
             before,
