@@ -12,6 +12,10 @@ use nodedb_types::{Collection, DataType, Engine, Failure, Index, Result, SqlStat
 
 /// The option that says whether cells that were never written count as cells with default values.
 pub const DENSE: &str = "dense";
+/// The option that names the tile index of a new array. Dumps use it, and it is not stored.
+pub const TILE_INDEX: &str = "tile_index";
+/// The same for the numbers of the key's columns, from 1. `pg_dump` creates a table without its key.
+pub const DIMENSIONS: &str = "dimensions";
 
 /// The function that computes the number of a tile.
 pub const TILE_FUNCTION: &str = "ndb_tile";

@@ -176,6 +176,9 @@ def comparable(dump):
 
 def same_after_pg_dump(round_):
     node = round_.node
+    # pg_dump leaves property graphs out, and so cannot restore the views over them.
+    for (graph,) in node.connection.must("SELECT format('%I.%I', schema_name, name) FROM ndb_property_graphs"):
+        node.connection.must(f"DROP PROPERTY GRAPH {graph} CASCADE")
     dump = pg_dump(node)
     with Node(node.ndb, f"{node.directory}-piped", round_.draw.randint(1, 3)) as copy:
         copy.connection.must(ROLES)
@@ -185,7 +188,10 @@ def same_after_pg_dump(round_):
         if changed := list(difflib.unified_diff(comparable(dump), comparable(pg_dump(copy)), lineterm="")):
             raise Difference("the restored database gives another pg_dump:\n" + "\n".join(changed))
         for table in round_.schema.tables:
-            agree("after pg_dump and psql", table.select(), node.connection.run(table.select()), copy.connection.run(table.select()))
+            # It also leaves out the undeclared fields of documents.
+            if declared := [column for column in table.columns if not column.is_field]:
+                sql = table.select(declared)
+                agree("after pg_dump and psql", sql, node.connection.run(sql), copy.connection.run(sql))
 
 
 def same_after_restore(round_):
@@ -241,9 +247,9 @@ CHECKS = [
     Check(attacks.attack),
     Check(escalations.escalate),
     Check(same_after_dump, is_slow=True),
-        Check(same_after_pg_dump, is_slow=True),
     Check(same_after_restore, is_slow=True),
     Check(same_after_kill, is_slow=True),
-    # Last, because PostgreSQL does not get its writes.
+    # Last, because PostgreSQL does not get their changes.
     Check(same_live, is_slow=True),
+    Check(same_after_pg_dump, is_slow=True),
 ]

@@ -80,7 +80,7 @@ const TABLES: &str = "SELECT c.oid, \
 /// Who is audited is said later.
 const ENGINES: &str = "SELECT c.oid, (SELECT string_agg(split_part(o, '=', 1) || ' = ' || \
      quote_literal(substr(o, strpos(o, '=') + 1)), ', ') FROM unnest(c.reloptions) o \
-     WHERE o <> 'audit=true') FROM pg_class c \
+     WHERE o <> 'audit=true' AND split_part(o, '=', 1) NOT IN ('dimensions', 'tile_index')) FROM pg_class c \
      WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND array_to_string(c.reloptions, ',') LIKE 'engine=%'";
 const COLUMNS: &str = "SELECT a.attrelid, a.attnum, quote_ident(a.attname), \
      format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity, d.adbin, \

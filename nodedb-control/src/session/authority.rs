@@ -297,7 +297,10 @@ impl Session {
     pub(super) fn may_lock(&self, name: &RelationName, mode: LockMode) -> Result<()> {
         let (catalog, who) = (self.catalog(), self.who());
         let table = catalog.require(name)?;
-        table.require_table()?;
+        // pg_dump reads a topic as a table.
+        if !(table.is_topic() && mode == LockMode::AccessShare) {
+            table.require_table()?;
+        }
         let writes = [Privilege::Update, Privilege::Delete, Privilege::Truncate];
         let writes = writes.into_iter().map(Privileges::of);
         let mut enough = writes.fold(Privileges::NONE, Privileges::and);

@@ -144,7 +144,7 @@ impl Session {
                 catalog.all_streams().next().is_some(),
             ),
             (
-                "topics",
+                "options of topics",
                 catalog.all_collections().any(|table| table.is_topic()),
             ),
             (

@@ -17,6 +17,7 @@ use super::pg_type::{alignment, storage, type_of_column};
 use super::sequence::{self, sequence_oid};
 use super::stored::parenthesized;
 use super::{Row, Snapshot, Table, built_in, index, list_or_null, named};
+use crate::array::{DIMENSIONS, TILE_INDEX, is_array, is_tile_index};
 use crate::user_type::Body;
 
 pub(super) static TABLES: &[Table] = &[
@@ -65,7 +66,31 @@ fn pairs<'a>(
 }
 
 /// The options of a table as `name=value`; an engine that is not the usual one is the first of them.
-fn reloptions(table: &Collection) -> Value {
+/// What `CREATE TABLE` needs to make an array without its key and its indexes.
+fn array_options(snapshot: &Snapshot, array: &Collection) -> Vec<String> {
+    let number = |key: &usize| {
+        array
+            .shown()
+            .take_while(|(at, _)| at <= key)
+            .count()
+            .to_string()
+    };
+    let numbers: Vec<String> = array.key.iter().map(number).collect();
+    let tiles = snapshot
+        .catalog
+        .indexes(array.id)
+        .into_iter()
+        .find(|index| is_tile_index(array, index));
+    let mut options = vec![format!("{DIMENSIONS}={}", numbers.join(", "))];
+    options.extend(tiles.map(|index| format!("{TILE_INDEX}={}", &*index.name)));
+    options
+}
+
+fn reloptions(snapshot: &Snapshot, table: &Collection) -> Value {
+    // No table takes the options of a topic.
+    if table.is_topic() {
+        return Value::Null;
+    }
     let engine = (table.engine != Engine::DocumentStrict)
         .then(|| format!("engine={}", crate::array::engine_name(table)));
     let audit = table.is_audited.then(|| "audit=true".to_owned());
@@ -76,7 +101,12 @@ fn reloptions(table: &Collection) -> Value {
             .into_iter()
             .chain(audit)
             .chain(incremental)
-            .chain(own),
+            .chain(own)
+            .chain(
+                is_array(table)
+                    .then(|| array_options(snapshot, table))
+                    .unwrap_or_default(),
+            ),
     )
 }
 
@@ -113,7 +143,7 @@ fn table_class(
             ReplicaIdentity::Nothing => "n",
             ReplicaIdentity::Index(_) => "i",
         },
-        reloptions: reloptions(table),
+        reloptions: reloptions(snapshot, table),
     });
     row
 }

@@ -39,6 +39,9 @@ pub(in crate::ddl) async fn create(
         if table.is_topic() {
             return Err(Failure::unsupported("an index on a topic"));
         }
+        if crate::ddl::table::array::repeats_tile_index(table, create, &ddl.catalog()) {
+            return Ok(Outcome::Done);
+        }
     }
     let find = || ddl.catalog().collection(&name).map(|table| table.id);
     loop {

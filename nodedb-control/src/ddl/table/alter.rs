@@ -68,6 +68,14 @@ pub async fn alter(
         super::materialized::check_operation(found, &operation)
     };
     let mut collection = ddl.table(table, owns, stop).await?;
+    let operation = match super::array::repeated_key(&collection, &operation) {
+        Some(to) if name::fold(to)? == collection.key_name() => return Ok(Outcome::Done),
+        Some(to) => Operation::RenameConstraint {
+            from: name::ident(&collection.key_name()),
+            to: to.clone(),
+        },
+        None => operation,
+    };
     if collection.is_topic() && !matches!(operation, Operation::Rename(_) | Operation::SetSchema(_))
     {
         return super::topic::change_options(ddl, &collection, operation).await;

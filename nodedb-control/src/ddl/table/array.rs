@@ -2,26 +2,28 @@
 //!
 //! [`nodedb_query::array`] describes how an array is stored.
 
-use nodedb_query::array::{DENSE, Shape, TILE_FUNCTION, is_array, is_tile_index};
+use nodedb_query::array::{
+    DENSE, DIMENSIONS, Shape, TILE_FUNCTION, TILE_INDEX, is_array, is_tile_index,
+};
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::fold;
 use nodedb_sql::print::stored_expression;
 use nodedb_sql::sql;
 use nodedb_sql::statement::alter_table::{ColumnChange, Operation};
 use nodedb_sql::statement::array::{BOUNDS, TILE_EXTENTS};
+use nodedb_sql::statement::index::CreateIndex;
+use nodedb_sql::statement::table::ConstraintKind;
 use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::schema::IndexState;
 use nodedb_types::{
     Collection, Column, DataType, Failure, Index, IndexId, Result, SqlState, Value, text,
 };
+use sqlparser::ast::Ident;
 
 use super::create::check_width;
 use crate::catalog::Snapshot;
 
-/// The option that names the tile index of a new array. Dumps use it, and it is not stored.
-const TILE_INDEX: &str = "tile_index";
-
-pub(super) const OPTIONS: &[&str] = &[BOUNDS, DENSE, TILE_EXTENTS, TILE_INDEX];
+pub(super) const OPTIONS: &[&str] = &[BOUNDS, DENSE, DIMENSIONS, TILE_EXTENTS, TILE_INDEX];
 
 /// Checks the shape of a new array and adds the column of its tiles.
 pub(super) fn complete(array: &mut Collection) -> Result<()> {
@@ -36,6 +38,7 @@ pub(super) fn complete(array: &mut Collection) -> Result<()> {
         };
         *value = is_dense.to_string();
     }
+    take_dimensions(array)?;
     let arguments = Shape::read(array)?.dimensions.into_iter().flat_map(|d| {
         let name = Sql::stored_name(&array.columns[d.column].name);
         // The smallest bigint is no literal of its type.
@@ -59,6 +62,71 @@ pub(super) fn complete(array: &mut Collection) -> Result<()> {
         ..Column::new(call, DataType::Int8)
     });
     Ok(())
+}
+
+/// Makes the columns that the option [`DIMENSIONS`] names the key of a new array that has none.
+fn take_dimensions(array: &mut Collection) -> Result<()> {
+    let Some(at) = array
+        .options
+        .iter()
+        .position(|(name, _)| name == DIMENSIONS)
+    else {
+        return Ok(());
+    };
+    let (_, listed) = array.options.remove(at);
+    let column = |number: &str| {
+        number
+            .trim()
+            .parse::<usize>()
+            .ok()?
+            .checked_sub(1)
+            .filter(|at| *at < array.columns.len())
+    };
+    let key: Option<Vec<usize>> = listed.split(',').map(column).collect();
+    let is_valid = |key: &Vec<usize>| {
+        (array.key.is_empty() || array.key == *key)
+            && (1..key.len()).all(|at| !key[..at].contains(&key[at]))
+    };
+    array.key = key.filter(is_valid).ok_or_else(|| {
+        let message = format!("invalid value for option \"{DIMENSIONS}\": {listed}");
+        Failure::new(SqlState::InvalidParameterValue, message)
+    })?;
+    for at in &array.key {
+        array.columns[*at].not_null = true;
+    }
+    Ok(())
+}
+
+/// The name that an operation gives to the key which an array has already. `pg_dump` adds keys after the rows.
+pub(super) fn repeated_key<'a>(table: &Collection, operation: &'a Operation) -> Option<&'a Ident> {
+    let Operation::AddConstraint(constraint) = operation else {
+        return None;
+    };
+    let ConstraintKind::PrimaryKey(columns) = &constraint.kind else {
+        return None;
+    };
+    let key: Option<Vec<usize>> = columns
+        .iter()
+        .map(|name| table.column(&fold(name).ok()?))
+        .collect();
+    constraint
+        .name
+        .as_ref()
+        .filter(|_| is_array(table) && key.as_ref() == Some(&table.key))
+}
+
+/// Whether a statement creates the tile index that an array has already, as that of `pg_dump` does.
+pub fn repeats_tile_index(table: &Collection, create: &CreateIndex, catalog: &Snapshot) -> bool {
+    let ([element], Some(Ok(name))) = (&create.elements[..], create.name.as_ref().map(fold)) else {
+        return false;
+    };
+    let is_it = |index: &Index| {
+        *index.name == name
+            && is_tile_index(table, index)
+            && stored_expression(&element.value)
+                .is_ok_and(|text| text == table.columns[index.columns[0]].name)
+    };
+    !create.is_unique && catalog.indexes_of(table.id).any(|index| is_it(index))
 }
 
 /// The tile index that a new table needs if it is an array. Its ids are still to be drawn.
