@@ -66,8 +66,11 @@ fn pairs<'a>(
 }
 
 /// The options of a table as `name=value`; an engine that is not the usual one is the first of them.
-/// What `CREATE TABLE` needs to make an array without its key and its indexes.
+/// What `CREATE TABLE` needs to make an array without its key and its indexes. Nothing for another table.
 fn array_options(snapshot: &Snapshot, array: &Collection) -> Vec<String> {
+    if !is_array(array) {
+        return Vec::new();
+    }
     let number = |key: &usize| {
         array
             .shown()
@@ -102,11 +105,7 @@ fn reloptions(snapshot: &Snapshot, table: &Collection) -> Value {
             .chain(audit)
             .chain(incremental)
             .chain(own)
-            .chain(
-                is_array(table)
-                    .then(|| array_options(snapshot, table))
-                    .unwrap_or_default(),
-            ),
+            .chain(array_options(snapshot, table)),
     )
 }
 
