@@ -9,7 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// Folders that hold nothing written by hand.
-const SKIPPED_FOLDERS: &[&str] = &[".git", "target", "ndb-data", "__pycache__", ".venv"];
+const SKIPPED_FOLDERS: &[&str] = &[
+    ".git",
+    "target",
+    "ndb-data",
+    "__pycache__",
+    ".venv",
+    "node_modules",
+];
 /// Endings of text files; a file without an ending under `.ci` counts as a shell script.
 const TEXT: &[&str] = &[
     "rs", "toml", "md", "py", "sh", "sql", "slt", "txt", "json", "yml", "yaml", "lock", "html",

@@ -1,0 +1,157 @@
+// The tables, views and property graphs that the user may read, from `pg_catalog`.
+
+import { useQuery } from "@tanstack/react-query";
+import { parseGraph, type Graph } from "../sql/graph";
+import { quoteName } from "../sql/text";
+import { requestJson } from "./http";
+import { OWN_MARK, records, type Column, type Result } from "./query";
+
+export interface TableColumn extends Column {
+  number: number;
+  notNull: boolean;
+  default: string | null;
+  isIdentity: boolean;
+  isGenerated: boolean;
+  isReadable: boolean;
+}
+
+export interface Index {
+  name: string;
+  method: string;
+  /** The names of its plain columns; expressions are left out. */
+  columns: string[];
+  isPrimary: boolean;
+  definition: string;
+}
+
+export interface Table {
+  oid: number;
+  schema: string;
+  name: string;
+  /** The name for people, with the schema unless that is `public`. */
+  label: string;
+  /** The qualified and quoted name, for SQL text and for addresses. */
+  sql: string;
+  /** A storage engine, or `view`, `materialized view` or `topic`. */
+  engine: string;
+  hasRowSecurity: boolean;
+  may: { insert: boolean; update: boolean; delete: boolean; alter: boolean };
+  columns: TableColumn[];
+  /** The columns of the primary key; empty without one. */
+  key: string[];
+  indexes: Index[];
+}
+
+export interface Catalog {
+  tables: Table[];
+  graphs: Graph[];
+  /** The database is that of `ndb demo`. */
+  isDemo: boolean;
+}
+
+const USER_RELATIONS = `c.relkind IN ('r', 'p', 'v', 'm') AND n.nspname NOT IN ('pg_catalog', 'information_schema')`;
+
+const STATEMENTS = [
+  `SELECT c.oid, n.nspname AS schema, c.relname AS name, c.relkind AS kind, c.reloptions AS options,
+     c.relrowsecurity AS secured, has_table_privilege(c.oid, 'INSERT') AS insert,
+     has_any_column_privilege(c.oid, 'UPDATE') AS update, has_table_privilege(c.oid, 'DELETE') AS delete,
+     pg_has_role(c.relowner, 'USAGE') AS alter
+   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+   WHERE ${USER_RELATIONS} AND has_schema_privilege(n.oid, 'USAGE') AND has_any_column_privilege(c.oid, 'SELECT')
+   ORDER BY n.nspname <> 'public', n.nspname, c.relname`,
+  `SELECT a.attrelid AS oid, a.attnum AS number, a.attname AS name, format_type(a.atttypid, a.atttypmod) AS type,
+     a.attnotnull AS "notNull", pg_get_expr(d.adbin, d.adrelid) AS default, a.attidentity <> '' AS "isIdentity",
+     a.attgenerated <> '' AS "isGenerated", has_column_privilege(c.oid, a.attnum, 'SELECT') AS "isReadable"
+   FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid JOIN pg_namespace n ON n.oid = c.relnamespace
+     LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
+   WHERE ${USER_RELATIONS} AND a.attnum > 0 AND NOT a.attisdropped ORDER BY 1, 2`,
+  `SELECT i.indrelid AS oid, c.relname AS name, m.amname AS method, i.indkey::text AS numbers,
+     i.indisprimary AS "isPrimary", pg_get_indexdef(i.indexrelid) AS definition
+   FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid JOIN pg_am m ON m.oid = c.relam
+   ORDER BY i.indisprimary DESC, i.indexrelid`,
+  `SELECT name, definition FROM ndb_property_graphs ORDER BY name`,
+  `SELECT 1 FROM pg_namespace WHERE nspname = 'ndb_demo'`,
+];
+
+type RelationRow = Table["may"] &
+  Pick<Table, "oid" | "schema" | "name"> & { kind: string; options: string[] | null; secured: boolean };
+type IndexRow = Omit<Index, "columns"> & { oid: number; numbers: string };
+
+function engineOf({ kind, options }: RelationRow): string {
+  if (kind === "v") return "view";
+  if (kind === "m") return "materialized view";
+  if (options?.some((option) => option.startsWith("partitions="))) return "topic";
+  return options?.find((option) => option.startsWith("engine="))?.slice("engine=".length) ?? "table";
+}
+
+/** A collection of documents keeps its other fields in a column that the catalog may not list. */
+const DOCUMENT: TableColumn = {
+  name: "document",
+  type: "jsonb",
+  number: 0,
+  notNull: false,
+  default: null,
+  isIdentity: false,
+  isGenerated: false,
+  isReadable: true,
+};
+
+function tableOf(row: RelationRow, columns: TableColumn[], indexRows: IndexRow[]): Table {
+  const { oid, schema, name } = row;
+  const engine = engineOf(row);
+  const indexes = indexRows.map((index) => ({
+    ...index,
+    columns: index.numbers.split(" ").flatMap((number) => columns.find((c) => c.number === Number(number))?.name ?? []),
+  }));
+  const hidesDocument = engine === "document" && !columns.some(({ name }) => name === DOCUMENT.name);
+  const isTable = !["view", "materialized view", "topic"].includes(engine);
+  return {
+    oid,
+    schema,
+    name,
+    engine,
+    indexes,
+    label: schema === "public" ? name : `${schema}.${name}`,
+    sql: `${quoteName(schema)}.${quoteName(name)}`,
+    hasRowSecurity: row.secured,
+    may: {
+      insert: isTable && row.insert,
+      update: isTable && row.update,
+      delete: isTable && row.delete,
+      alter: isTable && row.alter,
+    },
+    columns: hidesDocument ? [...columns, { ...DOCUMENT, isReadable: columns.every((c) => c.isReadable) }] : columns,
+    key: indexes.find((index) => index.isPrimary)?.columns ?? [],
+  };
+}
+
+async function fetchCatalog(): Promise<Catalog> {
+  const statements = STATEMENTS.map((sql) => ({ sql: `${OWN_MARK} ${sql}` }));
+  const reply = await requestJson<{ results: [Result, Result, Result, Result, Result] }>("/v1/query", {
+    json: { statements },
+  });
+  const [relations, columnRows, indexRows, graphs, demo] = reply.results;
+  const columns = Map.groupBy(records<TableColumn & { oid: number }>(columnRows), ({ oid }) => oid);
+  const indexes = Map.groupBy(records<IndexRow>(indexRows), ({ oid }) => oid);
+  const tables = records<RelationRow>(relations).map((row) =>
+    tableOf(row, columns.get(row.oid) ?? [], indexes.get(row.oid) ?? []),
+  );
+  return {
+    tables,
+    graphs: records<{ name: string; definition: string }>(graphs)
+      .map(({ name, definition }) => parseGraph(name, definition, tables))
+      .filter((graph) => graph.vertices.length > 0),
+    isDemo: demo.rows.length > 0 && tables.some(({ label }) => label === "packages"),
+  };
+}
+
+export const useCatalog = () => useQuery({ queryKey: ["catalog"], queryFn: fetchCatalog, staleTime: 10_000 });
+
+export const readable = (table: Table) => table.columns.filter((column) => column.isReadable);
+
+/** The name for SQL that people read: without the schema if that is `public`. */
+export const shortName = (table: Table) => (table.schema === "public" ? quoteName(table.name) : table.sql);
+
+/** The table that an address names. Without a name, the one with the most indexes, as the likeliest to matter. */
+export const chooseTable = (tables: Table[], name: string | null) =>
+  tables.find((table) => table.sql === name) ?? tables.toSorted((a, b) => b.indexes.length - a.indexes.length)[0];

@@ -1,0 +1,110 @@
+// Running SQL: short statements of the console itself, and the user's statements with streamed results.
+
+import { useQuery } from "@tanstack/react-query";
+import { Failure, pieces, request, requestJson, UNREACHABLE, type Problem } from "./http";
+import { parseJson, type Value } from "./json";
+
+export interface Column {
+  name: string;
+  type: string;
+}
+
+export interface Rows {
+  columns: Column[];
+  rows: Value[][];
+}
+
+export interface Result extends Rows {
+  command?: string;
+  notices?: Problem[];
+}
+
+export interface Statement {
+  sql: string;
+  params?: Value[];
+}
+
+/** Begins the console's own statements, so that the Server page can leave them out. */
+export const OWN_MARK = "/* console */";
+
+export const query = ({ sql, params }: Statement, signal?: AbortSignal) =>
+  requestJson<Result>("/v1/query", { json: { sql: `${OWN_MARK} ${sql}`, params }, signal });
+
+/** Rows as objects, by the names of their columns. */
+export const records = <T>({ columns, rows }: Rows) =>
+  rows.map((row) => Object.fromEntries(columns.map(({ name }, at) => [name, row[at]])) as T);
+
+/** The rows of a statement as objects, read again every `everyMs` while the page is visible. */
+export const useRecords = <T>(statement: Statement, everyMs?: number) =>
+  useQuery({
+    queryKey: ["records", statement],
+    queryFn: async ({ signal }) => records<T>(await query(statement, signal)),
+    refetchInterval: everyMs,
+  });
+
+/** Runs a statement in a transaction that is always rolled back. */
+export async function queryAndRollBack(statement: Statement, signal: AbortSignal): Promise<Result> {
+  const { transaction } = await requestJson<{ transaction: string }>("/v1/transactions", { method: "POST" });
+  const headers = { Transaction: transaction };
+  try {
+    return await requestJson<Result>("/v1/query", { json: statement, headers, signal });
+  } finally {
+    // If this fails, the server rolls back when the transaction has been idle for a minute.
+    await request("/v1/transactions/rollback", { method: "POST", headers }).catch(() => {});
+  }
+}
+
+/** Browsers cannot scroll much further than so many rows, and a tab has limited memory. */
+const ROWS_MAX = 500_000;
+const CHARACTERS_MAX = 200_000_000;
+
+type Line = Value[] | { columns?: Column[]; end?: Pick<Result, "command" | "notices">; error?: Problem };
+
+export interface Streamed {
+  results: Result[];
+  /** The request was stopped because its rows exceed what the console keeps. */
+  isCut: boolean;
+}
+
+/** Runs statements as one transaction, and reports the number of rows received. `cancelQuery(id)` stops it. */
+export async function streamQuery(
+  statements: Statement[],
+  id: string,
+  onRows: (rows: number) => void,
+): Promise<Streamed> {
+  const response = await request("/v1/query", {
+    json: statements.length === 1 ? statements[0] : { statements },
+    headers: { Accept: "application/x-ndjson", "Query-Id": id },
+  });
+  const results: Result[] = [];
+  let current: Result = { columns: [], rows: [] };
+  let [rest, rows, characters] = ["", 0, 0];
+  for await (const piece of pieces(response)) {
+    const lines = piece.split("\n");
+    lines[0] = rest + lines[0];
+    rest = lines.pop()!;
+    for (const text of lines) {
+      const line = parseJson<Line>(text);
+      if (Array.isArray(line)) {
+        if (rows++ === ROWS_MAX) return { results: [...results, current], isCut: true };
+        current.rows.push(line);
+      } else if (line.error) throw new Failure(line.error);
+      else if (line.columns) current.columns = line.columns;
+      else {
+        results.push({ ...current, ...line.end });
+        current = { columns: [], rows: [] };
+      }
+    }
+    characters += piece.length;
+    if (characters > CHARACTERS_MAX) return { results: [...results, current], isCut: true };
+    onRows(rows);
+  }
+  // A list of statements ends with one more line, for its commit.
+  if (results.length < statements.length + Number(statements.length > 1)) throw new Failure(UNREACHABLE);
+  return { results: results.slice(0, statements.length), isCut: false };
+}
+
+export const newQueryId = () => `console-${crypto.getRandomValues(new Uint32Array(3)).join("-")}`;
+
+/** The statement may have ended meanwhile, so a failure means nothing. */
+export const cancelQuery = (id: string) => request(`/v1/queries/${id}`, { method: "DELETE" }).catch(() => {});

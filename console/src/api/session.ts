@@ -1,0 +1,39 @@
+// Who is logged in.
+
+import { createContext, use } from "react";
+import { Failure, request, requestJson, restartWith } from "./http";
+
+export interface Session {
+  user: string;
+  superuser: boolean;
+  /** `none` on a server without passwords. */
+  authentication: "session" | "none" | "password" | "token" | "certificate";
+  database: string;
+  version: string;
+}
+
+export const SessionContext = createContext<Session | null>(null);
+export const useSession = () => use(SessionContext)!;
+
+/** The present session, or `null` if the server asks for a login. */
+export async function fetchSession(): Promise<Session | null> {
+  try {
+    return await requestJson<Session>("/v1/session");
+  } catch (error) {
+    if (error instanceof Failure && error.problem.code === "28000") return null;
+    throw error;
+  }
+}
+
+export type Credentials = { user: string; password?: string } | { token: string };
+
+export async function logIn(credentials: Credentials) {
+  const reply = await requestJson<{ csrf_token: string }>("/v1/session", { json: credentials });
+  restartWith(reply.csrf_token);
+}
+
+export async function logOut() {
+  // Without its token the cookie is worthless, so the logout holds even if the server does not answer.
+  await request("/v1/session", { method: "DELETE" }).catch(() => {});
+  restartWith(null);
+}

@@ -1,0 +1,221 @@
+// Uploads a file, shows the types that the server has found, and imports it into a new or an existing table.
+
+import { useMutation, useQuery } from "@tanstack/react-query";
+import { ChartColumn, CircleCheck } from "lucide-react";
+import { useEffect, useState } from "react";
+import { refresh } from "../../api/cache";
+import { useCatalog } from "../../api/catalog";
+import { cancelQuery, newQueryId } from "../../api/query";
+import { discardUpload, fetchUpload, importUpload, upload, type Upload } from "../../api/uploads";
+import { bytes, cut, plural } from "../../format";
+import { go } from "../../shell/route";
+import { quoteName } from "../../sql/text";
+import { Button } from "../../ui/controls";
+import { Dialog } from "../../ui/Dialog";
+import { List } from "../../ui/List";
+import { Empty, ErrorNote, Note } from "../../ui/states";
+import { openIn } from "../query/draft";
+
+const TYPES = [
+  "text",
+  "bigint",
+  "integer",
+  "double precision",
+  "numeric",
+  "boolean",
+  "date",
+  "timestamp with time zone",
+  "jsonb",
+  "uuid",
+  "geography",
+];
+
+export default function ImportDialog({ file, onClose }: { file: File; onClose(): void }) {
+  const [share, setShare] = useState(0);
+  const [uploaded, setUploaded] = useState<Upload>();
+  const [error, setError] = useState<unknown>();
+  useEffect(() => {
+    const abort = new AbortController();
+    upload(file, setShare, abort.signal).then(setUploaded, setError);
+    return () => abort.abort();
+  }, [file]);
+  if (uploaded) return <Preview upload={uploaded} onClose={onClose} />;
+  return (
+    <Dialog title={`Import ${file.name}`} onClose={onClose}>
+      {error ? <ErrorNote error={error} /> : <progress aria-label="Upload" value={share < 1 ? share : undefined} />}
+    </Dialog>
+  );
+}
+
+function Preview({ upload, onClose }: { upload: Upload; onClose(): void }) {
+  const [table, setTable] = useState(upload.table);
+  const [columns, setColumns] = useState(
+    upload.columns.map((column, source) => ({ ...column, source, isTaken: true, isKey: false })),
+  );
+  const [queryId] = useState(newQueryId);
+  const existing = useCatalog().data?.tables.find(({ label }) => label === table);
+  const taken = columns.filter(({ isTaken }) => isTaken);
+  const key = taken.filter(({ isKey }) => isKey).map(({ name }) => name);
+  const change = (at: number, part: Partial<(typeof columns)[number]>) =>
+    setColumns(columns.with(at, { ...columns[at]!, ...part }));
+  const load = useMutation({
+    mutationFn: () =>
+      importUpload(
+        upload.id,
+        {
+          table: existing?.name ?? table,
+          schema: existing?.schema,
+          create: !existing,
+          columns: taken.map(({ source, name, type }) => ({ source, name, type: existing ? undefined : type })),
+          primary_key: !existing && key.length > 0 ? key : undefined,
+        },
+        queryId,
+      ),
+    onSuccess: () => void refresh(),
+  });
+  const [isSlow, setIsSlow] = useState(false);
+  useEffect(() => {
+    const timer = setTimeout(() => setIsSlow(load.isPending), 1500);
+    return () => clearTimeout(timer);
+  }, [load.isPending]);
+  const progress = useQuery({
+    queryKey: ["upload", upload.id],
+    queryFn: () => fetchUpload(upload.id),
+    enabled: isSlow && load.isPending,
+    refetchInterval: 500,
+  });
+  const cancel = () => (load.isPending ? cancelQuery(queryId) : (discardUpload(upload.id), onClose()));
+
+  if (load.data) {
+    const name = `${quoteName(load.data.schema)}.${quoteName(load.data.table)}`;
+    return (
+      <Dialog key="done" title={`Import ${upload.name}`} onClose={onClose}>
+        <Empty
+          icon={CircleCheck}
+          title={`Imported ${plural(load.data.rows, "row")} into ${load.data.table}`}
+          actions={
+            <>
+              <Button onClick={() => (onClose(), go("data", { table: name }))}>Browse the rows</Button>
+              <Button
+                variant="primary"
+                icon={ChartColumn}
+                onClick={() => (onClose(), openIn("query", { sql: `SELECT * FROM ${name}` }, "Chart"))}
+              >
+                Draw a chart
+              </Button>
+            </>
+          }
+        />
+      </Dialog>
+    );
+  }
+  return (
+    <Dialog
+      title={`Import ${upload.name}`}
+      size="large"
+      onClose={() => (cancel(), onClose())}
+      footer={
+        <>
+          <ErrorNote error={load.error} />
+          {load.isPending && (
+            <progress aria-label="Import" max={upload.row_count} value={progress.data?.rows_imported} />
+          )}
+          <Button onClick={cancel}>Cancel</Button>
+          <Button
+            variant="primary"
+            isBusy={load.isPending}
+            disabled={!table || taken.length === 0}
+            onClick={() => load.mutate()}
+          >
+            Import {plural(upload.row_count, "row")}
+          </Button>
+        </>
+      }
+    >
+      <div className="row">
+        <label className="inline-field">
+          Table <input value={table} onChange={(event) => setTable(event.target.value)} />
+        </label>
+        <span className="muted push">
+          {upload.format.toUpperCase()} · {bytes(upload.bytes)} · {plural(columns.length, "column")}
+        </span>
+      </div>
+      {existing && <Note hue="amber">This table exists. The rows will be added to its columns of the same names.</Note>}
+      <datalist id="types">
+        {TYPES.map((type) => (
+          <option key={type} value={type} />
+        ))}
+      </datalist>
+      <div className="card">
+        <List
+          label="Columns"
+          rows={columns}
+          columns={[
+            {
+              title: "Import",
+              cell: (c) => (
+                <input
+                  type="checkbox"
+                  aria-label={`Import ${c.name}`}
+                  checked={c.isTaken}
+                  onChange={() => change(c.source, { isTaken: !c.isTaken })}
+                />
+              ),
+            },
+            {
+              title: "Name",
+              cell: (c) => (
+                <input
+                  size={16}
+                  aria-label={`Name of column ${c.source + 1}`}
+                  value={c.name}
+                  onChange={(event) => change(c.source, { name: event.target.value })}
+                />
+              ),
+            },
+            {
+              title: "Type",
+              cell: (c) => (
+                <input
+                  size={16}
+                  list="types"
+                  aria-label={`Type of ${c.name}`}
+                  disabled={!!existing}
+                  value={c.type}
+                  onChange={(event) => change(c.source, { type: event.target.value })}
+                />
+              ),
+            },
+            {
+              title: "Key",
+              cell: (c) => (
+                <input
+                  type="checkbox"
+                  aria-label={`${c.name} is in the primary key`}
+                  disabled={!!existing}
+                  checked={c.isKey}
+                  onChange={() => change(c.source, { isKey: !c.isKey })}
+                />
+              ),
+            },
+            {
+              title: "First values",
+              style: "wide",
+              cell: (c) => (
+                <code className="muted">
+                  {cut(
+                    upload.rows
+                      .slice(0, 4)
+                      .map((row) => row[c.source] ?? "NULL")
+                      .join(", "),
+                    90,
+                  )}
+                </code>
+              ),
+            },
+          ]}
+        />
+      </div>
+    </Dialog>
+  );
+}

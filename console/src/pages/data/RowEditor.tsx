@@ -1,0 +1,121 @@
+// Inserts, changes or deletes one row. Values are edited in the server's text form, and only changed ones are written.
+
+import { useMutation, useQuery } from "@tanstack/react-query";
+import { useState } from "react";
+import { refresh } from "../../api/cache";
+import { readable, type Table } from "../../api/catalog";
+import type { Value } from "../../api/json";
+import { query, type Statement } from "../../api/query";
+import { Parameters, quoteName } from "../../sql/text";
+import { kindOf, valueText } from "../../sql/values";
+import { Button } from "../../ui/controls";
+import { Dialog } from "../../ui/Dialog";
+import { ErrorNote, Loading } from "../../ui/states";
+
+const GONE = "the row no longer exists, or a policy does not let you change it";
+
+/** Without `rowKey` the row is new. */
+export function RowEditor({ table, rowKey, onClose }: { table: Table; rowKey?: Value[]; onClose(): void }) {
+  const columns = readable(table).filter(({ isGenerated }) => !isGenerated);
+  const [changes, setChanges] = useState(new Map<string, string | null>());
+  const [isDeleting, setIsDeleting] = useState(false);
+  const build = (text: (parameters: Parameters, where: () => string) => string): Statement => {
+    const parameters = new Parameters();
+    return { sql: text(parameters, () => `WHERE ${parameters.equal(table.key, rowKey!)}`), params: parameters.values };
+  };
+  const stored = useQuery({
+    queryKey: ["row", table.oid, valueText(rowKey)],
+    enabled: !!rowKey,
+    gcTime: 0,
+    staleTime: "static",
+    async queryFn() {
+      const texts = columns.map(({ name, type }) =>
+        kindOf(type) === "geometry" ? `ST_AsEWKT(${quoteName(name)})` : `${quoteName(name)}::text`,
+      );
+      const [row] = (await query(build((_, where) => `SELECT ${texts.join(", ")} FROM ${table.sql} ${where()}`))).rows;
+      if (!row) throw new Error(GONE);
+      return row as (string | null)[];
+    },
+  });
+  const write = useMutation({
+    async mutationFn(statement: Statement) {
+      if ((await query(statement)).command?.endsWith(" 0")) throw new Error(GONE);
+    },
+    onSuccess: () => (onClose(), void refresh()),
+  });
+
+  const [names, values] = [[...changes.keys()].map(quoteName), [...changes.values()]];
+  const save = () =>
+    write.mutate(
+      build(({ add }, where) => {
+        if (rowKey)
+          return `UPDATE ${table.sql} SET ${names.map((name, at) => `${name} = ${add(values[at]!)}`).join(", ")} ${where()}`;
+        return `INSERT INTO ${table.sql} ${names.length ? `(${names.join(", ")}) VALUES (${values.map((value) => add(value)).join(", ")})` : "DEFAULT VALUES"}`;
+      }),
+    );
+  const remove = () =>
+    isDeleting ? write.mutate(build((_, where) => `DELETE FROM ${table.sql} ${where()}`)) : setIsDeleting(true);
+
+  return (
+    <Dialog
+      title={`${rowKey ? "Row of" : "New row in"} ${table.label}`}
+      onClose={onClose}
+      footer={
+        <>
+          <ErrorNote error={write.error} />
+          {rowKey && table.may.delete && (
+            <Button variant="danger" onClick={remove} onBlur={() => setIsDeleting(false)}>
+              {isDeleting ? "Really delete" : "Delete"}
+            </Button>
+          )}
+          <Button className="push" onClick={onClose}>
+            Cancel
+          </Button>
+          <Button variant="primary" isBusy={write.isPending} disabled={!!rowKey && changes.size === 0} onClick={save}>
+            Save
+          </Button>
+        </>
+      }
+    >
+      <ErrorNote error={stored.error} />
+      {stored.isLoading && <Loading />}
+      {(!rowKey || stored.data) &&
+        columns.map((column, at) => {
+          const value = changes.has(column.name) ? changes.get(column.name) : stored.data?.[at];
+          const set = (value: string | null) => setChanges(new Map(changes).set(column.name, value));
+          return (
+            <div key={column.name} className="field">
+              <span className="row">
+                <b>{column.name}</b> {column.type}
+                {!column.notNull && (
+                  <label className="inline-field push">
+                    <input
+                      type="checkbox"
+                      checked={value === null}
+                      onChange={(event) => set(event.target.checked ? null : (stored.data?.[at] ?? ""))}
+                    />
+                    NULL
+                  </label>
+                )}
+              </span>
+              <textarea
+                className="mono"
+                rows={1}
+                aria-label={column.name}
+                spellCheck={false}
+                value={value ?? ""}
+                onChange={(event) => set(event.target.value)}
+                placeholder={
+                  value === null
+                    ? "NULL"
+                    : value === undefined
+                      ? (column.default ?? (column.isIdentity ? "the next number" : ""))
+                      : ""
+                }
+              />
+            </div>
+          );
+        })}
+    </Dialog>
+  );
+}

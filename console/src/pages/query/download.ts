@@ -1,0 +1,35 @@
+// Exports the rows that were received, so the statement does not run again.
+
+import { toJson } from "../../api/json";
+import { records, type Rows } from "../../api/query";
+import { kindOf, valueText } from "../../sql/values";
+
+/** As `COPY` writes it: NULL is an empty field, and an empty text is quoted. */
+function toCsv({ columns, rows }: Rows): string[] {
+  const kinds = columns.map(({ type }) => kindOf(type));
+  const field = (text: string) => (/[",\r\n]|^$/.test(text) ? `"${text.replaceAll('"', '""')}"` : text);
+  const lines = rows.map((row) => row.map((value, at) => (value === null ? "" : field(valueText(value, kinds[at])))));
+  return [columns.map(({ name }) => field(name)), ...lines].map((fields) => `${fields.join(",")}\n`);
+}
+
+/** An array of objects. A repeated name gets the column's number. */
+function toJsonArray({ columns, rows }: Rows): string[] {
+  const named = columns.map((column, at) =>
+    columns.findIndex(({ name }) => name === column.name) < at
+      ? { ...column, name: `${column.name}_${at + 1}` }
+      : column,
+  );
+  return [
+    "[",
+    ...records({ columns: named, rows }).map((record, at) => `${at ? "," : ""}\n${toJson(record)}`),
+    "\n]\n",
+  ];
+}
+
+export function download(result: Rows, format: "csv" | "json") {
+  const href = URL.createObjectURL(
+    new Blob(format === "csv" ? toCsv(result) : toJsonArray(result), { type: "application/octet-stream" }),
+  );
+  Object.assign(document.createElement("a"), { href, download: `result.${format}` }).click();
+  setTimeout(() => URL.revokeObjectURL(href), 60_000);
+}

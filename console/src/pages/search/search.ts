@@ -1,0 +1,92 @@
+// Builds the statement of a search from its words, vector, place and facets.
+
+import { readable, shortName, type Table } from "../../api/catalog";
+import type { Value } from "../../api/json";
+import { Parameters, quoteName } from "../../sql/text";
+import { kindOf, valueText } from "../../sql/values";
+import type { Circle } from "../../ui/WorldMap";
+
+/** Characters for private use mark highlights, so that a text needs no escaping. */
+export const [MARK_START, MARK_END] = ["\uE000", "\uE001"];
+
+export interface Criteria {
+  words: string;
+  vector?: { label: string; text: string };
+  circle?: Circle;
+  facets: { column: string; value: Value }[];
+  limit: number;
+}
+
+/** The columns by which a table can be searched. */
+export function fieldsOf(table: Table) {
+  const columns = readable(table);
+  const ofKind = (...kinds: string[]) => columns.filter(({ type }) => kinds.includes(kindOf(type)));
+  const texts = table.indexes.find(({ method }) => method === "fulltext")?.columns ?? [];
+  const index = table.indexes.find(({ method }) => method === "hnsw");
+  return {
+    texts,
+    vector: index?.columns[0] ?? ofKind("vector")[0]?.name,
+    operator: /_l2_ops/.test(index?.definition ?? "") ? "<->" : /_ip_ops/.test(index?.definition ?? "") ? "<#>" : "<=>",
+    place: columns.find(({ type }) => type.startsWith("geography"))?.name,
+    title: (columns.find(({ name }) => /^(name|title)$/i.test(name)) ?? ofKind("text")[0] ?? columns[0]!).name,
+    facetable: ofKind("text", "boolean", "array")
+      .map(({ name }) => name)
+      .filter((name) => !texts.includes(name))
+      .slice(0, 20),
+  };
+}
+
+/** With `facets`, the statement has the columns that the page draws. Without, it is the plain search. */
+export function searchStatement(
+  table: Table,
+  { words, vector, circle, facets: chosen, limit }: Criteria,
+  facets?: string[],
+) {
+  const fields = fieldsOf(table);
+  const { add, values } = new Parameters();
+  const name = quoteName(table.name);
+  const text = words.trim() && add(words);
+  const conditions = chosen.map(({ column, value }) => {
+    const isArray = table.columns.some(({ name, type }) => name === column && kindOf(type) === "array");
+    return value === null
+      ? `${quoteName(column)} IS NULL`
+      : isArray
+        ? `${add(valueText(value))} = ANY (${quoteName(column)})`
+        : `${quoteName(column)} = ${add(valueText(value))}`;
+  });
+  const centre = circle && `ST_Point(${circle.longitude}, ${circle.latitude})`;
+  if (text) conditions.unshift(`text_search(${name}, ${text})`);
+  if (circle) conditions.push(`ST_DWithin(${quoteName(fields.place!)}, ${centre}, ${circle.kilometres * 1000})`);
+  const score = text && `text_search_score(${name}, ${text})`;
+  const distance = vector && `${quoteName(fields.vector!)} ${fields.operator} ${add(vector.text)}`;
+  const order =
+    score && distance
+      ? `rrf(${distance}, ${score}) DESC`
+      : distance || (score && `${score} DESC`) || (circle && `ST_Distance(${quoteName(fields.place!)}, ${centre})`);
+  const marked = (column: string) =>
+    text && fields.texts.includes(column)
+      ? `text_search_highlight(${quoteName(column)}, ${text}, '${MARK_START}', '${MARK_END}', 32)`
+      : `left(${quoteName(column)}::text, 220)`;
+  const list = !facets
+    ? [...new Set([...table.key, fields.title, ...fields.texts])].map(quoteName)
+    : [
+        `${marked(fields.title)} AS "#title"`,
+        `ARRAY[${fields.texts
+          .filter((column) => column !== fields.title)
+          .map(marked)
+          .join(", ")}]::text[] AS "#texts"`,
+        `ARRAY[${table.key.map((column) => `${quoteName(column)}::text`).join(", ")}]::text[] AS "#key"`,
+        `${fields.place ? quoteName(fields.place) : "NULL"} AS "#place"`,
+        `${fields.vector ? `${quoteName(fields.vector)}::text` : "NULL"} AS "#vector"`,
+        `count(*) OVER () AS "#total"`,
+        ...facets.map((column, at) => `facet(${quoteName(column)}, 6) OVER () AS "#facet${at}"`),
+      ];
+  const clauses = [
+    `SELECT ${list.join(", ")}`,
+    `FROM ${shortName(table)}`,
+    conditions.length > 0 && `WHERE ${conditions.join("\n  AND ")}`,
+    order && `ORDER BY ${order}`,
+    `LIMIT ${limit}`,
+  ];
+  return { sql: clauses.filter(Boolean).join("\n"), params: values };
+}

@@ -1,0 +1,147 @@
+// Load and memory, from `/metrics`. Rates are differences between two readings.
+
+import { useQuery } from "@tanstack/react-query";
+import { request } from "../../api/http";
+import { bytes, count, percent, sum } from "../../format";
+import { hueAt } from "../../shell/theme";
+import { Bar, Card, Figures } from "../../ui/controls";
+import { List } from "../../ui/List";
+import { Loaded, Note } from "../../ui/states";
+
+const [EVERY_MS, READINGS_KEPT] = [1500, 41];
+
+interface Reading {
+  seconds: number;
+  samples: { name: string; labels: Record<string, string>; value: number }[];
+}
+
+async function read(): Promise<Reading> {
+  const text = await (await request("/metrics")).text();
+  const samples = [...text.matchAll(/^ndb_(\w+)(?:\{(.*)\})? (\S+)$/gm)].map(([, name, labels = "", value]) => ({
+    name: name!,
+    labels: Object.fromEntries([...labels.matchAll(/(\w+)="([^"]*)"/g)].map(([, key, text]) => [key, text])),
+    value: Number(value),
+  }));
+  return { seconds: performance.now() / 1000, samples };
+}
+
+const select = ({ samples }: Reading, name: string, labels: Record<string, string> = {}) =>
+  samples.filter(
+    (sample) => sample.name === name && Object.entries(labels).every(([key, text]) => sample.labels[key] === text),
+  );
+const total = (...selection: Parameters<typeof select>) => sum(select(...selection).map(({ value }) => value));
+
+/** The CPU time of a core. The histogram of its turns has no sum, so each turn counts as the middle of its bucket. */
+function busySeconds(reading: Reading, core: string): number {
+  const buckets = select(reading, "turn_seconds_bucket", { core });
+  return sum(
+    buckets.map(({ labels, value }, at) => {
+      const lower = Number(buckets[at - 1]?.labels.le ?? 0);
+      return ((value - (buckets[at - 1]?.value ?? 0)) * (lower + (Number(labels.le) || lower))) / 2;
+    }),
+  );
+}
+
+const rates = (readings: Reading[], of: (reading: Reading) => number) =>
+  readings
+    .slice(1)
+    .map((reading, at) => Math.max(0, of(reading) - of(readings[at]!)) / (reading.seconds - readings[at]!.seconds));
+
+export function Load() {
+  const history = useQuery({
+    queryKey: ["metrics"],
+    queryFn: async ({ client, queryKey }): Promise<Reading[]> =>
+      [...(client.getQueryData<Reading[]>(queryKey) ?? []), await read()].slice(-READINGS_KEPT),
+    refetchInterval: EVERY_MS,
+    structuralSharing: false,
+  });
+  return (
+    <Loaded query={history}>
+      {(readings) => {
+        const now = readings.at(-1)!;
+        const rate = (name: string) =>
+          readings.length > 1 ? count(rates(readings, (reading) => total(reading, name)).at(-1)!) : "–";
+        const cores = select(now, "rows").map(({ labels: { core = "" }, value }) => ({
+          core,
+          rows: value,
+          loads: rates(readings, (reading) => busySeconds(reading, core)).map((load) => Math.min(1, load)),
+        }));
+        const owners = [...new Set(select(now, "memory_bytes").map(({ labels }) => labels.owner!))].map(
+          (owner, at) => ({ owner, hue: hueAt(at), size: total(now, "memory_bytes", { owner }) }),
+        );
+        const memory = total(now, "memory_bytes");
+        return (
+          <>
+            {total(now, "read_only") > 0 && (
+              <Note hue="red">The node is read-only after a failed write. Restart it.</Note>
+            )}
+            {total(now, "disk_full") > 0 && <Note hue="red">The disk is full. Writes fail until there is space.</Note>}
+            <Figures
+              figures={{
+                "Statements per second": rate("statements_total"),
+                "Rows written per second": rate("rows_written_total"),
+                Sessions: count(total(now, "sessions")),
+                "On disk": bytes(total(now, "store_bytes") + total(now, "wal_bytes")),
+              }}
+            />
+            <div className="columns">
+              <Card title="Cores" aside={<small>Load is estimated from the cores' turns</small>}>
+                <List
+                  label="Cores"
+                  rows={cores}
+                  columns={[
+                    { title: "Core", cell: ({ core }) => core },
+                    { title: "Rows", style: "number", cell: ({ rows }) => count(rows) },
+                    {
+                      title: "Load",
+                      style: "number",
+                      cell: ({ loads }) => (loads.length ? `${(loads.at(-1)! * 100).toFixed(1)}%` : "–"),
+                    },
+                    {
+                      title: "Last minute",
+                      style: "wide",
+                      cell: ({ loads }) => (
+                        <svg
+                          className="sparkline"
+                          viewBox={`0 0 ${READINGS_KEPT - 2} 1`}
+                          preserveAspectRatio="none"
+                          aria-hidden
+                        >
+                          <polyline
+                            points={loads
+                              .map((load, at) => `${READINGS_KEPT - 1 - loads.length + at},${1 - load}`)
+                              .join(" ")}
+                          />
+                        </svg>
+                      ),
+                    },
+                  ]}
+                />
+              </Card>
+              <Card
+                title="Memory"
+                aside={`${bytes(memory)} · the buffer pool may take ${bytes(total(now, "buffer_pool_max_bytes"))}`}
+              >
+                <List
+                  label="Memory"
+                  rows={owners}
+                  columns={[
+                    { title: "Used for", cell: ({ owner }) => owner },
+                    { title: "Size", style: "number", cell: ({ size }) => bytes(size) },
+                    {
+                      title: "Share",
+                      style: "wide",
+                      cell: ({ size, hue }) => (
+                        <Bar parts={[{ hue, share: size / memory, title: percent(size / memory) }]} />
+                      ),
+                    },
+                  ]}
+                />
+              </Card>
+            </div>
+          </>
+        );
+      }}
+    </Loaded>
+  );
+}

@@ -1,0 +1,154 @@
+// Vertices and edges in a force-directed layout. The layout is computed at once, and vertices that are known start where they were.
+
+import { forceCollide, forceLink, forceManyBody, forceSimulation, forceX, forceY } from "d3-force";
+import { useId, useMemo, useReducer, useState, type PointerEvent } from "react";
+import { cut } from "../format";
+import type { Hue } from "../shell/theme";
+import { boxAround, Viewport } from "./Viewport";
+
+export interface Vertex {
+  id: string;
+  label: string;
+  hue: Hue;
+  isFilled: boolean;
+}
+
+export interface Edge {
+  source: string;
+  target: string;
+  label?: string;
+}
+
+interface Props {
+  vertices: Vertex[];
+  edges: Edge[];
+  selected?: string;
+  onSelect?(id: string): void;
+  /** Enter or a double click. */
+  onOpen?(id: string): void;
+}
+
+interface Position {
+  x: number;
+  y: number;
+}
+
+const RADIUS = 7;
+
+function layOut(vertices: Vertex[], edges: Edge[], positions: Map<string, Position>) {
+  const nodes = vertices.map(({ id }, at) => {
+    const edge = edges.find(
+      ({ source, target }) => (source === id && positions.has(target)) || (target === id && positions.has(source)),
+    );
+    const neighbour = edge && positions.get(edge.source === id ? edge.target : edge.source);
+    // Multiples of the golden angle spread new vertices evenly around their neighbour.
+    const near = neighbour && { x: neighbour.x + 40 * Math.cos(at * 2.4), y: neighbour.y + 40 * Math.sin(at * 2.4) };
+    return { id, x: NaN, y: NaN, ...(positions.get(id) ?? near) };
+  });
+  const links = edges.map(({ source, target }) => ({ source, target }));
+  forceSimulation(nodes)
+    .force(
+      "link",
+      forceLink<(typeof nodes)[number], Edge>(links)
+        .id(({ id }) => id)
+        .distance(90),
+    )
+    .force("charge", forceManyBody().strength(-320))
+    .force("collide", forceCollide(34))
+    .force("x", forceX().strength(0.03))
+    .force("y", forceY().strength(0.07))
+    .stop()
+    .tick(vertices.length > 200 ? 100 : 240);
+  positions.clear();
+  nodes.forEach(({ id, x, y }) => positions.set(id, { x, y }));
+  return boxAround(
+    nodes.flatMap(
+      ({ x, y }) =>
+        [
+          [x - 40, y - 10],
+          [x + 40, y + 24],
+        ] as const,
+    ),
+  );
+}
+
+export default function Network({ vertices, edges, selected, onSelect, onOpen }: Props) {
+  const arrow = useId();
+  const [positions] = useState(() => new Map<string, Position>());
+  const [, repaint] = useReducer((n: number) => n + 1, 0);
+  const box = useMemo(() => layOut(vertices, edges, positions), [vertices, edges, positions]);
+
+  function drag(event: PointerEvent<SVGGElement>, id: string, scale: number) {
+    const [element, start] = [event.currentTarget, positions.get(id)!];
+    element.setPointerCapture(event.pointerId);
+    element.onpointermove = ({ clientX, clientY }) => {
+      positions.set(id, {
+        x: start.x + (clientX - event.clientX) / scale,
+        y: start.y + (clientY - event.clientY) / scale,
+      });
+      repaint();
+    };
+    element.onlostpointercapture = () => (element.onpointermove = null);
+  }
+
+  return (
+    <Viewport label="Graph" box={box} fitScaleMax={1.3}>
+      {({ transform }) => (
+        <svg className="network">
+          <marker
+            id={arrow}
+            viewBox="0 0 8 8"
+            refX={8 + RADIUS + 2}
+            refY={4}
+            markerWidth={8}
+            markerHeight={8}
+            markerUnits="userSpaceOnUse"
+            orient="auto"
+          >
+            <path d="M0 1 8 4 0 7z" />
+          </marker>
+          <g transform={transform.toString()}>
+            {edges.map(({ source, target, label }, at) => {
+              const [from, to] = [positions.get(source)!, positions.get(target)!];
+              return (
+                <line
+                  key={at}
+                  x1={from.x}
+                  y1={from.y}
+                  x2={to.x}
+                  y2={to.y}
+                  markerEnd={`url(#${arrow})`}
+                  data-near={source === selected || target === selected || undefined}
+                >
+                  {label && <title>{label}</title>}
+                </line>
+              );
+            })}
+            {vertices.map(({ id, label, hue, isFilled }) => (
+              <g
+                key={id}
+                transform={`translate(${positions.get(id)!.x} ${positions.get(id)!.y})`}
+                role="button"
+                tabIndex={0}
+                aria-label={label || "(empty)"}
+                aria-pressed={id === selected}
+                data-draggable
+                data-hue={hue}
+                data-filled={isFilled || undefined}
+                onPointerDown={(event) => drag(event, id, transform.k)}
+                onFocus={() => onSelect?.(id)}
+                onClick={() => onSelect?.(id)}
+                onDoubleClick={() => onOpen?.(id)}
+                onKeyDown={({ key }) => (key === "Enter" || key === " ") && onOpen?.(id)}
+              >
+                <circle className="halo" r={RADIUS + 7} />
+                <circle r={RADIUS} />
+                {(transform.k > 0.45 || id === selected) && <text y={RADIUS + 15}>{cut(label, 20)}</text>}
+              </g>
+            ))}
+          </g>
+        </svg>
+      )}
+    </Viewport>
+  );
+}

@@ -1,0 +1,175 @@
+// Drives the console in Chromium against the demo. Every test also fails on a console error or a request to another host.
+
+import axe from "axe-core";
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+import { gzipSync } from "node:zlib";
+import type { BrowserContextOptions } from "playwright-core";
+import { start, TOUR, type Tab } from "./harness";
+
+const node = await start();
+after(node.stop);
+
+function scenario(name: string, body: (tab: Tab) => Promise<void>, options?: BrowserContextOptions) {
+  test(name, async (context) => {
+    const tab = await node.open(options);
+    context.after(() => tab.page.close());
+    await body(tab).catch(async (error) =>
+      assert.fail(`${error}\n${tab.problems}\n${await tab.page.getByRole("alert").allInnerTexts()}`),
+    );
+    assert.deepEqual(tab.problems, []);
+  });
+}
+
+for (const [colorScheme, width] of [
+  ["light", 1360],
+  ["dark", 390],
+] as const) {
+  scenario(
+    `every page is accessible, ${colorScheme} and ${width} pixels wide`,
+    async (tab) => {
+      for (const [address, prepare] of Object.entries(TOUR)) {
+        await tab.visit(address);
+        await prepare(tab);
+        const { violations } = await tab.page.evaluate<axe.AxeResults>(
+          `${axe.source}; axe.run({ preload: false, resultTypes: ["violations"] })`,
+        );
+        const serious = violations.filter(({ impact }) => impact === "serious" || impact === "critical");
+        tab.problems.push(...serious.map(({ id, nodes }) => `${address}: ${id}: ${nodes[0]!.html.slice(0, 150)}`));
+      }
+    },
+    { colorScheme, viewport: { width, height: 860 } },
+  );
+}
+
+scenario("the first page loads at most 500 KB, compressed", async ({ page, visit, see }) => {
+  const bodies: Promise<Buffer>[] = [];
+  page.on("response", (response) => bodies.push(response.body()));
+  await visit("");
+  await see("A chart");
+  await page.waitForLoadState("networkidle");
+  const size = (await Promise.all(bodies)).reduce((total, body) => total + gzipSync(body).length, 0);
+  console.log(`first page: ${size} bytes`);
+  assert.ok(size <= 500_000);
+});
+
+scenario("100,000 rows scroll with few in the DOM and without long tasks", async ({ page, visit, run, see }) => {
+  await visit("query");
+  await run("SELECT n, 'row ' || n AS name, n * 0.5 AS half FROM generate_series(1, 100000) n ORDER BY n");
+  await see(/^100,000 rows ·/);
+  // The thread's CPU time does not grow on a busy machine. All tasks of one scroll step together must stay below the limit.
+  const session = await page.context().newCDPSession(page);
+  await session.send("Performance.enable", { timeDomain: "threadTicks" });
+  const cpuMs = async () =>
+    (await session.send("Performance.getMetrics")).metrics.find(({ name }) => name === "TaskDuration")!.value * 1000;
+  let longest = 0;
+  for (let step = 1; step <= 20; step++) {
+    const before = await cpuMs();
+    const rows = await page.getByRole("grid").evaluate(async (grid, step) => {
+      grid.scrollTop = (grid.scrollHeight * step) / 20;
+      for (let frame = 0; frame < 3; frame++) await new Promise(requestAnimationFrame);
+      return grid.querySelectorAll("[role=row]").length;
+    }, step);
+    longest = Math.max(longest, (await cpuMs()) - before);
+    assert.ok(rows <= 200);
+  }
+  await see("row 100000");
+  console.log(`longest scroll step: ${longest.toFixed(0)} ms`);
+  assert.ok(longest <= 100);
+});
+
+scenario("a dropped CSV file becomes a chart", async ({ page, visit, click, see }) => {
+  await visit("");
+  await see("A chart");
+  await page.evaluate(() => {
+    const dataTransfer = new DataTransfer();
+    dataTransfer.items.add(new File(["town,people\nBonn,330000\nUlm,126000\n"], "towns.csv"));
+    document.body.dispatchEvent(new DragEvent("drop", { dataTransfer, bubbles: true }));
+  });
+  await click("Import 2 rows");
+  await click("Draw a chart");
+  await page.getByRole("img", { name: "Chart of people by town, with 2 values" }).waitFor();
+});
+
+scenario("rows are edited, changes are previewed, and hits are explained", async (tab) => {
+  const { page, visit, click, see } = tab;
+  await visit("data?table=public.details");
+  await page.getByRole("gridcell").first().dblclick();
+  await page.getByRole("textbox", { name: "document" }).fill('{"edited": 9007199254740993}');
+  await click("Save");
+  await see('{"edited":9007199254740993}');
+  await visit("schema");
+  await click("Change the table");
+  await click("Preview");
+  await see("Rows: untouched");
+  await visit("search");
+  await TOUR.search!(tab);
+  await click("Similar");
+  await click("Why?");
+  await see("ranking 2");
+});
+
+/** Shows a table on every page, and calls `check` on each. `text` is a value of its first row. */
+async function showEverywhere(
+  { page, visit, run, click, see }: Tab,
+  table: string,
+  graph: string,
+  text: string,
+  check: () => Promise<void>,
+) {
+  const address = new URLSearchParams({ table: `public.${table}` });
+  const steps = [
+    async () => (
+      await visit("query"),
+      await run(`SELECT * FROM ${table}`),
+      await page.getByRole("gridcell", { name: text }).first().waitFor()
+    ),
+    async () => (await click("Map"), await page.getByRole("img", { name: /points/ }).waitFor()),
+    async () => (await click("Explain"), await see("The whole statement")),
+    async () => (await visit(`data?${address}`), await see(/^Rows 1 to \d+ of/)),
+    async () => (await visit(`schema?${address}`), await see("No triggers.")),
+    async () => (await click("Diagram"), await page.locator(".diagram").waitFor()),
+    async () => (await visit(`search?${address}`), await see(/^\d+ match/)),
+    async () => (await visit(`graph?graph=${graph}`), await click(text), await see("All neighbours are shown")),
+    async () => (await visit("events"), await see(`name: ${text}`)),
+    async () => (await visit("server"), await see("not part of a cluster")),
+  ];
+  for (const step of steps) await step().then(check);
+}
+
+const createEverything = (table: string, graph: string, extra: string, names: string[]) =>
+  node.sql(
+    `CREATE TABLE ${table} (id INT PRIMARY KEY, name TEXT, next INT, at GEOGRAPHY(POINT), ${extra} TEXT)`,
+    `CREATE INDEX ON ${table} USING fulltext (name)`,
+    `CREATE CHANGE STREAM ${graph}_changes ON ${table}`,
+    `INSERT INTO ${table} VALUES ${names.map((name, at) => `(${at}, '${name}', ${(at + 1) % names.length}, 'POINT(${at} 50)', '${name}')`)}`,
+    `CREATE PROPERTY GRAPH ${graph} VERTEX TABLES (${table} AS v) EDGE TABLES (${table} AS e SOURCE KEY (id) REFERENCES v (id) DESTINATION KEY (next) REFERENCES v (id))`,
+  );
+
+scenario("names and values that are HTML run nothing", async (tab) => {
+  const [image, script] = ["<img src=x onerror=alert(1)>", "<script>alert(2)</script>"];
+  await createEverything(`"${image}"`, "hostile", `"""${script}"`, [image, script]);
+  await showEverywhere(tab, `"${image}"`, "hostile", image, async () =>
+    assert.equal(await tab.page.locator("main img, body script").count(), 0),
+  );
+});
+
+scenario("a user under a row policy sees only their rows", async (tab) => {
+  await createEverything("letters", "mail", "body", ["ada", "classified"]);
+  await node.sql(
+    "CREATE ROLE ada LOGIN PASSWORD 'correct horse'",
+    "GRANT SELECT ON letters TO ada",
+    "ALTER TABLE letters ENABLE ROW LEVEL SECURITY",
+    "CREATE POLICY own ON letters USING (name = current_user)",
+  );
+  await tab.visit("query");
+  await tab.page.getByTitle("User and database").click();
+  await tab.page.getByText("Log in as another user").click();
+  await tab.page.getByLabel("User", { exact: true }).fill("ada");
+  await tab.page.getByLabel("Password", { exact: true }).fill("correct horse");
+  await tab.click("Log in");
+  await tab.page.getByTitle("User and database").getByText("ada").waitFor();
+  await showEverywhere(tab, "letters", "mail", "ada", async () =>
+    assert.doesNotMatch(await tab.page.content(), /classified|\b2 (rows|matches|vertices)|of 2\b/),
+  );
+});

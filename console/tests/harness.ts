@@ -1,0 +1,98 @@
+// A server with the demo's data, and Chromium. `NDB` names the binary, and `CHROMIUM` the browser.
+
+import { execFileSync, spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { createInterface } from "node:readline";
+import { chromium, type BrowserContextOptions } from "playwright-core";
+
+const POLICY =
+  "default-src 'none'; script-src 'self'; style-src 'self' 'nonce-__CSP_NONCE__'; img-src 'self' data: blob:; font-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'";
+
+export async function start() {
+  const ndb = process.env.NDB ?? "../target/debug/ndb";
+  const data = mkdtempSync(join(tmpdir(), "ndb-console-"));
+  execFileSync(ndb, ["demo", "--data-dir", data], { stdio: "ignore" });
+  const server = spawn(
+    ndb,
+    ["serve", "--data-dir", data, "--cores", "4", "--pg-port", "0", "--http-port", "0", "--native-port", "0"],
+    { stdio: ["ignore", "pipe", "ignore"] },
+  );
+  process.on("exit", () => server.kill());
+  let url = "";
+  for await (const line of createInterface(server.stdout))
+    if ((url = /^ready .*http=(\S+)/.exec(line)?.[1]?.replace(/^/, "http://") ?? "")) break;
+  const executablePath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"]).toString().trim();
+  const browser = await chromium.launch({ executablePath });
+
+  async function sql(...statements: string[]) {
+    for (const body of statements) {
+      const reply = await fetch(`${url}/v1/query`, {
+        method: "POST",
+        headers: { "Content-Type": "application/sql" },
+        body,
+      });
+      if (!reply.ok) throw new Error(`${body}: ${await reply.text()}`);
+    }
+  }
+
+  /** A new tab. `problems` collects console errors, dialogs of scripts, and requests to other hosts. */
+  async function open(options?: BrowserContextOptions) {
+    const page = await browser.newPage({ viewport: { width: 1360, height: 860 }, ...options });
+    page.setDefaultTimeout(Number(process.env.CONSOLE_TIMEOUT_MS ?? 60_000));
+    const problems: string[] = [];
+    page.on("console", (message) => message.type() === "error" && problems.push(message.text()));
+    page.on("pageerror", (error) => problems.push(String(error)));
+    page.on("dialog", (dialog) => (problems.push("a script ran"), dialog.dismiss()));
+    page.on("request", (request) => request.url().startsWith(`${url}/`) || problems.push(request.url()));
+    // `CONSOLE_FROM_DISK=1` tests `dist/` without building the server again.
+    if (process.env.CONSOLE_FROM_DISK) {
+      await page.route(
+        ({ pathname }) => !/^\/(v1|metrics)/.test(pathname),
+        (route) => {
+          const { pathname } = new URL(route.request().url());
+          return route.fulfill({
+            path: `dist${pathname === "/" ? "/index.html" : pathname}`,
+            headers: { "Content-Security-Policy": POLICY },
+          });
+        },
+      );
+    }
+    const click = (name: string | RegExp) => page.getByRole("button", { name, exact: true }).first().click();
+    const see = (text: string | RegExp) => page.getByText(text).filter({ visible: true }).first().waitFor();
+    const visit = (address: string) => page.goto(`${url}/#/${address}`);
+    const run = async (text: string) => (
+      await page.getByRole("textbox", { name: "SQL" }).fill(text),
+      await click("Run")
+    );
+    return { page, problems, click, see, visit, run };
+  }
+
+  async function stop() {
+    await browser.close();
+    server.kill();
+    await once(server, "exit");
+    rmSync(data, { recursive: true });
+  }
+  return { sql, open, stop };
+}
+
+export type Tab = Awaited<ReturnType<Awaited<ReturnType<typeof start>>["open"]>>;
+
+/** Brings each page of the demo to a state with content. */
+export const TOUR: Record<string, (tab: Tab) => Promise<unknown>> = {
+  query: async ({ click, see }) => (await see("A chart"), await click("Run"), await see(/^5 rows/)),
+  plan: ({ see }) => see("From 2,000 rows of packages to 5"),
+  data: ({ see }) => see("Rows 1 to 200 of 2,000"),
+  schema: async ({ see }) => (await see("packages_meaning"), await see("No triggers.")),
+  async search({ page, click }) {
+    await page.getByLabel("Words").fill("memory");
+    await click("Search");
+    await page.locator("mark").first().waitFor();
+  },
+  graph: async ({ click, see }) => (await click("zlib1g"), await see("installed_kib")),
+  events: ({ see }) => see("There are no change streams"),
+  server: async ({ see }) => (await see("Last minute"), await see("not part of a cluster")),
+};
