@@ -12,6 +12,7 @@
 //! * [`port`]: traits for services that one plane offers another.
 //! * [`plan`], [`key_operation`], [`op`]: plans, commands by key, and the contracts of index
 //!   methods.
+//! * [`trace`]: the spans that follow a statement across the planes.
 //! * [`schedule`], [`offload`]: thread priorities, and threads for long computations.
 
 pub mod account;
@@ -30,6 +31,7 @@ pub mod replica;
 pub mod reply;
 pub mod request;
 pub mod schedule;
+pub mod trace;
 pub mod upcall;
 pub mod wake;
 pub mod wiring;

@@ -3,9 +3,7 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use nodedb_types::{
-    ActorId, Collection, CollectionId, CommitTs, Index, SchemaVersion, SessionId, TraceId,
-};
+use nodedb_types::{ActorId, Collection, CollectionId, CommitTs, Index, SchemaVersion, SessionId};
 
 use crate::account::MemoryAccount;
 use crate::key_operation::Run;
@@ -15,13 +13,15 @@ use crate::plan::{
     StageRows, TransactionRef, Undo, Validate, WriteBatch,
 };
 use crate::reply::ReplyWriter;
+use crate::trace::Parent;
 
 /// What all requests of one statement share.
 #[derive(Debug)]
 pub struct Statement {
     pub session: SessionId,
     pub actor: ActorId,
-    pub trace: TraceId,
+    /// Set if it is traced.
+    pub trace: Option<Arc<Parent>>,
     /// In nanoseconds of `TimeSource::monotonic_ns`; later the work is dropped with 57014.
     pub deadline_ns: Option<u64>,
     /// The statement reads as of this; writes by key read the newest.
@@ -32,6 +32,15 @@ pub struct Statement {
     pub account: Arc<MemoryAccount>,
     /// The open transaction that it belongs to. Reads see what that has written; writes stay with it.
     pub within: Option<Arc<TransactionRef>>,
+}
+
+impl Statement {
+    /// It is about to commit at this timestamp.
+    pub fn note_commit(&self, commit_ts: CommitTs) {
+        if let Some(trace) = &self.trace {
+            trace.note_commit(commit_ts);
+        }
+    }
 }
 
 pub struct Request {
@@ -93,6 +102,31 @@ pub enum Op {
 }
 
 impl Op {
+    /// For traces.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Op::Get(_) | Op::GetRow(_) => "get",
+            Op::Write(_) => "write",
+            Op::Run(_) | Op::Look(_) => "key operations",
+            Op::Query(_) => "set query",
+            Op::RankStatistics { .. } => "rank statistics",
+            Op::Stage(_) => "stage",
+            Op::Load(_) => "load",
+            Op::Lock(_) => "lock",
+            Op::Undo(_) => "undo",
+            Op::Waits => "waits",
+            Op::Prepare(_) => "prepare",
+            Op::Validate(_) => "validate",
+            Op::CommitDecision(_) => "commit decision",
+            Op::Finish(_) => "finish",
+            Op::Schema(_) => "schema step",
+            Op::Check { .. } => "check",
+            Op::Report => "report",
+            Op::Checkpoint => "checkpoint",
+            Op::WaitLogged { .. } => "wait for log",
+        }
+    }
+
     /// The one collection whose rows it reads or writes for a transaction.
     pub fn collection(&self) -> Option<CollectionId> {
         match self {

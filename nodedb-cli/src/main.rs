@@ -352,8 +352,9 @@ async fn run_demo(demo: Demo) -> Result<Exit> {
     let addresses = node.addresses();
     writeln!(
         std::io::stdout(),
-        "While this runs, connect with:\n  psql -h {} -p {} -d nodedb\n  \
+        "While this runs, open the console at http://{}/ or connect with:\n  psql -h {} -p {} -d nodedb\n  \
          curl -H 'Content-Type: application/sql' -d 'SELECT count(*) FROM packages' http://{}/v1/query\n",
+        addresses.http,
         addresses.pg.ip(),
         addresses.pg.port(),
         addresses.http,

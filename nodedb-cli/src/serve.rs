@@ -95,6 +95,10 @@ fn announce(node: &Node) -> Result<()> {
         write!(out, " node={id} peer={address}")?;
     }
     writeln!(out)?;
+    // Programs read the line above, and some close the pipe after it.
+    if out.is_terminal() {
+        writeln!(out, "console: {}", addresses.console())?;
+    }
     out.flush()?;
     Ok(())
 }

@@ -25,7 +25,7 @@ use nodedb_data::io::uring::UringIo;
 use nodedb_data::io::{Io, probe_uring};
 use nodedb_types::{
     ActorId, Collection, CollectionId, Column, CoreId, DataType, Engine, SchemaVersion, SessionId,
-    TraceId, Value, key, row,
+    Value, key, row,
 };
 
 const COLLECTION: CollectionId = CollectionId(1024);
@@ -118,7 +118,7 @@ impl Node {
         let statement = Arc::new(Statement {
             session: SessionId(1),
             actor: ActorId(1),
-            trace: TraceId(1),
+            trace: None,
             deadline_ns: None,
             snapshot: self.clock.now(),
             schema_versions: [].into(),

@@ -1,7 +1,7 @@
 //! The listeners: pgwire, HTTP, the native protocol, RESP and line protocol. They connect clients to sessions.
 //!
 //! A task on the first worker accepts connections and passes each to the least loaded worker. [`outbound`] is the
-//! HTTP client of webhooks. In a cluster, followers [`relay`] their clients to the leader.
+//! HTTP client of webhooks and of the exporter of traces ([`otlp`]). [`text_file`] reads CSV and NDJSON. In a cluster, followers [`relay`] their clients to the leader.
 
 pub mod buffers;
 mod client_certificate;
@@ -9,12 +9,14 @@ pub mod http;
 pub mod line;
 pub mod login;
 pub mod native;
+pub mod otlp;
 pub mod outbound;
 pub mod pgwire;
 pub mod relay;
 pub mod resp;
 pub mod shared;
 pub mod stream;
+pub mod text_file;
 pub mod tls;
 
 use std::rc::Rc;

@@ -12,7 +12,7 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -345,7 +345,32 @@ pub async fn with_token(node: &Node, token: &str, origin: Origin) -> Result<Arc<
     ))
 }
 
-/// A login that a long response depends on.
+/// How long a login session lasts.
+pub struct Lifetime {
+    end: Instant,
+    has_ended: AtomicBool,
+}
+
+impl Lifetime {
+    pub fn until(end: Instant) -> Lifetime {
+        let has_ended = AtomicBool::new(false);
+        Lifetime { end, has_ended }
+    }
+
+    pub fn end(&self) {
+        self.has_ended.store(true, Ordering::Relaxed);
+    }
+
+    pub fn left(&self, now: Instant) -> Duration {
+        match self.has_ended.load(Ordering::Relaxed) {
+            true => Duration::ZERO,
+            false => self.end.saturating_duration_since(now),
+        }
+    }
+}
+
+/// A login that a long response or a login session depends on.
+#[derive(Clone)]
 pub struct Admitted {
     /// As it was at the login.
     pub role: Arc<Role>,
@@ -354,11 +379,18 @@ pub struct Admitted {
     pub certified: Option<Arc<str>>,
     /// Hash of the access token, if the client sent one.
     pub token: Option<[u8; 32]>,
+    /// Set for a login session.
+    pub session: Option<Arc<Lifetime>>,
 }
 
 impl Admitted {
     /// Fails with 28000 if the same credentials would be refused now.
     pub fn check(&self, node: &Node) -> Result<()> {
+        self.current_role(node).map(drop)
+    }
+
+    /// The role as it is now. Fails like [`Admitted::check`].
+    pub fn current_role(&self, node: &Node) -> Result<Arc<Role>> {
         let role = match &self.token {
             Some(hash) => {
                 let (role, now) = (
@@ -379,8 +411,14 @@ impl Admitted {
                     .filter(|role| role.password == self.role.password),
             },
         };
-        match role.filter(|role| role.id == self.role.id) {
-            Some(role) => check(&role),
+        let goes_on = |role: &Role| match &self.session {
+            Some(lifetime) => {
+                !lifetime.left(Instant::now()).is_zero() && role.password == self.role.password
+            }
+            None => true,
+        };
+        match role.filter(|role| role.id == self.role.id && goes_on(role)) {
+            Some(role) => check(&role).map(|()| role),
             None => Err(Failure::new(
                 SqlState::InvalidAuthorization,
                 format!(

@@ -1,5 +1,6 @@
-//! `EXPLAIN`: a plan as a tree of lines, with what the cores reported after `ANALYZE`.
+//! `EXPLAIN`: a plan as a tree of lines or as JSON, with what the cores reported after `ANALYZE`.
 
+mod json;
 mod names;
 mod tree;
 mod walk;
@@ -9,9 +10,10 @@ use std::sync::Arc;
 
 use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::plan::{
-    Direction, Order, Output, ScanReport, SetExpr, SetQuery, SortedKeys, Source,
+    Direction, Order, Output, ScanReport, SetExpr, SetQuery, SortedKeys, Source, SourceReport,
 };
 use nodedb_types::{Collection, Index, IndexId, Result};
+use serde_json::{Value as Json, json};
 
 use crate::array::{Shape, is_tile_index};
 use crate::catalog::Catalog;
@@ -29,7 +31,52 @@ pub struct Analyzed {
     pub runs: Vec<ScanRun>,
 }
 
-/// The lines of `EXPLAIN`, or of `EXPLAIN ANALYZE` when the plan was run. `outline`: of its
+/// A plan in both formats.
+#[derive(Default)]
+pub struct Explained {
+    /// The text form.
+    pub lines: Vec<String>,
+    /// The nodes in the same order, each with its depth.
+    nodes: Vec<(usize, json::Members)>,
+}
+
+impl Explained {
+    /// Appends the plan of a part that runs before the rest, under a title.
+    pub fn add_part(&mut self, kind: &str, title: String, part: Explained) {
+        self.add_node(0, kind, &title);
+        self.lines.push(title);
+        self.lines
+            .extend(part.lines.into_iter().map(|line| format!("  {line}")));
+        self.nodes.extend(
+            part.nodes
+                .into_iter()
+                .map(|(depth, node)| (depth + 1, node)),
+        );
+    }
+
+    /// Appends the plan of the rest.
+    pub fn add(&mut self, rest: Explained) {
+        self.lines.extend(rest.lines);
+        self.nodes.extend(rest.nodes);
+    }
+
+    fn add_node(&mut self, depth: usize, kind: &str, title: &str) {
+        let members = [
+            ("Node Type", kind.into()),
+            ("Title", title.into()),
+            ("Details", json!([])),
+        ];
+        let members = members.map(|(name, value)| (name.to_owned(), value));
+        self.nodes.push((depth, members.into_iter().collect()));
+    }
+
+    /// The text of `FORMAT JSON`.
+    pub fn json(self, analyzed: Option<&Analyzed>) -> String {
+        format!("{:#}", json::document(self.nodes, analyzed))
+    }
+}
+
+/// What `EXPLAIN` shows, or `EXPLAIN ANALYZE` when the plan was run. `outline`: of its
 /// relational part, see [`Plan::into_relational`]; `None` where that needs no plan.
 ///
 /// Fails where running the plan would, for a scan that the cores cannot be asked for.
@@ -38,26 +85,26 @@ pub fn explain(
     outline: Option<&Outline>,
     catalog: &dyn Catalog,
     analyzed: Option<&Analyzed>,
-) -> Result<Vec<String>> {
+) -> Result<Explained> {
     let mut lines = Lines {
-        lines: Vec::new(),
+        shown: Explained::default(),
         outline,
         analyzed,
         catalog,
     };
     lines.plan(plan, 0)?;
     if let Some(run) = analyzed {
-        lines.lines.push(format!("Rows: {}", run.rows));
-        lines.lines.push(format!(
+        lines.shown.lines.push(format!("Rows: {}", run.rows));
+        lines.shown.lines.push(format!(
             "Execution Time: {:.3} ms",
             run.elapsed_ns as f64 / 1e6
         ));
     }
-    Ok(lines.lines)
+    Ok(lines.shown)
 }
 
 struct Lines<'a> {
-    lines: Vec<String>,
+    shown: Explained,
     outline: Option<&'a Outline>,
     analyzed: Option<&'a Analyzed>,
     catalog: &'a dyn Catalog,
@@ -66,16 +113,55 @@ struct Lines<'a> {
 impl Lines<'_> {
     /// A node of the tree, as PostgreSQL indents it.
     fn node(&mut self, depth: usize, text: String) {
-        self.lines.push(match depth {
-            0 => text,
-            _ => format!("{}->  {text}", " ".repeat(depth * 6 - 4)),
+        self.titled(depth, &text, &text);
+    }
+
+    /// A node whose title says more than its kind.
+    fn named(&mut self, depth: usize, kind: &str, rest: impl std::fmt::Display) {
+        self.titled(depth, kind, &format!("{kind} {rest}"));
+    }
+
+    fn titled(&mut self, depth: usize, kind: &str, title: &str) {
+        self.shown.add_node(depth, kind, title);
+        self.shown.lines.push(match depth {
+            0 => title.to_owned(),
+            _ => format!("{}->  {title}", " ".repeat(depth * 6 - 4)),
         });
+    }
+
+    /// A node that works on a table.
+    fn on_table(&mut self, depth: usize, kind: &str, table: &Collection, alias: Option<&str>) {
+        let own: &str = &table.name;
+        match alias.filter(|alias| *alias != own) {
+            Some(alias) => self.named(depth, kind, format!("on {} {alias}", table.name)),
+            None => self.named(depth, kind, format!("on {}", table.name)),
+        }
+        self.member("Relation Name", own);
+        self.member("Schema", table.name.schema());
+        self.member("Alias", alias.unwrap_or(own));
+        self.member("Table Engine", table.engine.name());
+    }
+
+    /// A member of the last node in JSON.
+    fn member(&mut self, name: &str, value: impl Into<Json>) {
+        if let Some((_, node)) = self.shown.nodes.last_mut() {
+            node.insert(name.to_owned(), value.into());
+        }
     }
 
     /// A property of the node above it.
     fn detail(&mut self, depth: usize, text: String) {
-        self.lines
-            .push(format!("{}{text}", " ".repeat(depth * 6 + 2)));
+        self.line(depth, &text);
+        let node = self.shown.nodes.last_mut();
+        if let Some(Json::Array(details)) = node.and_then(|(_, node)| node.get_mut("Details")) {
+            details.push(text.into());
+        }
+    }
+
+    /// The same for one that has members of its own in JSON.
+    fn line(&mut self, depth: usize, text: &str) {
+        let indent = " ".repeat(depth * 6 + 2);
+        self.shown.lines.push(format!("{indent}{text}"));
     }
 
     fn plan(&mut self, plan: &Plan, depth: usize) -> Result<()> {
@@ -96,7 +182,7 @@ impl Lines<'_> {
     }
 
     fn get(&mut self, plan: &GetPlan, depth: usize) {
-        self.node(depth, format!("Get on {}", plan.collection.name));
+        self.on_table(depth, "Get", &plan.collection, None);
         self.detail(depth, format!("Keys: {}", plan.get.keys.len()));
         if let Some(filter) = &plan.get.filter {
             self.detail(depth, format!("Filter: {filter:?}"));
@@ -104,9 +190,11 @@ impl Lines<'_> {
     }
 
     fn write(&mut self, plan: &WritePlan, depth: usize) -> Result<()> {
-        self.node(
+        self.on_table(
             depth,
-            format!("{:?} on {}", plan.command, plan.collection.name),
+            &format!("{:?}", plan.command),
+            &plan.collection,
+            None,
         );
         match &plan.source {
             WriteSource::Keyed(rows) => self.detail(depth, format!("Keys: {}", rows.len())),
@@ -144,7 +232,7 @@ impl Lines<'_> {
             Output::Groups(_) => "Partial Aggregate",
             Output::Rows(_) => "Set Query",
         };
-        self.node(depth, format!("{what} on {}", plan.collection.name));
+        self.on_table(depth, what, &plan.collection, None);
         self.limits(plan.limit, plan.offset, depth);
         // What a write read was read by its own rules, and was not watched.
         let watched = self.analyzed.filter(|run| !run.runs.is_empty());
@@ -155,9 +243,11 @@ impl Lines<'_> {
     fn limits(&mut self, limit: Option<u64>, offset: u64, depth: usize) {
         if let Some(limit) = limit {
             self.detail(depth, format!("Limit: {limit}"));
+            self.member("Limit", limit);
         }
         if offset > 0 {
             self.detail(depth, format!("Offset: {offset}"));
+            self.member("Offset", offset);
         }
     }
 
@@ -188,38 +278,48 @@ impl Lines<'_> {
         if let Some(order) = order_of(query, &name_of, &shown) {
             self.detail(depth, format!("Order: {order}"));
         }
+        if let Order::Rank(spec) = &query.order {
+            let ranking = json!({"By": spec.rank.show(), "Engine": "rows"});
+            self.member("Ranking", by_index(ranking, &indexes, spec.index));
+        }
         self.detail(depth, format!("Set: {}", set_of(&query.set)));
+        self.member("Set", json::set(&query.set));
         let key = collection.key.first();
         let key = key.map(|key| &*collection.columns[*key].name);
-        let by_keys = |op: &nodedb_bridge::op::ordered::Op| {
-            let shown = IndexOp::Ordered(op.clone()).show(key.as_slice());
-            format!("{shown} by keys")
-        };
+        let of_keys =
+            |op: &nodedb_bridge::op::ordered::Op| IndexOp::Ordered(op.clone()).show(key.as_slice());
+        let mut sources = Vec::new();
         for (i, source) in query.sources.iter().enumerate() {
-            let mut line = match source {
-                Source::Index { index, op } => {
-                    format!("{} by {}", shown(*index, op), name_of(*index))
+            let (condition, by, index) = match source {
+                Source::Index { index, op } => (shown(*index, op), name_of(*index), Some(*index)),
+                Source::Keys(op) => (of_keys(op), "keys".to_owned(), None),
+                Source::KeyList(list) => {
+                    let all = || format!("({})", collection.names_of(&collection.key));
+                    (list.op().map_or_else(all, of_keys), "keys".to_owned(), None)
                 }
-                Source::Keys(op) => by_keys(op),
-                Source::KeyList(list) => match list.op() {
-                    Some(op) => by_keys(op),
-                    None => format!("({}) by keys", collection.names_of(&collection.key)),
-                },
-                Source::Expression(e) => format!("{e:?} by rows"),
+                Source::Expression(e) => (format!("{e:?}"), "rows".to_owned(), None),
             };
+            let mut line = format!("Source {}: {condition} by {by}", i + 1);
+            let members = json!({"Source": i + 1, "Condition": condition, "Engine": by});
+            let mut members = by_index(members, &indexes, index);
             if let Some(runs) = runs {
-                let of = |r: &ScanReport| r.sources.get(i).map_or((0, 0), |s| (s.rows, s.blocks));
-                let total = runs.iter().map(|run| of(&run.report));
-                let (rows, blocks) = total.fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1));
+                let total = total_of(i, runs);
+                json::measured(&mut members, &total);
                 if source.sorted_keys().iter().any(SortedKeys::is_bitmap) {
                     line.push_str(", as a roaring bitmap");
                 }
-                let keys = keys_sent(source, i, runs);
+                let keys =
+                    keys_sent(source, i, runs).inspect(|keys| members["Keys"] = (*keys).into());
                 let keys = keys.map_or_else(String::new, |keys| format!("keys={keys} "));
-                line.push_str(&format!(" ({keys}rows={rows} blocks={blocks})"));
+                line.push_str(&format!(
+                    " ({keys}rows={} blocks={})",
+                    total.rows, total.blocks
+                ));
             }
-            self.detail(depth, format!("Source {}: {line}", i + 1));
+            self.line(depth, &line);
+            sources.push(members);
         }
+        self.member("Sources", sources);
         self.cores(runs.unwrap_or_default(), depth);
     }
 
@@ -233,6 +333,9 @@ impl Lines<'_> {
                 sum.rows_from_index += report.rows_from_index;
                 sum.rows_examined += report.rows_examined;
                 sum.cpu_ns += report.cpu_ns;
+                for (sum, source) in sum.sources.iter_mut().zip(&report.sources) {
+                    sum.add(source);
+                }
                 *loops += 1;
             };
             let entry = cores.entry(report.core).and_modify(add);
@@ -240,6 +343,9 @@ impl Lines<'_> {
         }
         for (report, loops) in cores.values() {
             self.core(report, *loops, depth);
+        }
+        if let Some((_, node)) = self.shown.nodes.last_mut().filter(|_| !cores.is_empty()) {
+            json::cores(node, &cores);
         }
     }
 
@@ -268,8 +374,31 @@ impl Lines<'_> {
             report.rows_examined,
             report.cpu_ns as f64 / 1e6
         ));
-        self.detail(depth, line);
+        self.line(depth, &line);
     }
+}
+
+/// The sums of the source at a position over all runs, with its step on the core that has most rows.
+fn total_of(at: usize, runs: &[&ScanRun]) -> SourceReport {
+    let largest = runs.iter().max_by_key(|run| run.report.table_rows);
+    let own = largest.and_then(|run| run.report.sources.get(at));
+    let mut total = SourceReport {
+        step: own.map_or(at + 1, |own| own.step),
+        ..SourceReport::default()
+    };
+    for source in runs.iter().filter_map(|run| run.report.sources.get(at)) {
+        total.add(source);
+    }
+    total
+}
+
+/// An object with the name and the method of the index that answers, if there is one.
+fn by_index(mut object: Json, indexes: &[Arc<Index>], id: Option<IndexId>) -> Json {
+    if let Some(index) = indexes.iter().find(|index| Some(index.id) == id) {
+        object["Engine"] = index.method.to_string().into();
+        object["Index Name"] = index.name.to_string().into();
+    }
+    object
 }
 
 /// The keys that the source at a position carried to the cores, in all runs of its scan.

@@ -61,9 +61,9 @@ pub use catalog_tables::{CatalogCache, table_oid};
 pub use collation::checked_collation;
 pub use executor::{
     Executor, ExecutorConfig, Outline, RelationalPlan, Reports, RowStream, RunContext, ScanItem,
-    ScanRun, ScanStream, Scans, TemporaryFiles, TemporaryFilesConfig, run_inline,
+    ScanRun, ScanStream, Scans, TemporaryFile, TemporaryFiles, TemporaryFilesConfig, run_inline,
 };
-pub use explain::{Analyzed, explain};
+pub use explain::{Analyzed, Explained, explain};
 pub use expr::simple::{Inputs, SimpleExpression, assigned, is_same_type, value_bytes};
 pub use expr::types::casts_on_assignment;
 pub use function::subscript::{with_element, with_slice};

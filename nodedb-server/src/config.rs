@@ -81,10 +81,22 @@ pub struct Config {
     pub log: LogConfig,
     /// What of statements is logged.
     pub logging: Logging,
+    pub traces: TraceConfig,
     /// What was set, in this order, for the log.
     pub given: Vec<(&'static str, String)>,
     /// `NODEDB_*` variables that were ignored, each with the variable that may have been meant.
     pub ignored: Vec<(String, Option<String>)>,
+}
+
+/// The export of OpenTelemetry traces.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct TraceConfig {
+    /// The collector's URL. `None`: nothing is traced.
+    pub endpoint: Option<String>,
+    /// A file with headers for the collector.
+    pub headers_file: Option<PathBuf>,
+    /// The share of new traces that is sampled. `None`: all.
+    pub ratio: Option<f64>,
 }
 
 /// How the consumers of events run.
@@ -361,6 +373,35 @@ pub static SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        name: "otlp_endpoint",
+        help: "OpenTelemetry collector that gets traces over HTTP, such as http://localhost:4318",
+        default: "none; nothing is traced",
+        set: |c, v| {
+            nodedb_protocol::outbound::Http::trusting(v).map_err(|f| f.message().to_owned())?;
+            c.traces.endpoint = Some(v.to_owned());
+            Ok(())
+        },
+    },
+    Setting {
+        name: "otlp_headers_file",
+        help: "file with headers for the collector, one Name: value in each line",
+        default: "none",
+        set: |c, v| {
+            c.traces.headers_file = Some(PathBuf::from(v));
+            Ok(())
+        },
+    },
+    Setting {
+        name: "trace_ratio",
+        help: "share of statements without a traceparent that are traced, 0 to 1",
+        default: "1",
+        set: |c, v| {
+            let ratio = Some(number(v)?).filter(|ratio| (0.0..=1.0).contains(ratio));
+            c.traces.ratio = Some(ratio.ok_or("trace_ratio must be from 0 to 1")?);
+            Ok(())
+        },
+    },
+    Setting {
         name: "log_level",
         help: "least severe events that are logged: error, warn, info, debug (connections too)",
         default: "info",
@@ -500,6 +541,7 @@ impl Default for Config {
             backup_log: None,
             log: LogConfig::default(),
             logging: Logging::default(),
+            traces: TraceConfig::default(),
             given: Vec::new(),
             ignored: Vec::new(),
         }

@@ -14,11 +14,13 @@ mod planted;
 mod sockets;
 mod temporary;
 pub mod time;
+mod traces;
 
 pub use config::Config;
 pub use node::Node;
 pub use nodedb_bridge::account::unpark_after_peaks;
 pub use nodedb_bridge::schedule;
+pub use nodedb_protocol::text_file;
 pub use nodedb_query::catalog::{FileWriter, Files, Pieces, ResultColumn, VirtualTable};
 pub use nodedb_query::functions;
 pub use sockets::Addresses;

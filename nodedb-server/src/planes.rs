@@ -75,6 +75,8 @@ pub(crate) struct Planes {
     events: Option<(EventPlane, SchedulerHandle)>,
     workers: Option<Threads>,
     cores: Vec<CoreThread>,
+    /// Sends the last spans when it is dropped, after the cores have ended.
+    _traces: Option<nodedb_protocol::otlp::Exporter>,
     _data_dir: DataDir,
 }
 
@@ -161,6 +163,7 @@ impl Planes {
         // The node was just made, so nobody has plugged anything in.
         let _ = node.offload.set(offload);
         connect_consumers(&node, config, log_hold);
+        let traces = crate::traces::start(&config.traces, &node)?;
         if let Some(files) = &setup.files {
             let _ = node.files.set(files.clone());
         }
@@ -190,6 +193,7 @@ impl Planes {
             events: None,
             workers: Some(workers),
             cores,
+            _traces: traces,
             _data_dir: data_dir,
         })
     }
@@ -322,18 +326,18 @@ pub(crate) fn log_start(config: &Config, layout: &Layout, addresses: Addresses) 
             "an environment variable is not a setting and was ignored"
         );
     }
-    let (pg, http, native) = (addresses.pg, addresses.http, addresses.native);
+    let (pg, native) = (addresses.pg, addresses.native);
     tracing::info!(
-        "connect with psql -h {} -p {} -U nodedb -d nodedb, ndb sql --url ndb://{}, or http://{}",
+        "connect with psql -h {} -p {} -U nodedb -d nodedb, ndb sql --url ndb://{}, or the console at {}",
         near(pg).ip(),
         pg.port(),
         near(native),
-        near(http)
+        addresses.console()
     );
 }
 
 /// An address by which this machine reaches a socket that listens on all.
-fn near(address: SocketAddr) -> SocketAddr {
+pub(crate) fn near(address: SocketAddr) -> SocketAddr {
     let ip = match address {
         SocketAddr::V4(v4) if v4.ip().is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         SocketAddr::V6(v6) if v6.ip().is_unspecified() => Ipv6Addr::LOCALHOST.into(),

@@ -25,6 +25,19 @@ pub struct Addresses {
     pub points: Option<SocketAddr>,
 }
 
+impl Addresses {
+    /// The URL at which a browser on this machine reaches the console.
+    pub fn console(&self) -> String {
+        let address = crate::planes::near(self.http);
+        let scheme = if self.http.ip().is_loopback() {
+            "http"
+        } else {
+            "https"
+        };
+        format!("{scheme}://{address}/")
+    }
+}
+
 /// Binds a port. `flag` is the one that sets it.
 pub(crate) fn bind(config: &Config, port: u16, flag: &str) -> Result<TcpListener> {
     let address = SocketAddr::new(config.listen, port);

@@ -118,6 +118,13 @@ impl Sql {
         Sql::type_name(of.name())
     }
 
+    /// A type as a client has written it. Fails with 42601 unless the text is one type and nothing else.
+    pub fn written_type(text: &str) -> Result<Sql> {
+        parse::part(text, statement::table::data_type)?;
+        let tokens = parse::tokens(text)?.into_iter();
+        Ok(Sql(tokens.map(|t| Item::Token(t.token)).collect()))
+    }
+
     fn type_name(name: &str) -> Sql {
         // The names of types are the server's own words and numbers, or quoted.
         let tokens = tokenize(name).expect("the name of a type is SQL");

@@ -72,7 +72,7 @@ impl Parsed {
         };
         match &self.statement {
             Statement::Sql(statement) => writes(statement),
-            Statement::Explain { analyze, statement } => *analyze && writes(statement),
+            Statement::Explain { options, statement } => options.analyze && writes(statement),
             Statement::Copy(_) | Statement::Publish(_) => true,
             _ => self.syntax.class == Class::Schema,
         }
@@ -356,7 +356,7 @@ pub fn query(text: &str) -> Result<ast::Query> {
     part(text, |parser| Ok(*parser.parse_query()?))
 }
 
-fn part<T>(text: &str, rule: impl FnOnce(&mut Parser) -> ParseResult<T>) -> Result<T> {
+pub(crate) fn part<T>(text: &str, rule: impl FnOnce(&mut Parser) -> ParseResult<T>) -> Result<T> {
     limits::check_length(text)?;
     budget::scope(|| Source { text, end: None }.read(tokens(text)?, Vec::new(), rule))
 }

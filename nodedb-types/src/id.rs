@@ -45,8 +45,6 @@ id!(/// A client session of this run.
     SessionId(u64));
 id!(/// Who wrote a row. Zero is the system itself.
     ActorId(u32));
-id!(/// Follows a request across planes.
-    TraceId(u64));
 id!(/// A transaction. Drawn from the commit clock, so none returns after a restart.
     TxnId(u64));
 

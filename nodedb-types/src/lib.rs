@@ -45,7 +45,7 @@ pub mod yield_point;
 pub use failure::{Failure, Result};
 pub use id::{
     ActorId, CollectionId, CommitTs, CoreId, DatabaseId, IndexId, Lsn, NamespaceId, RoleId,
-    SchemaVersion, SequenceId, SessionId, ShardId, StreamId, Surrogate, TraceId, TxnId,
+    SchemaVersion, SequenceId, SessionId, ShardId, StreamId, Surrogate, TxnId,
 };
 pub use name::RelationName;
 pub use schema::{Collection, Column, Engine, Index};

@@ -356,6 +356,8 @@ pub struct ScanReport {
     pub core: u16,
     /// In the order of the query's sources.
     pub sources: Vec<SourceReport>,
+    /// Live rows of the table in the shards that were asked.
+    pub table_rows: u64,
     /// Rows in the final set, where it was built whole.
     pub set_rows: Option<u64>,
     /// The set was taken from an earlier query of the statement.
@@ -380,5 +382,21 @@ pub struct SourceReport {
     pub source: String,
     /// Rows for which the predicate was found true, in the blocks that were visited.
     pub rows: u64,
+    /// Those of them that the sources before it had left in question.
+    pub rows_kept: u64,
     pub blocks: u64,
+    /// Its place in the order of evaluation, from 1, on the largest shard.
+    pub step: usize,
+    /// CPU time, nanoseconds.
+    pub cpu_ns: u64,
+}
+
+impl SourceReport {
+    /// Adds the counts of another shard, core or run.
+    pub fn add(&mut self, other: &SourceReport) {
+        self.rows += other.rows;
+        self.rows_kept += other.rows_kept;
+        self.blocks += other.blocks;
+        self.cpu_ns += other.cpu_ns;
+    }
 }

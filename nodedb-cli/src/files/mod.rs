@@ -5,7 +5,6 @@
 //! that does not fit fails the statement, with its row number. Columns of several files are matched by name and get a
 //! common type. A column that a statement does not read cannot fail it. Nothing is cached between statements.
 
-mod infer;
 mod npy;
 mod output;
 mod parquet;
@@ -15,6 +14,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use nodedb_server::text_file::sample::{Sample, Source, place_of};
 use nodedb_server::{FileWriter, Files, Pieces, ResultColumn, VirtualTable};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
@@ -121,12 +121,12 @@ impl Format {
             let rows = survey.rows;
             return Ok((survey.columns(), Some(rows)));
         }
-        let mut sample = text::Sample::default();
+        let mut sample = Sample::default();
         for path in files {
-            let added = sample.add(self.lines(path)?, self.format);
+            let added = sample.add(self.lines(path)?, text::text_format(self.format));
             added.map_err(|failure| in_file(path, &failure))?;
         }
-        Ok((sample.columns(), None))
+        Ok((sample.columns().into(), None))
     }
 
     fn read(self, path: &Path, columns: &Columns, wanted: &Arc<[usize]>) -> Result<Pieces> {
@@ -145,17 +145,9 @@ impl Format {
         }
     }
 
-    fn lines(self, path: &Path) -> Result<text::Source> {
+    fn lines(self, path: &Path) -> Result<Source> {
         text::lines(open(path)?, self.is_compressed).map_err(|failure| in_file(path, &failure))
     }
-}
-
-/// Where the column at a position of one list of names is in another. The second of a name matches the second.
-fn place_of(names: &[String], at: usize, others: &[String]) -> Option<usize> {
-    let is_alike = |other: &String| *other == names[at];
-    let before = names[..at].iter().filter(|name| is_alike(name)).count();
-    let mut alike = (0..others.len()).filter(|place| is_alike(&others[*place]));
-    alike.nth(before)
 }
 
 /// Where the wanted columns of a table are among those of one of its files.

@@ -22,8 +22,9 @@ use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::WriterProperties;
 
 use super::output::Output;
-use super::{Columns, place_of, places};
+use super::{Columns, places};
 use crate::load::parquet_values::{self, Nanoseconds};
+use nodedb_server::text_file::sample::place_of;
 
 /// Rows of a piece.
 const PIECE_ROWS: usize = 8192;

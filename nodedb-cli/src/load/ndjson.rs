@@ -6,12 +6,12 @@ use std::io::BufRead;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use nodedb_client::{Client, DataType, Failure, Value};
-use nodedb_types::json::Json;
+use nodedb_client::{Client, Value};
+use nodedb_server::text_file::ndjson::{members, value_of};
+use nodedb_server::text_file::{Lines, utf8};
 use nodedb_types::schema::DOCUMENT;
-use nodedb_types::text::{self, push_element};
 
-use super::source::{Lines, utf8};
+use super::source::plain;
 use super::watch::Progress;
 use super::{Loader, Rows, columns_of, holds_documents};
 
@@ -54,10 +54,15 @@ impl<R: BufRead> Rows for Objects<R> {
         let row = || format!("row {}", loader.row_number());
         let text = loop {
             self.line.clear();
-            if !self.lines.add_to(&mut self.line).with_context(row)? {
+            if !self
+                .lines
+                .add_to(&mut self.line)
+                .map_err(plain)
+                .with_context(row)?
+            {
                 return Ok(None);
             }
-            let text = utf8(&self.line).with_context(row)?.trim();
+            let text = utf8(&self.line).map_err(plain).with_context(row)?.trim();
             if !text.is_empty() {
                 break text;
             }
@@ -66,7 +71,7 @@ impl<R: BufRead> Rows for Objects<R> {
             return Ok(Some(vec![loader.cast(0, text)?]));
         }
         let mut written = vec!["null"; self.names.len()];
-        for (name, value) in members(text).with_context(row)? {
+        for (name, value) in members(text).map_err(plain).with_context(row)? {
             let Some(at) = self.names.iter().position(|known| *known == name) else {
                 let collection = &loader.collection;
                 bail!(
@@ -81,102 +86,5 @@ impl<R: BufRead> Rows for Objects<R> {
         };
         let values = written.into_iter().enumerate().map(cell);
         values.collect::<Result<_>>().map(Some)
-    }
-}
-
-/// The names of an object's members, each with the text of its value. The values are not checked.
-pub fn members(object: &str) -> Result<Vec<(String, &str)>> {
-    let inner = object.strip_prefix('{').and_then(|o| o.strip_suffix('}'));
-    let mut rest = inner.context("not a JSON object")?.trim();
-    let mut members = Vec::new();
-    while !rest.is_empty() {
-        let (name, after) = split_at(rest, b':').context("not a JSON object")?;
-        let name = serde_json::from_str(name).ok();
-        let value = after.and_then(|after| split_at(after, b','));
-        let value = value.filter(|(value, after)| !value.is_empty() && *after != Some(""));
-        let (name, (value, after)) = name.zip(value).context("not a JSON object")?;
-        members.push((name, value));
-        rest = after.unwrap_or_default();
-    }
-    Ok(members)
-}
-
-/// The text before the first separator outside of strings and brackets, and that behind it if there is one. `None`
-/// when a string or a bracket is not closed.
-fn split_at(text: &str, separator: u8) -> Option<(&str, Option<&str>)> {
-    let (mut depth, mut in_string) = (0_usize, false);
-    let mut bytes = text.bytes().enumerate();
-    while let Some((at, byte)) = bytes.next() {
-        match byte {
-            b'"' => in_string = !in_string,
-            b'\\' if in_string => {
-                bytes.next()?;
-            }
-            _ if in_string => {}
-            b'[' | b'{' => depth += 1,
-            b']' | b'}' => depth = depth.checked_sub(1)?,
-            _ if byte == separator && depth == 0 => {
-                return Some((text[..at].trim(), Some(text[at + 1..].trim_start())));
-            }
-            _ => {}
-        }
-    }
-    (depth == 0 && !in_string).then(|| (text.trim(), None))
-}
-
-/// The text of a JSON value as a value of a column.
-pub fn value_of(written: &str, data_type: &DataType) -> Result<Value, Failure> {
-    match (written, data_type) {
-        ("null", _) => return Ok(Value::Null),
-        _ if data_type.is_json() => return text::parse(written, data_type),
-        _ => {}
-    }
-    match (Json::parse(written)?, data_type) {
-        (Json::String(string), _) => text::parse(&string, data_type),
-        (Json::Array(items), DataType::Array(_)) => text::parse(&array_text(&items), data_type),
-        _ => text::parse(written, data_type),
-    }
-}
-
-/// A JSON array as the text of an array.
-fn array_text(items: &[Json]) -> String {
-    let mut text = String::from("{");
-    for (at, item) in items.iter().enumerate() {
-        if at > 0 {
-            text.push(',');
-        }
-        match item {
-            Json::Null => text.push_str("NULL"),
-            Json::String(item) => push_element(item, &mut text),
-            other => {
-                let mut written = String::new();
-                other.write(&mut written);
-                push_element(&written, &mut text);
-            }
-        }
-    }
-    text.push('}');
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn members_keep_their_text() {
-        let found = members(r#"{ "a\":": [1, {"b": "},"}], "n" : 1.10e+400 }"#);
-        let expected = [("a\":", r#"[1, {"b": "},"}]"#), ("n", "1.10e+400")];
-        let expected = expected.map(|(name, value)| (name.to_owned(), value));
-        assert_eq!(found.expect("an object"), expected);
-        for wrong in [
-            "[1]",
-            "{a: 1}",
-            r#"{"a"}"#,
-            r#"{"a": 1,}"#,
-            r#"{"a": 1} {"a": 2}"#,
-        ] {
-            members(wrong).expect_err(wrong);
-        }
     }
 }

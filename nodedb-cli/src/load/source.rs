@@ -1,15 +1,13 @@
 //! Opens a file to import. Its format and compression come from its extension or from an option.
-//!
-//! Text is UTF-8, with or without a byte order mark. Lines are read as bytes, so an error can name the row with invalid
-//! UTF-8. Their length is limited, so an unterminated quote cannot fill the memory.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
-use nodedb_client::Client;
+use nodedb_client::{Client, Failure};
+use nodedb_server::text_file::Lines;
 
 use super::watch::Progress;
 use super::{csv, ndjson, npy, parquet};
@@ -28,10 +26,6 @@ pub enum FileFormat {
     /// An array of NumPy
     Npy,
 }
-
-/// A record of text that is longer is none: it would not fit a message.
-pub const RECORD_BYTES_MAX: usize = nodedb_types::limits::MESSAGE_BYTES_MAX;
-const MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// The format by the name's ending, and whether the file is compressed.
 pub fn by_ending(path: &Path) -> Result<(Option<FileFormat>, bool)> {
@@ -100,6 +94,7 @@ pub async fn file(
         return npy::load(client, bytes, collection, placement, progress).await;
     }
     let lines = Lines::new(BufReader::new(bytes))
+        .map_err(plain)
         .with_context(|| format!("cannot read {}", path.display()))?;
     match format {
         FileFormat::Csv => csv::load(client, lines, b',', collection, progress).await,
@@ -108,42 +103,9 @@ pub async fn file(
     }
 }
 
-/// Lines of a text.
-pub struct Lines<R> {
-    source: R,
-    /// Of the line that was read last; the first is 1.
-    pub number: u64,
-}
-
-impl<R: BufRead> Lines<R> {
-    /// Skips a byte order mark. Fails for text in UTF-16, which has another.
-    pub fn new(mut source: R) -> Result<Lines<R>> {
-        let first = source.fill_buf()?;
-        if first.starts_with(b"\xff\xfe") || first.starts_with(b"\xfe\xff") {
-            bail!("the text is UTF-16; import reads UTF-8: iconv -f UTF-16 -t UTF-8");
-        }
-        if first.starts_with(MARK) {
-            source.consume(MARK.len());
-        }
-        Ok(Lines { source, number: 0 })
-    }
-
-    /// Adds the next line to a record, with its end; false when there is none.
-    pub fn add_to(&mut self, record: &mut Vec<u8>) -> Result<bool> {
-        let room = (RECORD_BYTES_MAX + 1).saturating_sub(record.len()) as u64;
-        let read = (&mut self.source).take(room).read_until(b'\n', record)?;
-        if record.len() > RECORD_BYTES_MAX {
-            bail!("longer than {} MiB", RECORD_BYTES_MAX >> 20);
-        }
-        self.number += u64::from(read > 0);
-        Ok(read > 0)
-    }
-}
-
-/// A line or a field as text.
-pub fn utf8(bytes: &[u8]) -> Result<&str> {
-    std::str::from_utf8(bytes)
-        .map_err(|error| anyhow!("invalid UTF-8 after {} bytes", error.valid_up_to()))
+/// An error of a file's text, without its SQLSTATE.
+pub fn plain(failure: Failure) -> anyhow::Error {
+    anyhow!("{}", failure.message())
 }
 
 #[cfg(test)]
@@ -157,18 +119,5 @@ mod tests {
         assert_eq!(of("b.jsonl.zst"), (Some(FileFormat::Ndjson), true));
         assert_eq!(of("b.txt"), (None, false));
         by_ending(Path::new("b.csv.gz")).expect_err("gzip");
-    }
-
-    #[test]
-    fn marks_are_skipped_and_lines_counted() {
-        let mut lines = Lines::new(&b"\xef\xbb\xbfa\nb"[..]).expect("a text");
-        let mut record = Vec::new();
-        assert!(lines.add_to(&mut record).expect("a line"));
-        assert_eq!((record.as_slice(), lines.number), (&b"a\n"[..], 1));
-        assert!(lines.add_to(&mut record).expect("a line"));
-        assert!(!lines.add_to(&mut record).expect("the end"));
-        assert_eq!((record.as_slice(), lines.number), (&b"a\nb"[..], 2));
-        assert!(Lines::new(&b"\xff\xfea\0"[..]).is_err());
-        utf8(b"a\xe9").expect_err("Latin 1");
     }
 }

@@ -13,6 +13,7 @@ use std::task::Poll;
 
 use futures::task::AtomicWaker;
 use nodedb_bridge::account::{MemoryAccount, MemoryPool};
+use nodedb_bridge::trace::Parent;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::Node;
@@ -111,6 +112,8 @@ pub struct Deadline {
     pub runtime: Rc<dyn Runtime>,
     /// A smaller pool than that of all statements, for a query that its client can pause.
     pub pool: Option<Arc<MemoryPool>>,
+    /// The statement's span, if it is traced.
+    pub trace: Option<Arc<Parent>>,
 }
 
 impl Deadline {

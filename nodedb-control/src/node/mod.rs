@@ -25,7 +25,6 @@ pub mod topics;
 pub mod upcall;
 
 use std::any::Any;
-use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -36,13 +35,14 @@ use nodedb_bridge::offload::Offload;
 use nodedb_bridge::plan::TransactionRef;
 use nodedb_bridge::port::{Backups, StreamReader};
 use nodedb_bridge::request::Statement;
+use nodedb_bridge::trace::Tracer;
 use nodedb_query::catalog::{Files, SessionInfo, Sessions, Signal};
 use nodedb_query::plan::{Environment, RowIds};
 use nodedb_types::DatabaseId;
 use nodedb_types::SqlState;
 use nodedb_types::limits::KEPT_SHARE_OF_NODE;
 use nodedb_types::{
-    ActorId, CollectionId, CommitTs, Failure, Result, RoleId, SchemaVersion, SessionId, TraceId,
+    ActorId, CollectionId, CommitTs, Failure, Result, RoleId, SchemaVersion, SessionId,
 };
 
 use crate::catalog::Catalogs;
@@ -120,6 +120,8 @@ pub struct Node {
     pub backups: OnceLock<Box<dyn Backups>>,
     /// Reads files as tables. The program that embeds the server sets it.
     pub files: OnceLock<Arc<dyn Files>>,
+    /// The server sets it at startup, if it exports traces.
+    pub tracer: OnceLock<Arc<Tracer>>,
     /// Called when a decision may or may not be durable: the process must not go on.
     pub fatal: Box<dyn Fn(&Failure) + Send + Sync>,
 }
@@ -194,6 +196,7 @@ impl Node {
             topics: topics::Wakeups::default(),
             backups: OnceLock::new(),
             files: OnceLock::new(),
+            tracer: OnceLock::new(),
             // A row without a key is named by a timestamp, which no other row ever gets.
             row_ids: Arc::new(move |count| ids.reserve(count).start),
             clock,
@@ -286,17 +289,11 @@ pub struct WorkerState {
     pub routines: std::cell::OnceCell<Box<dyn std::any::Any>>,
     pub batches: Batches,
     pub counted: statistics::Cache,
-    traces: Cell<u64>,
 }
 
 impl Worker {
     /// A worker in the default database.
-    pub fn new(
-        node: Arc<Node>,
-        index: u16,
-        dispatcher: Dispatcher,
-        slot: SnapshotSlot,
-    ) -> Rc<Worker> {
+    pub fn new(node: Arc<Node>, dispatcher: Dispatcher, slot: SnapshotSlot) -> Rc<Worker> {
         let catalog = node.catalogs.default_database().clone();
         let state = Rc::new(WorkerState {
             runtime: dispatcher.runtime().clone(),
@@ -308,7 +305,6 @@ impl Worker {
             routines: std::cell::OnceCell::new(),
             batches: Batches::default(),
             counted: statistics::Cache::default(),
-            traces: Cell::new(u64::from(index) << 48),
         });
         Rc::new(Worker { catalog, state })
     }
@@ -345,18 +341,12 @@ impl Worker {
             .database(self.database(), &self.node.catalogs)
     }
 
-    /// A number that follows one statement across the planes.
-    pub fn trace(&self) -> TraceId {
-        self.traces.set(self.traces.get() + 1);
-        TraceId(self.traces.get())
-    }
-
     /// A request of the server itself, which reads at `snapshot`.
     pub fn system_statement(&self, snapshot: CommitTs) -> Arc<Statement> {
         Arc::new(Statement {
             session: SessionId(0),
             actor: ActorId::SYSTEM,
-            trace: self.trace(),
+            trace: None,
             deadline_ns: None,
             snapshot,
             schema_versions: [].into(),
@@ -377,7 +367,7 @@ impl Worker {
         Arc::new(Statement {
             session,
             actor,
-            trace: self.trace(),
+            trace: limits.trace.clone(),
             deadline_ns: limits.deadline_ns,
             snapshot,
             schema_versions,

@@ -21,7 +21,7 @@ pub trait Client {
 
 pub struct Post<'a> {
     pub url: &'a str,
-    pub headers: &'a [(&'static str, String)],
+    pub headers: &'a [(&'a str, String)],
     /// JSON.
     pub body: &'a str,
 }

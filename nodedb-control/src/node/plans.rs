@@ -14,6 +14,7 @@ use std::sync::Arc;
 use nodedb_bridge::account::Charge;
 use nodedb_query::catalog::{CatalogType, ResultColumn, SessionInfo};
 use nodedb_query::{Bound, VariableUse, Variables};
+use nodedb_sql::statement::ExplainOptions;
 use nodedb_types::DatabaseId;
 use nodedb_types::limits::{
     PLAN_CACHE_BYTES, PLAN_CACHE_ENTRIES, PLAN_CACHE_ENTRY_BYTES_MAX, PLAN_CACHE_SEEN_MAX,
@@ -90,7 +91,10 @@ pub enum Kind {
     /// A query or a write, bound.
     Bound(Arc<Bound>),
     /// `EXPLAIN` of one.
-    Explain { bound: Arc<Bound>, analyze: bool },
+    Explain {
+        bound: Arc<Bound>,
+        options: ExplainOptions,
+    },
     /// Everything else; it is told apart when it runs.
     Utility,
 }

@@ -70,6 +70,8 @@ pub(super) struct Login {
     pub is_of_node: bool,
     /// It has asked for `follower_reads`. Also on the leader it then does nothing that a follower cannot do.
     pub is_read_only: bool,
+    /// See [`Session::confine`].
+    pub is_confined: bool,
     /// The async triggers that have led to its writes.
     pub event_depth: u8,
 }

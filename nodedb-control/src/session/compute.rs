@@ -72,6 +72,7 @@ impl Session {
             deadline_ns: left.map(|ns| self.worker.runtime.now_ns().saturating_add(ns)),
             runtime: self.worker.runtime.clone(),
             pool: self.is_pausing.then(|| self.kept.cursors.clone()),
+            trace: self.inner.tracing.current(),
         }
     }
 

@@ -76,6 +76,8 @@ pub struct CopyIn {
     /// Of the session, for row policies.
     settings: Vec<Setting>,
     running: Running,
+    /// Ends with it.
+    _span: Option<nodedb_bridge::trace::Span>,
 }
 
 /// Rows that are not sent to the cores yet.
@@ -250,6 +252,7 @@ impl Session {
             None,
             catalog,
         )?;
+        let span = self.trace_command("COPY");
         let limits = self.limits();
         let mut environment = self.environment();
         let mut caller = self.caller(bound.schema_versions().clone(), &limits);
@@ -282,6 +285,7 @@ impl Session {
             is_held: bound.holds_rows() || has_exclusion,
             triggering: bound.holds_rows().then_some(bound),
             expects_duplicates: false,
+            _span: span,
         })
     }
 }

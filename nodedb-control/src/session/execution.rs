@@ -6,6 +6,7 @@ use arrow::array::{Array, RecordBatch, StringArray};
 use futures::StreamExt;
 use futures::stream::LocalBoxStream;
 use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::trace::Span;
 use nodedb_query::catalog::ResultColumn;
 use nodedb_types::arrow_map::{BatchBuilder, text};
 use nodedb_types::budget;
@@ -68,20 +69,29 @@ pub struct Execution {
 }
 
 /// Records a statement when it ends.
-struct Measured(Option<Box<Measurement>>);
+#[derive(Default)]
+struct Measured {
+    statistics: Option<Box<Measurement>>,
+    span: Option<Span>,
+    /// Those that it has returned so far, or changed.
+    rows: u64,
+}
 
 impl Measured {
     fn add_rows(&mut self, tag: &Tag, rows: usize) {
-        if let (Some(measurement), Tag::Rows(_)) = (&mut self.0, tag) {
-            measurement.rows += rows as u64;
+        if let Tag::Rows(_) = tag {
+            self.rows += rows as u64;
         }
     }
 }
 
 impl Drop for Measured {
     fn drop(&mut self) {
-        if let Some(measurement) = self.0.take() {
-            measurement.record();
+        if let Some(measurement) = self.statistics.take() {
+            measurement.record(self.rows);
+        }
+        if let Some(span) = &mut self.span {
+            span.integer("nodedb.rows", self.rows);
         }
     }
 }
@@ -108,7 +118,7 @@ impl Execution {
             cursor: None,
             rest: None,
             padding: None,
-            measured: Measured(None),
+            measured: Measured::default(),
         }
     }
 
@@ -125,7 +135,7 @@ impl Execution {
             cursor: None,
             rest: None,
             padding: None,
-            measured: Measured(None),
+            measured: Measured::default(),
         }
     }
 
@@ -142,7 +152,7 @@ impl Execution {
             cursor: None,
             rest: None,
             padding: None,
-            measured: Measured(None),
+            measured: Measured::default(),
         }
     }
 
@@ -164,7 +174,7 @@ impl Execution {
             cursor: None,
             rest: None,
             padding: None,
-            measured: Measured(None),
+            measured: Measured::default(),
         }
     }
 
@@ -193,11 +203,15 @@ impl Execution {
     }
 
     #[must_use]
-    pub(super) fn measured(mut self, mut measurement: Option<Box<Measurement>>) -> Execution {
-        if let (Some(measurement), Tag::Changed(_, rows)) = (&mut measurement, &self.tag) {
-            measurement.rows = *rows;
+    pub(super) fn measured(
+        mut self,
+        statistics: Option<Box<Measurement>>,
+        span: Option<Span>,
+    ) -> Execution {
+        if let Tag::Changed(_, rows) = self.tag {
+            self.measured.rows = rows;
         }
-        self.measured.0 = measurement;
+        (self.measured.statistics, self.measured.span) = (statistics, span);
         self
     }
 
@@ -253,7 +267,11 @@ impl Execution {
         });
         if let (Err(failure), Some(running)) = (&next, &self.running) {
             running.failed(failure);
-            self.measured.0 = None;
+            self.measured.statistics = None;
+            self.measured
+                .span
+                .iter_mut()
+                .for_each(|span| span.fail(failure));
         }
         if !matches!(next, Ok(Some(_))) {
             self.rows = Rows::None;

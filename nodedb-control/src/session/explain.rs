@@ -7,7 +7,7 @@ use futures::StreamExt;
 use nodedb_bridge::plan::{Output, ScanReport};
 use nodedb_bridge::reply::Frame;
 use nodedb_query::plan::{Environment, Plan, RelationalPlan, SetPlan};
-use nodedb_query::{Analyzed, Bound, Reports, ScanRun};
+use nodedb_query::{Analyzed, Bound, Explained, Reports, ScanRun};
 use nodedb_types::budget;
 use nodedb_types::{Failure, Result, Value};
 
@@ -25,6 +25,7 @@ use crate::transaction::StatementContext;
 use crate::transaction::Transaction;
 use crate::write;
 use crate::write::word;
+use nodedb_sql::statement::ExplainOptions;
 use nodedb_sql::statement::alter_table::AlterTable;
 use nodedb_sql::statement::transaction::Isolation;
 
@@ -32,12 +33,12 @@ impl Session {
     pub(super) async fn explain(
         &mut self,
         bound: &Arc<Bound>,
-        analyze: bool,
+        options: ExplainOptions,
         parameters: &Arc<[Value]>,
         limits: &Deadline,
     ) -> Result<Execution> {
         if !bound.writes_before().is_empty() {
-            return self.explain_parts(bound, analyze, parameters, limits).await;
+            return self.explain_parts(bound, options, parameters, limits).await;
         }
         let (environment, catalog) = self.on_trial(bound);
         let planner = self.planner(bound, parameters, limits, None);
@@ -52,13 +53,13 @@ impl Session {
             ),
             None => None,
         };
-        let analyzed = match analyze {
+        let analyzed = match options.analyze {
             false => None,
             true => Some(self.analyze(bound, parameters, limits).await?),
         };
         let outline = planned.as_ref().and_then(Reports::outline);
-        let lines = || nodedb_query::explain(&shown, outline, &catalog, analyzed.as_ref());
-        answer(budget::scope(lines)?)
+        let explained = || nodedb_query::explain(&shown, outline, &catalog, analyzed.as_ref());
+        formatted(budget::scope(explained)?, options, analyzed.as_ref())
     }
 
     /// Runs a statement to measure it.
@@ -96,11 +97,12 @@ impl Session {
     pub(super) async fn explain_calling(
         &mut self,
         bound: &Arc<Bound>,
+        options: ExplainOptions,
         parameters: &Arc<[Value]>,
         limits: &Deadline,
     ) -> Result<Execution> {
         let explain = async |session: &mut Session, _| {
-            let explained = session.explain(bound, true, parameters, limits).await;
+            let explained = session.explain(bound, options, parameters, limits).await;
             // What its routines have written would stay.
             explained.map_err(Failure::without_retry)
         };
@@ -126,16 +128,16 @@ impl Session {
     async fn explain_parts(
         &self,
         bound: &Arc<Bound>,
-        analyze: bool,
+        options: ExplainOptions,
         parameters: &Arc<[Value]>,
         limits: &Deadline,
     ) -> Result<Execution> {
-        if analyze {
+        if options.analyze {
             let what = "EXPLAIN ANALYZE of a statement whose WITH clause writes or whose subquery locks rows";
             return Err(Failure::unsupported(what));
         }
         let (mut environment, catalog) = self.on_trial(bound);
-        let (mut lines, writes) = (Vec::new(), bound.writes_before().len());
+        let (mut all, writes) = (Explained::default(), bound.writes_before().len());
         let planner = self.planner(bound, parameters, limits, None);
         for at in 0..=writes {
             let plan = planner.plan_part(at, &environment).await?;
@@ -150,17 +152,17 @@ impl Session {
             let plan = planner.plan_part(at, &environment).await?;
             let part = budget::scope(|| nodedb_query::explain(&plan, outline, &catalog, None))?;
             if at == writes {
-                lines.extend(part);
+                all.add(part);
                 break;
             }
-            lines.push(match bound.writes_before()[at] {
+            let title = match bound.writes_before()[at] {
                 nodedb_query::plan::Command::Select => format!("Subquery {}", at + 1),
                 _ => format!("Write {} of WITH", at + 1),
-            });
-            lines.extend(part.into_iter().map(|line| format!("  {line}")));
+            };
+            all.add_part("InitPlan", title, part);
             environment.written.push(bound.written(at, Vec::new())?);
         }
-        answer(lines)
+        formatted(all, options, None)
     }
 
     /// `EXPLAIN ALTER TABLE`.
@@ -184,8 +186,22 @@ impl Session {
     }
 }
 
+fn formatted(
+    plan: Explained,
+    options: ExplainOptions,
+    analyzed: Option<&Analyzed>,
+) -> Result<Execution> {
+    if !options.is_json {
+        return answer(plan.lines);
+    }
+    let columns = utility::explain_columns(true);
+    let document = nodedb_types::datatype::table::json::from_written(plan.json(analyzed))?;
+    let batches = utility::rows(&columns, vec![vec![document]])?;
+    Ok(Execution::ready(columns, Tag::Plain("EXPLAIN"), batches))
+}
+
 fn answer(lines: Vec<String>) -> Result<Execution> {
-    let columns = utility::explain_columns();
+    let columns = utility::explain_columns(false);
     let values = lines.into_iter().map(|line| vec![utility::text(line)]);
     let batches = utility::rows(&columns, values.collect())?;
     Ok(Execution::ready(columns, Tag::Plain("EXPLAIN"), batches))

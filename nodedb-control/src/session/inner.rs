@@ -39,6 +39,7 @@ pub(super) struct Inner {
     /// They can only read, see `routine::restricted`.
     pub is_restricted: Cell<bool>,
     pub notices: Rc<Notices>,
+    pub tracing: super::trace::Tracing,
     /// The row of a schedule's run, until it is committed.
     pub claim: RefCell<Option<nodedb_bridge::plan::RowWrite>>,
 }

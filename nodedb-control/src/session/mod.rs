@@ -32,6 +32,7 @@
 //! | [`kept`] | memory that stays between statements |
 //! | `database` | admission to a database, and creating and dropping one |
 //! | [`authority`] | the current role, `SET ROLE` |
+//! | `confined`, `trace` | sessions that can only read; the spans of statements |
 
 pub mod access_token;
 mod authority;
@@ -39,6 +40,7 @@ mod backup;
 mod built;
 mod check;
 pub mod compute;
+mod confined;
 pub mod consumer;
 pub mod copy;
 mod cursor;
@@ -68,6 +70,7 @@ mod statistics;
 pub mod stream;
 mod temporary;
 pub mod topic;
+mod trace;
 pub mod transaction;
 mod trigger;
 pub mod utility;
@@ -104,7 +107,7 @@ use crate::node::{Counters, Worker};
 use crate::persist::audit;
 use crate::persist::follower;
 use crate::transaction::locks::advisory::SessionLocks;
-use crate::transaction::sequence_calls::{Calls, Mode, Remembered};
+use crate::transaction::sequence_calls::{Calls, Remembered};
 use crate::transaction::{Command, SchemaVersions, ShownSettings, StatementContext};
 use crate::write::{self, word};
 use authority::redacted;
@@ -199,6 +202,7 @@ impl Session {
                 name: role.name.clone(),
                 is_of_node: false,
                 is_read_only,
+                is_confined: false,
                 event_depth: 0,
             },
             place,
@@ -401,11 +405,11 @@ impl Session {
                     columns,
                 )
             }
-            Statement::Explain { analyze, statement } => {
+            Statement::Explain { options, statement } => {
                 let bound = bound(statement)?;
-                let (parameters, analyze) = (bound.parameters().to_vec(), *analyze);
-                let columns = Some(utility::explain_columns());
-                prepared(Kind::Explain { bound, analyze }, parameters, columns)
+                let (parameters, options) = (bound.parameters().to_vec(), *options);
+                let columns = Some(utility::explain_columns(options.is_json));
+                prepared(Kind::Explain { bound, options }, parameters, columns)
             }
             other if let Some(query) = compute::bindable(other) => {
                 let parameters = bound(query)?.parameters().to_vec();
@@ -453,6 +457,7 @@ impl Session {
         let counters = &self.worker.node.counters;
         Counters::add(&counters.statements, 1);
         self.kept.counted.begin_statement();
+        let mut span = self.trace_statement(&prepared.parsed);
         let (limits, measurement) = (self.limits(), self.measure(prepared));
         let running = self.activity().run(&prepared.parsed.text, parameters);
         let read = self
@@ -486,11 +491,12 @@ impl Session {
                 if !self.is_in_transaction() {
                     self.kept.counted.succeed_alone();
                 }
-                Ok(execution.with_running(running).measured(measurement))
+                Ok(execution.with_running(running).measured(measurement, span))
             }
             Err(failure) => {
                 Counters::add(&self.worker.node.counters.failures, 1);
                 running.failed(&failure);
+                span.iter_mut().for_each(|span| span.fail(&failure));
                 Err(redacted(&self.catalog(), self.info.role, failure))
             }
         }
@@ -539,14 +545,11 @@ impl Session {
                 Kind::Utility => {
                     return Box::pin(self.run_utility(&prepared, parameters, limits)).await;
                 }
-                Kind::Explain {
-                    bound,
-                    analyze: true,
-                } if bound.calls_routines() => {
-                    Box::pin(self.explain_calling(bound, parameters, &limits)).await
+                Kind::Explain { bound, options } if options.analyze && bound.calls_routines() => {
+                    Box::pin(self.explain_calling(bound, *options, parameters, &limits)).await
                 }
-                Kind::Explain { bound, analyze } => {
-                    Box::pin(self.explain(bound, *analyze, parameters, &limits)).await
+                Kind::Explain { bound, options } => {
+                    Box::pin(self.explain(bound, *options, parameters, &limits)).await
                 }
                 Kind::Bound(bound) if bound.calls_routines() => {
                     let columns = prepared.columns.clone();
@@ -802,11 +805,7 @@ impl Session {
     /// The sequences for a statement that calls any. `is_trial`: it is only explained.
     fn sequence_calls(&self, bound: &Bound, is_trial: bool) -> Option<Arc<Calls>> {
         bound.calls_sequences().then(|| {
-            let mode = match self.check_writable("nextval()") {
-                Ok(()) => Mode::ReadWrite,
-                Err(_) if self.login.is_read_only => Mode::FollowerReads,
-                Err(_) => Mode::ReadOnly,
-            };
+            let mode = self.mode();
             let session = self.sequences.clone();
             let locks = self.locks.clone();
             let who = self.sequence_rights();
@@ -817,6 +816,7 @@ impl Session {
     /// What a statement's values depend on besides its parameters.
     fn environment(&self) -> Environment {
         let mut environment = self.worker.environment(&self.info);
+        self.confine_sessions(&mut environment.sessions);
         if let Some(open) = self.transaction() {
             environment.now_us = open.now_us;
             environment.trigger_depth = self.inner.trigger_depth();

@@ -5,7 +5,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::ddl::{consumer, statement};
-use crate::transaction::sequence_calls::not_with_follower_reads;
 use futures::future::LocalBoxFuture;
 use nodedb_sql::build::cache_key;
 use nodedb_sql::parse::{Parsed, Statement};
@@ -348,7 +347,7 @@ impl Session {
             ));
         };
         if self.login.is_read_only && lock.mode != LockMode::AccessShare {
-            return Err(not_with_follower_reads("LOCK TABLE in this mode"));
+            return Err(self.mode().refusal("LOCK TABLE in this mode"));
         }
         if lock.nowait {
             caller.patience.lock_timeout_ns = Some(0);

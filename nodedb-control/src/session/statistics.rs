@@ -80,13 +80,11 @@ pub(super) struct Measurement {
     key: Key,
     parsed: Arc<Parsed>,
     begun_ns: u64,
-    /// Those that it has returned so far.
-    pub rows: u64,
 }
 
 impl Measurement {
-    /// The statement has ended without an error.
-    pub fn record(self) {
+    /// The statement has ended without an error. `rows`: those that it has returned or changed.
+    pub fn record(self, rows: u64) {
         let took_ns = self
             .node
             .clock
@@ -104,7 +102,7 @@ impl Measurement {
         self.node
             .statistics
             .statements
-            .record(self.key, took_ns, self.rows, text);
+            .record(self.key, took_ns, rows, text);
     }
 }
 
@@ -174,7 +172,6 @@ impl Session {
             begun_ns: node.clock.time().monotonic_ns(),
             node,
             parsed,
-            rows: 0,
         }))
     }
 

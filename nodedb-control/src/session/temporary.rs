@@ -143,6 +143,7 @@ impl Session {
             deadline_ns: None,
             runtime: self.worker.runtime.clone(),
             pool: None,
+            trace: None,
         };
         let mut caller = self.caller([].into(), &limits);
         (caller.command, caller.patience) = (None, LockTimeouts::default());

@@ -106,6 +106,7 @@ impl Session {
     /// Begins a transaction that ends with the message, unless there is one.
     pub fn begin_implicit(&mut self) {
         if !self.is_in_transaction() {
+            self.trace_transaction();
             self.begin(Modes::default());
             self.block.is_implicit = true;
         }
@@ -119,6 +120,7 @@ impl Session {
                 "there is already a transaction in progress",
             ));
         }
+        self.trace_transaction();
         self.begin(modes);
         Ok(())
     }
@@ -136,8 +138,18 @@ impl Session {
                 "the transaction was rolled back because one of its statements failed",
             ));
         }
+        self.commit_traced().await
+    }
+
+    /// A commit that is no statement.
+    async fn commit_traced(&mut self) -> Result<()> {
+        let span = self.trace_command("COMMIT");
         let limits = self.limits();
-        self.commit(&limits).await
+        let committed = self.commit(&limits).await;
+        if let (Some(mut span), Err(failure)) = (span, &committed) {
+            span.fail(failure);
+        }
+        committed
     }
 
     /// Writes rows of a system collection as a statement of the transaction; gives the number of those
@@ -158,10 +170,7 @@ impl Session {
     /// Commits what [`Session::begin_implicit`] has begun.
     pub async fn end_implicit(&mut self) -> Result<()> {
         match self.block.is_implicit {
-            true => {
-                let limits = self.limits();
-                self.commit(&limits).await
-            }
+            true => self.commit_traced().await,
             false => Ok(()),
         }
     }

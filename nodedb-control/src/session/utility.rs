@@ -40,8 +40,9 @@ pub(super) fn columns(list: &[(&str, DataType)]) -> Arc<[ResultColumn]> {
 
 pub(super) const TEXT: DataType = DataType::Text(None);
 
-pub(super) fn explain_columns() -> Arc<[ResultColumn]> {
-    columns(&[("QUERY PLAN", TEXT)])
+pub(super) fn explain_columns(is_json: bool) -> Arc<[ResultColumn]> {
+    let json = nodedb_types::datatype::table::json::JSON;
+    columns(&[("QUERY PLAN", if is_json { json } else { TEXT })])
 }
 
 fn job_columns() -> Arc<[ResultColumn]> {
@@ -124,7 +125,7 @@ impl Session {
     /// The columns that a utility statement gives.
     pub(super) fn utility_columns(&self, parsed: &Parsed) -> Result<Option<Arc<[ResultColumn]>>> {
         Ok(match &parsed.statement {
-            Statement::ExplainAlter(_) => Some(explain_columns()),
+            Statement::ExplainAlter(_) => Some(explain_columns(false)),
             Statement::Setting(statement) => match &**statement {
                 SettingStatement::Show(name) => Some(show_columns(name.as_deref())?),
                 _ => None,
@@ -166,6 +167,7 @@ impl Session {
         if parsed.writes() {
             self.check_writable(tag)?;
         }
+        self.check_confined(parsed)?;
         self.may_run(parsed)?;
         match &parsed.statement {
             Statement::Transaction(control) => self.control(control, &limits).await,

@@ -69,12 +69,26 @@ pub enum Mode {
     ReadOnly,
     /// Read-only, and without locks and notifications: on a follower these would not reach the leader's sessions.
     FollowerReads,
+    /// The same, because the session may have no effect on others.
+    Confined,
 }
 
-/// 25006. `what`: the command.
-pub fn not_with_follower_reads(what: &str) -> Failure {
-    let message = format!("cannot execute {what} in a session with follower_reads");
-    Failure::new(SqlState::ReadOnly, message)
+impl Mode {
+    fn reaches_others(self) -> bool {
+        matches!(self, Mode::ReadWrite | Mode::ReadOnly)
+    }
+
+    /// 25006 for what would reach other sessions. `what`: the command.
+    pub fn refusal(self, what: &str) -> Failure {
+        let session = match self {
+            Mode::FollowerReads => "a session with follower_reads",
+            _ => "a read-only session",
+        };
+        Failure::new(
+            SqlState::ReadOnly,
+            format!("cannot execute {what} in {session}"),
+        )
+    }
 }
 
 /// The sequences of the node, as one statement uses them.
@@ -266,9 +280,9 @@ impl Calls {
 
 impl AdvisoryLocks for Calls {
     fn lock(&self, lock: AdvisoryLock, waits: bool) -> Result<bool> {
-        match self.mode {
-            Mode::FollowerReads => Err(not_with_follower_reads("an advisory lock")),
-            _ => self.locks.lock(lock, waits),
+        match self.mode.reaches_others() {
+            false => Err(self.mode.refusal("an advisory lock")),
+            true => self.locks.lock(lock, waits),
         }
     }
 
@@ -283,8 +297,8 @@ impl AdvisoryLocks for Calls {
 
 impl Notifications for Calls {
     fn notify(&self, channel: &str, payload: &str) -> Result<()> {
-        if self.mode == Mode::FollowerReads {
-            return Err(not_with_follower_reads("pg_notify()"));
+        if !self.mode.reaches_others() {
+            return Err(self.mode.refusal("pg_notify()"));
         }
         let notification = notification(channel, payload)?;
         match self.is_trial {

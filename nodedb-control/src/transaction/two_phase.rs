@@ -83,12 +83,18 @@ impl TwoPhaseCommit {
     fn new(caller: &StatementContext, txn: TxnId, shards: Vec<ShardId>) -> TwoPhaseCommit {
         let dispatcher = caller.worker.dispatcher.clone();
         let cores = dispatcher.owners(shards.iter().copied());
+        let mut outcome = caller
+            .worker
+            .system_statement(caller.worker.node.clock.now());
+        if let Some(trace) = &caller.limits.trace
+            && let Some(outcome) = Arc::get_mut(&mut outcome)
+        {
+            outcome.trace = Some(trace.clone());
+        }
         TwoPhaseCommit {
             dispatcher,
             statement: caller.write_statement(),
-            outcome: caller
-                .worker
-                .system_statement(caller.worker.node.clock.now()),
+            outcome,
             txn,
             shards: shards.into(),
             cores,
@@ -133,6 +139,7 @@ impl TwoPhaseCommit {
             Err(failure) => return self.abort(caller, failure).await,
         };
         let commit_ts = caller.worker.node.clock.next();
+        self.statement.note_commit(commit_ts);
         if let Some(check) = check
             && let Err(failure) = Box::pin(self.validate(caller, check, commit_ts)).await
         {

@@ -161,7 +161,7 @@ fn run(
             dispatcher.spread_over(schedule::processors());
         }
         let slot = snapshots.slot(index as usize);
-        let worker = Worker::new(node.clone(), index, dispatcher.clone(), slot);
+        let worker = Worker::new(node.clone(), dispatcher.clone(), slot);
         let asked = worker.clone();
         let pump = pump(
             ends.pump,

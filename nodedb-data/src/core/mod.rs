@@ -38,6 +38,7 @@ pub mod reply;
 pub mod run;
 pub mod schema;
 pub mod state;
+mod trace;
 pub mod transaction;
 mod turns;
 mod validate;
@@ -430,6 +431,7 @@ impl Core {
             state.waiters.clone(),
         );
         let statement = request.statement;
+        let span = (statement.trace.as_ref()).map(|parent| state.span_of(&request.op, parent));
         // What was decided must happen, whatever becomes of the request.
         let kind = match request.op {
             Op::Finish(_) => TaskKind::Background,
@@ -472,6 +474,10 @@ impl Core {
                 let result = answer_any(&state, &statement, op, &turns, &reply).await;
                 reply.finish(result).await;
             }),
+        };
+        let task = match span {
+            Some(span) => trace::traced(self.state.clone(), span, task),
+            None => task,
         };
         self.executor.start(kind, task);
     }

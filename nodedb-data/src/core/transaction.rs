@@ -646,6 +646,7 @@ impl State {
             .ok_or_else(|| Failure::internal("the rows of a transaction are in use"))?;
         let _whole = Critical;
         let commit_ts = self.next_ts();
+        statement.note_commit(commit_ts);
         for draft in &mut drafts {
             draft.commit_ts = commit_ts;
         }

@@ -34,7 +34,7 @@ impl State {
             let statement = Statement {
                 session: statement.session,
                 actor: statement.actor,
-                trace: statement.trace,
+                trace: statement.trace.clone(),
                 deadline_ns: statement.deadline_ns,
                 snapshot,
                 schema_versions: statement.schema_versions.clone(),

@@ -388,6 +388,7 @@ impl Plan<'_> {
         statement: &Statement,
     ) -> Result<(CommitTs, Rc<Ticket>)> {
         let commit_ts = self.state.next_ts();
+        statement.note_commit(commit_ts);
         for draft in &mut drafts {
             draft.commit_ts = commit_ts;
         }

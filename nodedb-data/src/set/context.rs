@@ -66,6 +66,8 @@ pub struct Context {
     host: Rc<dyn Host>,
     sink: RefCell<Box<dyn Sink>>,
     cpu_ns: Cell<u64>,
+    /// The thread's CPU time when the present piece of metered work began.
+    piece_began_ns: Cell<Option<u64>>,
 }
 
 impl Requester for Context {
@@ -89,6 +91,7 @@ impl Context {
             host,
             sink: RefCell::new(sink),
             cpu_ns: Cell::new(0),
+            piece_began_ns: Cell::new(None),
         }
     }
 
@@ -111,6 +114,12 @@ impl Context {
     /// CPU time measured by [`Context::metered`].
     pub fn cpu_ns(&self) -> u64 {
         self.cpu_ns.get()
+    }
+
+    /// The same including the present piece. `None` if the work is not metered.
+    pub(super) fn metered_ns(&self) -> Option<u64> {
+        let began = self.piece_began_ns.get()?;
+        Some(self.cpu_ns.get() + self.host.cpu_ns().saturating_sub(began))
     }
 
     /// Fails with 57014 when the reader has gone or the statement's time is up.
@@ -189,6 +198,7 @@ impl Context {
                 return work.as_mut().poll(cx);
             }
             let began = self.host.cpu_ns();
+            self.piece_began_ns.set(Some(began));
             let polled = work.as_mut().poll(cx);
             let spent = self.host.cpu_ns().saturating_sub(began);
             self.cpu_ns.set(self.cpu_ns.get() + spent);

@@ -202,7 +202,7 @@ impl Part {
             let rows = wanted.cloned().unwrap_or_else(|| self.alive(scope));
             return self.row_wise(cx, leaf, scope.block, &rows).await;
         };
-        let all = self.rows.rows_alive();
+        let (all, from_ns) = (self.rows.rows_alive(), cx.metered_ns());
         let truth = match leaf.form() {
             Form::Index { method, source } if !is_cheaper_by_row(leaf, wanted, all) => {
                 cx.drive(|turn| {
@@ -232,6 +232,10 @@ impl Part {
             }
         };
         leaf.count(&truth);
+        leaf.add_time(cx, from_ns);
+        if let Some(wanted) = wanted.filter(|_| from_ns.is_some()) {
+            leaf.count_unwanted(&truth, wanted);
+        }
         Ok(truth)
     }
 }

@@ -152,7 +152,7 @@ impl<'a> Reader<'a> {
     async fn read_entries(&mut self, part: &Part, mut mark: Mark) -> Result<()> {
         let (leaf, method, source) = part.index_source()?;
         let (cx, sink) = (self.cx, &mut self.sink);
-        let before = sink.batch.rows();
+        let (before, from_ns) = (sink.batch.rows(), cx.metered_ns());
         let is_over = cx.drive(|turn| {
             step::poll(turn, || {
                 if part.rows.mark() != mark {
@@ -166,6 +166,7 @@ impl<'a> Reader<'a> {
         });
         let is_over = is_over.await?;
         leaf.add_to_tally(sink.batch.rows() - before, 0);
+        leaf.add_time(cx, from_ns);
         if is_over && !sink.skipped.is_empty() {
             sink.skipped.subtract(&sink.taken.finish());
         }

@@ -51,6 +51,9 @@ pub(super) struct Leaf {
     form: Form,
     /// Rows found true, and blocks answered.
     tally: Cell<(u64, u64)>,
+    /// In a metered query: rows found true that were out of question already, and CPU time in nanoseconds.
+    unwanted: Cell<u64>,
+    cpu_ns: Cell<u64>,
 }
 
 pub(super) enum Form {
@@ -167,8 +170,12 @@ impl Part {
                     Form::Expression(Expression::new(expression, &collection)?)
                 }
             };
-            let tally = Cell::new((0, 0));
-            Ok(Leaf { form, tally })
+            Ok(Leaf {
+                form,
+                tally: Cell::default(),
+                unwanted: Cell::default(),
+                cpu_ns: Cell::default(),
+            })
         };
         let leaves = query.sources.iter().map(leaf).collect::<Result<Vec<_>>>()?;
         let mut part = Part {
@@ -401,7 +408,29 @@ impl Part {
         for (leaf, report) in self.leaves.iter().zip(to) {
             let (rows, blocks) = leaf.tally.get();
             report.rows += rows;
+            report.rows_kept += rows.saturating_sub(leaf.unwanted.get());
             report.blocks += blocks;
+            report.cpu_ns += leaf.cpu_ns.get();
+        }
+    }
+
+    /// Numbers the sources in the order of their evaluation. Those that are tested while rows are read come last.
+    pub(super) fn report_steps(&self, to: &mut [SourceReport]) {
+        let (mut order, mut left) = (Vec::new(), vec![&self.set]);
+        while let Some(set) = left.pop() {
+            match set {
+                SetExpr::All | SetExpr::Nothing => {}
+                SetExpr::Source(at) => order.push(*at),
+                SetExpr::And(terms) | SetExpr::Or(terms) => left.extend(terms.iter().rev()),
+                SetExpr::Not(term) | SetExpr::IsUnknown(term) => left.push(term),
+            }
+        }
+        let mut step = 0;
+        for at in order.into_iter().chain(0..to.len()) {
+            if let Some(report) = to.get_mut(at).filter(|report| report.step == 0) {
+                step += 1;
+                report.step = step;
+            }
         }
     }
 }
@@ -473,6 +502,22 @@ impl Leaf {
 
     pub(super) fn count(&self, truth: &Truth) {
         self.add_to_tally(truth.yes.len(), 1);
+    }
+
+    /// Adds the CPU time since `from_ns` of [`Context::metered_ns`].
+    pub(super) fn add_time(&self, cx: &Context, from_ns: Option<u64>) {
+        if let Some(from_ns) = from_ns {
+            let spent_ns = cx.metered_ns().unwrap_or(from_ns).saturating_sub(from_ns);
+            self.cpu_ns.set(self.cpu_ns.get() + spent_ns);
+        }
+    }
+
+    /// Counts the rows of an answer that lie outside of `wanted`.
+    pub(super) fn count_unwanted(&self, truth: &Truth, wanted: &BlockSet) {
+        let mut outside = truth.yes.clone();
+        outside.subtract(wanted);
+        self.unwanted
+            .set(self.unwanted.get() + outside.len() as u64);
     }
 
     pub(super) fn add_to_tally(&self, rows: usize, blocks: u64) {

@@ -359,9 +359,13 @@ fn report(query: &SetQuery, parts: &[Part], cx: &Context, totals: Totals) -> Sca
     for part in parts {
         part.report(&mut sources);
     }
+    if let Some(largest) = parts.iter().max_by_key(|part| part.rows.rows_alive()) {
+        largest.report_steps(&mut sources);
+    }
     ScanReport {
         core: cx.core().0,
         sources,
+        table_rows: parts.iter().map(|part| part.rows.rows_alive()).sum(),
         set_rows: totals.set_rows,
         is_set_reused: parts.iter().any(|part| part.is_set_reused.get()),
         ranking: totals.ranking,

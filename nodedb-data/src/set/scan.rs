@@ -217,23 +217,28 @@ impl Part {
             SetExpr::All | SetExpr::Not(_) | SetExpr::IsUnknown(_) => {
                 Ok(self.rows.next_alive_block(from))
             }
-            SetExpr::Source(at) => match self.leaf(*at)?.form() {
-                Form::Index { method, source } => {
-                    cx.drive(|turn| {
-                        let source = &mut source.borrow_mut();
-                        method.borrow().poll_next_block(source, from, turn)
-                    })
-                    .await
-                }
-                Form::Keys(keys) => {
-                    cx.drive(|turn| {
-                        let keys = &mut keys.borrow_mut();
-                        keys.poll_next_block(&*self.rows, from, turn)
-                    })
-                    .await
-                }
-                Form::Expression(_) => Ok(self.rows.next_alive_block(from)),
-            },
+            SetExpr::Source(at) => {
+                let (leaf, from_ns) = (self.leaf(*at)?, cx.metered_ns());
+                let next = match leaf.form() {
+                    Form::Index { method, source } => {
+                        cx.drive(|turn| {
+                            let source = &mut source.borrow_mut();
+                            method.borrow().poll_next_block(source, from, turn)
+                        })
+                        .await
+                    }
+                    Form::Keys(keys) => {
+                        cx.drive(|turn| {
+                            let keys = &mut keys.borrow_mut();
+                            keys.poll_next_block(&*self.rows, from, turn)
+                        })
+                        .await
+                    }
+                    Form::Expression(_) => Ok(self.rows.next_alive_block(from)),
+                };
+                leaf.add_time(cx, from_ns);
+                next
+            }
             // The cheapest drives; the others are not asked before it has found something.
             SetExpr::And(terms) => match terms.first() {
                 Some(first) => Box::pin(self.next_block(cx, first, from)).await,

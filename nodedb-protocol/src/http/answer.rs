@@ -17,8 +17,9 @@ pub(super) async fn answer(session: &mut Session, query: &Query, mut body: Body)
     let is_whole = query.is_list && !session.is_in_transaction();
     let mut statement = None;
     let closed = body.closed();
+    let cancel = session.cancel().clone();
     let ended = tokio::select! {
-        ended = run(session, query, is_whole, &mut body, &mut statement) => Some(ended),
+        ended = query.named.watch(&cancel, run(session, query, is_whole, &mut body, &mut statement)) => Some(ended),
         () = closed => None,
         () = node.shutdown.reached(Stage::Over) => Some(Err(stopping())),
     };
@@ -72,6 +73,8 @@ pub(super) async fn write(
     let runtime = session.worker.runtime.clone();
     let timeout_ns = query.timeout_ms.map(|ms| ms.saturating_mul(1_000_000));
     let deadline_ns = timeout_ns.map(|ns| runtime.now_ns().saturating_add(ns));
+    session.trace_under(query.trace);
+    body.int8_as_string = query.int8_as_string;
     let is_document = body.shape == Shape::Json;
     if is_document && query.is_list {
         body.text.push_str("{\"results\":[");
@@ -83,6 +86,7 @@ pub(super) async fn write(
         if is_document && number > 0 {
             body.text.push(',');
         }
+        query.named.check()?;
         // A time that is over ends the statement at once.
         session.timeout_ns = deadline_ns.map(|ns| ns.saturating_sub(runtime.now_ns()));
         let mut execution = statement.run(session).await?;
@@ -91,7 +95,10 @@ pub(super) async fn write(
             return Err(Failure::unsupported("CREATE TOKEN with an Idempotency-Key")
                 .with_detail("The reply would be stored with the token in it."));
         }
-        body.result(&mut execution, session.notices()).await?;
+        match body.shape.is_table() {
+            true => body.table(&mut execution, session.style()).await?,
+            false => body.result(&mut execution, session.notices()).await?,
+        }
     }
     *at = None;
     if is_document {

@@ -1,4 +1,4 @@
-//! Encodes the body of a reply: one JSON document, or one line per row (NDJSON).
+//! Encodes the body of a reply: one JSON document, one line per row (NDJSON), or a [`table`](super::table) in CSV or Arrow.
 //!
 //! int8 is a number, numeric a string, bytea `\x…`, a vector an array, and jsonb is embedded. Other types that JSON lacks
 //! are sent as text. NDJSON is streamed; an error or a shutdown ends it with an `error` line. A JSON document is buffered,
@@ -12,10 +12,12 @@ use axum::body::Bytes;
 use axum::http::{HeaderMap, StatusCode, header};
 use futures::channel::oneshot;
 use nodedb_query::catalog::ResultColumn;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map, text};
+use nodedb_types::text::Style;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map, budget, text};
 use serde_json::{Value as Json, json};
 use tokio::sync::mpsc;
 
+use super::table::{ROWS_AT_A_TIME, TableWriter};
 use crate::buffers::{Buffers, Counted};
 use nodedb_control::session::execution::Execution;
 use nodedb_control::session::notices::Notices;
@@ -30,6 +32,8 @@ const PIECE_BYTES: usize = 32 << 10;
 pub enum Shape {
     Json,
     Lines,
+    Csv,
+    Arrow,
 }
 
 impl Shape {
@@ -50,6 +54,8 @@ impl Shape {
                     | "application/ndjson"
                     | "application/jsonlines"
                     | "application/x-jsonlines" => Shape::Lines,
+                    "text/csv" => Shape::Csv,
+                    "application/vnd.apache.arrow.stream" => Shape::Arrow,
                     _ => continue,
                 };
                 if weight > best.map_or(0.0, |(weight, _)| weight) {
@@ -67,7 +73,14 @@ impl Shape {
         match self {
             Shape::Json => "application/json",
             Shape::Lines => "application/x-ndjson",
+            Shape::Csv => "text/csv; charset=utf-8; header=present",
+            Shape::Arrow => "application/vnd.apache.arrow.stream",
         }
+    }
+
+    /// Whether it holds the rows of one statement and nothing else.
+    pub fn is_table(self) -> bool {
+        matches!(self, Shape::Csv | Shape::Arrow)
     }
 }
 
@@ -88,6 +101,7 @@ pub struct Body {
     pub most: usize,
     /// The reply is stored, for the case that its request comes again.
     pub is_kept: bool,
+    pub int8_as_string: bool,
     /// The memory of `text`.
     counted: Counted,
     pieces: mpsc::Sender<Bytes>,
@@ -158,6 +172,7 @@ impl Body {
             rows: 0,
             most: DOCUMENT_BYTES_MAX,
             is_kept: false,
+            int8_as_string: false,
             counted: Counted::new(buffers),
             pieces,
             begun: Some(begun),
@@ -173,7 +188,7 @@ impl Body {
                 let rows = format!("{{\"columns\":{names},\"rows\":[");
                 self.text.push_str(&rows);
             }
-            Shape::Lines => {
+            _ => {
                 self.begin();
                 self.line(&json!({ "columns": names }));
             }
@@ -185,7 +200,8 @@ impl Body {
                 if rows > 0 && self.shape == Shape::Json {
                     self.text.push(',');
                 }
-                let written = row_json(&batch, row, &columns, &mut self.text);
+                let written =
+                    cells_json(&batch, row, &columns, self.int8_as_string, &mut self.text);
                 if let Err(failure) = written.and_then(|()| self.counted.resize(self.text.len())) {
                     self.text.truncate(at);
                     return Err(failure);
@@ -210,8 +226,39 @@ impl Body {
         }
         self.text.push_str(&match self.shape {
             Shape::Json => format!("],{end}}}"),
-            Shape::Lines => format!("{{\"end\":{{{end}}}}}\n"),
+            _ => format!("{{\"end\":{{{end}}}}}\n"),
         });
+        Ok(())
+    }
+
+    /// The same as CSV or Arrow. The reply begins with its first full piece, so an early failure still decides the status.
+    pub async fn table(&mut self, execution: &mut Execution, style: &Style) -> Result<()> {
+        let columns = execution.columns.clone().unwrap_or_default();
+        let mut writer = match self.shape {
+            Shape::Arrow => TableWriter::arrow(columns)?,
+            _ => TableWriter::csv(columns, style),
+        };
+        while let Some(batch) = execution.next().await? {
+            for from in (0..batch.num_rows()).step_by(ROWS_AT_A_TIME) {
+                let rows = batch.slice(from, ROWS_AT_A_TIME.min(batch.num_rows() - from));
+                budget::scope(|| writer.write(&rows))?;
+                self.rows += rows.num_rows() as u64;
+                if writer.written().len() >= PIECE_BYTES {
+                    self.send(std::mem::take(writer.written())).await?;
+                }
+            }
+        }
+        writer.finish()?;
+        self.send(std::mem::take(writer.written())).await
+    }
+
+    async fn send(&mut self, piece: Vec<u8>) -> Result<()> {
+        self.counted.resize(piece.len())?;
+        self.begin();
+        if !piece.is_empty() {
+            // The task that runs the statement notices when the client has disconnected.
+            let _ = self.pieces.send(self.counted.attach(piece)).await;
+        }
         Ok(())
     }
 
@@ -242,10 +289,14 @@ impl Body {
     }
 
     /// Sends the last of it. Before anything was sent a failure decides the status; later it is a line.
+    /// A table ends with an empty piece, unless it has failed.
     pub async fn end(mut self, ended: std::result::Result<(), Refusal>) {
         if let Err(refusal) = ended {
             if let Some(begun) = self.begun.take() {
                 let _ = begun.send(Err(refusal));
+                return;
+            }
+            if self.shape.is_table() {
                 return;
             }
             self.line(&json!({"error": refusal.json()}));
@@ -270,12 +321,27 @@ pub fn row_json(
     columns: &[ResultColumn],
     out: &mut String,
 ) -> Result<()> {
+    cells_json(batch, row, columns, false, out)
+}
+
+fn cells_json(
+    batch: &RecordBatch,
+    row: usize,
+    columns: &[ResultColumn],
+    int8_as_string: bool,
+    out: &mut String,
+) -> Result<()> {
     out.push('[');
     for (i, column) in columns.iter().enumerate() {
         if i > 0 {
             out.push(',');
         }
+        let at = out.len();
         cell_json(batch.column(i).as_ref(), row, &column.data_type, out)?;
+        if int8_as_string && column.data_type == DataType::Int8 && &out[at..] != "null" {
+            out.insert(at, '"');
+            out.push('"');
+        }
     }
     out.push(']');
     Ok(())
@@ -394,8 +460,9 @@ mod tests {
         assert_eq!(of(&["application/x-ndjson"]), Some(Shape::Lines));
         let lines = ["application/json;q=0.5, application/x-ndjson"];
         assert_eq!(of(&lines), Some(Shape::Lines));
-        assert_eq!(of(&["text/csv", "application/json"]), Some(Shape::Json));
-        assert_eq!(of(&["text/csv"]), None);
+        assert_eq!(of(&["text/xml", "application/json"]), Some(Shape::Json));
+        assert_eq!(of(&["text/xml"]), None);
+        assert_eq!(of(&["text/csv", "application/json"]), Some(Shape::Csv));
         assert_eq!(of(&["application/json;q=0"]), None);
     }
 

@@ -9,22 +9,20 @@
 //! fails, the response ends with an `error` event.
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Extension;
 use axum::body::{Body, Bytes};
-use axum::extract::{ConnectInfo, Path, RawQuery, State};
+use axum::extract::{ConnectInfo, RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
-use nodedb_types::role::Role;
-use nodedb_types::{CommitTs, Failure, Result, SqlState, access_token};
+use nodedb_types::{CommitTs, Failure, Result, SqlState};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::listener::Certified;
-use super::{Credentials, Server, body, failed, problem};
+use super::routes::Segment;
+use super::{Server, body, failed, problem};
 use crate::login::Admitted;
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
@@ -80,10 +78,8 @@ fn in_path(name: &str) -> String {
 
 pub(super) async fn events(
     State(server): State<Server>,
-    ConnectInfo(origin): ConnectInfo<Origin>,
-    Extension(role): Extension<Arc<Role>>,
-    Extension(Certified(certified)): Extension<Certified>,
-    Path(name): Path<String>,
+    Extension(login): Extension<Admitted>,
+    Segment(name): Segment,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Response {
@@ -91,22 +87,11 @@ pub(super) async fn events(
         Ok(since) => since,
         Err(failure) => return failed(&failure),
     };
-    let credentials = headers.get(header::AUTHORIZATION);
-    let token = match credentials.and_then(|header| Credentials::read(header.as_bytes())) {
-        Some(Credentials::Token(token)) => Some(access_token::hash(&token)),
-        _ => None,
-    };
-    let login = Admitted {
-        role,
-        origin,
-        certified,
-        token,
-    };
     let (begun_tx, begun) = oneshot::channel::<Result<()>>();
     let (pieces_tx, pieces) = mpsc::channel::<Bytes>(WAITING);
     let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
         Box::pin(async move {
-            let session = Session::new(&worker, origin, &login.role, [], Vec::new());
+            let session = Session::new(&worker, login.origin, &login.role, [], Vec::new());
             let opened = async { Subscription::open(session?, &name, since).await };
             match opened.await {
                 Err(failure) => {

@@ -140,11 +140,13 @@ pub(super) async fn write(
         Ok(read) => read,
         Err(failure) => return failed(&failure),
     };
+    let trace = super::trace::parent(&headers);
     let (told, telling) = oneshot::channel();
     let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
         Box::pin(async move {
             let written = async {
                 let mut session = Session::new(&worker, origin, &role, [], Vec::new())?;
+                session.trace_under(trace);
                 line::write(&mut session, &target, &text).await
             };
             // The client may be gone.

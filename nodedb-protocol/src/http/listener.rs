@@ -56,6 +56,16 @@ pub(super) enum Scope {
     Relayed(SocketAddr),
 }
 
+impl Scope {
+    /// The address that the client has connected to. `own`: that of this node's listener.
+    pub(super) fn address(self, own: SocketAddr) -> SocketAddr {
+        match self {
+            Scope::Relayed(follower) => follower,
+            Scope::All | Scope::Node => own,
+        }
+    }
+}
+
 enum Opened {
     Here(Stream, Scope),
     Relayed(Stream, Box<Upstream>),

@@ -1,5 +1,4 @@
-//! HTTP: `POST /v1/query`, `/v1/transactions`, `/v1/streams`, `/v1/streams/{name}/events`, `/v1/live`,
-//! `/healthz`, `/readyz`, `/metrics`; and `/write`, `/api/v2/write` for clients of InfluxDB ([`influx`]).
+//! HTTP: queries, transactions, events, uploads, the console and more. [`routes`] has the table.
 //!
 //! A request runs one or more statements in a new session, unless it names a transaction ([`transactions`]). Sessions
 //! cannot move between threads, so the request is passed to a worker. The worker sends the reply back in chunks over a
@@ -9,51 +8,55 @@
 //! sites can be allowed ([`origins`]).
 
 mod answer;
+mod authenticate;
 mod body;
+mod cancel;
+mod console;
 mod events;
 mod gzip;
 mod influx;
 mod listener;
 mod live;
+mod mcp;
 mod metrics;
 mod origins;
 mod received;
 mod replies;
 mod request;
+mod routes;
+mod sessions;
+mod table;
 mod topics;
+mod trace;
 mod transactions;
+mod upload;
 
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, RawQuery, Request, State};
-use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
-use axum::{Extension, Router};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use futures::channel::oneshot;
-use nodedb_types::DatabaseId;
 use nodedb_types::limits::MESSAGE_BYTES_MAX;
-use nodedb_types::role::{OWNER, Right, Role};
+use nodedb_types::role::{Right, Role};
 use nodedb_types::{Failure, SqlState};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
-use crate::login::{self, Demand};
 use crate::shared::Listening;
 use answer::answer;
+pub(crate) use authenticate::Credentials;
 use body::{Begun, Body as Reply, Refusal, Shape};
-use listener::{Certified, Listener, NODE_PATHS, Scope};
+use listener::{Listener, NODE_PATHS, Scope};
 use nodedb_control::node::activity::Origin;
-use nodedb_control::node::cluster::{self, Cluster};
+use nodedb_control::node::cluster::Cluster;
 use nodedb_control::node::{Node, Worker};
-use nodedb_control::persist::follower;
 use nodedb_control::session::Session;
 use nodedb_control::shutdown::{Stage, stopping};
 use nodedb_control::worker::pool::Pool;
@@ -78,6 +81,9 @@ struct Server {
     node: Arc<Node>,
     address: SocketAddr,
     transactions: Arc<Transactions>,
+    sessions: Arc<sessions::Sessions>,
+    queries: Arc<cancel::Queries>,
+    uploads: Arc<upload::Uploads>,
     /// How long replies to requests with an `Idempotency-Key` are kept.
     replies_kept: Duration,
     origins: Origins,
@@ -97,31 +103,17 @@ pub async fn serve(
         node: node.clone(),
         address: listener.local_addr()?,
         transactions: Arc::default(),
+        sessions: Arc::default(),
+        queries: Arc::default(),
+        uploads: Arc::default(),
         replies_kept,
         origins: origins.clone(),
     };
-    let router = Router::new()
-        .route("/v1/query", post(query))
-        .route("/v1/transactions", post(transactions::begin))
-        .route("/v1/transactions/commit", post(transactions::commit))
-        .route("/v1/transactions/rollback", post(transactions::rollback))
-        .route("/v1/streams", get(events::list))
-        .route("/v1/streams/{name}/events", get(events::events))
-        .route(live::PATH, get(live::get).post(live::post))
-        .route("/v1/streams/{name}/consume", post(topics::request))
-        .route("/v1/topics/{name}/messages", post(topics::request))
-        .route("/v1/topics/{name}/consume", post(topics::request))
-        .route("/write", post(influx::write))
-        .route("/api/v2/write", post(influx::write))
-        .route("/ping", get(influx::ping))
-        .route("/healthz", get(healthz))
-        .route("/readyz", get(readyz))
-        .route("/metrics", get(metrics))
-        .fallback(|| async { problem(StatusCode::NOT_FOUND, &not_found()) })
-        .method_not_allowed_fallback(other_method)
+    let (router, uploads) = (routes::router(&server), server.uploads.clone());
+    let router = router
         .layer(axum::middleware::from_fn_with_state(
             server.clone(),
-            authenticate,
+            authenticate::authenticate,
         ))
         .layer(axum::middleware::from_fn(live::token_from_address))
         .layer(axum::middleware::from_fn_with_state(
@@ -133,29 +125,38 @@ pub async fn serve(
             origins,
             origins::share,
         ))
+        .layer(axum::middleware::map_response(protect))
         .with_state(server);
     let listener = Listener::new(listener, node.clone());
     let stopped = async move { node.shutdown.reached(Stage::Stopping).await };
-    listener::serve(listener, router, stopped).await;
+    tokio::select! {
+        () = listener::serve(listener, router, stopped) => {}
+        () = uploads.expire() => {}
+    }
     Ok(())
 }
 
-/// Answers what a resource does not do; axum adds `Allow` with what it does.
-async fn other_method(method: Method) -> Response {
-    if method == Method::OPTIONS {
-        return StatusCode::NO_CONTENT.into_response();
+/// No reply is taken for another type, run as a page, or cached, unless it says otherwise.
+async fn protect(mut response: Response) -> Response {
+    let defaults = [
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::CACHE_CONTROL, "no-store"),
+        (
+            header::CONTENT_SECURITY_POLICY,
+            "default-src 'none'; frame-ancestors 'none'",
+        ),
+    ];
+    for (name, value) in defaults {
+        response
+            .headers_mut()
+            .entry(name)
+            .or_insert(header::HeaderValue::from_static(value));
     }
-    let message = format!("the method {method} is not allowed here");
-    let failure = Failure::new(SqlState::ProtocolViolation, message);
-    problem(StatusCode::METHOD_NOT_ALLOWED, &failure)
+    response
 }
 
-fn not_found() -> Failure {
-    Failure::new(SqlState::UndefinedObject, "no such resource").with_hint(
-        "The resources are POST /v1/query, POST /v1/transactions, GET /v1/streams, \
-             GET /v1/streams/{name}/events, GET /v1/live, POST /write, POST /api/v2/write, \
-             GET /healthz, GET /readyz and GET /metrics.",
-    )
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Lets a request pass that names this server by address or as localhost, that no page of another
@@ -182,10 +183,7 @@ async fn check_host(
         response.headers_mut().insert(header::CONNECTION, close);
         return response;
     }
-    let address = match scope {
-        Scope::Relayed(follower) => follower,
-        Scope::All | Scope::Node => server.address,
-    };
+    let address = scope.address(server.address);
     let host = request.headers().get(header::HOST);
     let host = host
         .and_then(|h| h.to_str().ok())
@@ -247,147 +245,6 @@ fn is_ours(scheme: &str, host: &str, address: SocketAddr) -> bool {
         || bare.parse() == Ok(address.ip())
         || (address.ip().is_loopback() && matches!(bare, "127.0.0.1" | "::1"));
     known && port == Some(address.port())
-}
-
-/// Finds out as which role a request comes, for the handlers behind this.
-async fn authenticate(
-    State(server): State<Server>,
-    ConnectInfo(origin): ConnectInfo<Origin>,
-    Extension(Certified(certified)): Extension<Certified>,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    if ["/healthz", "/readyz"].contains(&request.uri().path()) {
-        return next.run(request).await;
-    }
-    if let Some(cluster) = server.node.cluster()
-        && cluster.role() != cluster::Role::Leading
-        && !follower::has_catalog(cluster).await
-    {
-        return failed(&crate::relay::no_leader());
-    }
-    if let Err(failure) = login::check_encrypted(origin) {
-        // Without a challenge: nobody should send a password now.
-        return problem(StatusCode::FORBIDDEN, &failure);
-    }
-    let header = request.headers().get(header::AUTHORIZATION);
-    let certified = certified.as_deref();
-    let demand = |user, certified| login::demand(&server.node, user, origin, certified);
-    let is_open = || matches!(demand(OWNER, None), Ok(Demand::Nothing(_)));
-    if is_forwarded(request.headers()) && is_open() {
-        let message = "requests through a proxy need a user and a password";
-        let failure = Failure::new(SqlState::InvalidAuthorization, message)
-            .with_hint("Set the superuser's password with ndb passwd.");
-        return problem(StatusCode::FORBIDDEN, &failure);
-    }
-    let role = match header.map(|header| Credentials::read(header.as_bytes())) {
-        Some(Some(Credentials::Password { user, password })) => {
-            login::with_password(&server.node, &user, &password, origin, certified).await
-        }
-        Some(Some(Credentials::Token(token))) => {
-            login::with_token(&server.node, &token, origin).await
-        }
-        Some(None) => Err(Failure::new(
-            SqlState::InvalidAuthorization,
-            "invalid Authorization header",
-        )
-        .with_hint("Basic needs a user and a password. Bearer needs a token.")),
-        None => match demand(certified.unwrap_or(OWNER), certified) {
-            Ok(Demand::Nothing(role)) => Ok(role),
-            Ok(Demand::Password(_)) => Err(Failure::new(
-                SqlState::InvalidAuthorization,
-                "authentication required",
-            )
-            .with_hint(
-                "Send a user and a password (curl -u user), or a token (Authorization: Bearer).",
-            )),
-            Err(failure) => Err(failure),
-        },
-    };
-    match role {
-        Ok(role) => {
-            let origin = match database_of(&server.node, request.headers()) {
-                Ok(database) => Origin { database, ..origin },
-                Err(failure) => return failed(&failure),
-            };
-            request.extensions_mut().insert(ConnectInfo(origin));
-            request.extensions_mut().insert(role);
-            next.run(request).await
-        }
-        Err(failure) => {
-            let mut response = problem(StatusCode::UNAUTHORIZED, &failure);
-            for wanted in CHALLENGES {
-                let wanted = header::HeaderValue::from_static(wanted);
-                let headers = response.headers_mut();
-                headers.append(header::WWW_AUTHENTICATE, wanted);
-            }
-            response
-        }
-    }
-}
-
-/// The database that a request names. 3D000 if there is none of that name.
-fn database_of(node: &Node, headers: &HeaderMap) -> Result<Option<DatabaseId>, Failure> {
-    let id_of = |name: &header::HeaderValue| {
-        Ok(node
-            .catalogs
-            .shared()
-            .database_named(&String::from_utf8_lossy(name.as_bytes()))?
-            .id)
-    };
-    let named = headers.get(DATABASE_HEADER).map(id_of).transpose()?;
-    Ok(named.filter(|id| *id != DatabaseId::DEFAULT))
-}
-
-/// Whether a proxy says that it sends the request for somebody else.
-fn is_forwarded(headers: &HeaderMap) -> bool {
-    let names = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
-    names.iter().any(|name| headers.contains_key(*name))
-}
-
-/// What a client that is not known may send, each in a header of its own.
-const CHALLENGES: [&str; 2] = [
-    "Basic realm=\"nodedb\", charset=\"UTF-8\"",
-    "Bearer realm=\"nodedb\"",
-];
-
-/// What an `Authorization` header holds.
-#[derive(PartialEq)]
-pub(super) enum Credentials {
-    /// `Basic`
-    Password { user: String, password: String },
-    /// `Bearer`
-    Token(String),
-}
-
-impl Credentials {
-    /// `None` for a header that is not understood.
-    pub(super) fn read(header: &[u8]) -> Option<Credentials> {
-        let (scheme, credentials) = std::str::from_utf8(header).ok()?.split_once(' ')?;
-        let credentials = credentials.trim();
-        if scheme.eq_ignore_ascii_case("bearer") {
-            return Some(Credentials::Token(credentials.to_owned()));
-        }
-        // Clients of InfluxDB send a token, or a user and a password.
-        if scheme.eq_ignore_ascii_case("token") {
-            return Some(match credentials.split_once(':') {
-                Some((user, password)) => Credentials::Password {
-                    user: user.to_owned(),
-                    password: password.to_owned(),
-                },
-                None => Credentials::Token(credentials.to_owned()),
-            });
-        }
-        if !scheme.eq_ignore_ascii_case("basic") {
-            return None;
-        }
-        let credentials = String::from_utf8(STANDARD.decode(credentials).ok()?).ok()?;
-        let (user, password) = credentials.split_once(':')?;
-        Some(Credentials::Password {
-            user: user.to_owned(),
-            password: password.to_owned(),
-        })
-    }
 }
 
 async fn healthz(State(server): State<Server>) -> Response {
@@ -467,7 +324,7 @@ async fn query(
         Ok(body) => body,
         Err(failure) => return failed(&failure),
     };
-    let query = match Query::read(&headers, address.as_deref(), &body) {
+    let mut query = match Query::read(&headers, address.as_deref(), &body) {
         Ok(query) => query,
         Err((status, failure)) => return problem(status, &failure),
     };
@@ -476,8 +333,18 @@ async fn query(
             SqlState::FeatureNotSupported,
             "the Accept header lists no supported media type",
         )
-        .with_hint("Accept application/json or application/x-ndjson.");
+        .with_hint("Accept application/json, application/x-ndjson, text/csv or application/vnd.apache.arrow.stream.");
         return problem(StatusCode::NOT_ACCEPTABLE, &failure);
+    };
+    if shape.is_table() && query.is_list {
+        let failure = Failure::unsupported("a list of statements with a reply in CSV or Arrow")
+            .with_hint("Send one statement, or accept application/x-ndjson.");
+        return problem(StatusCode::NOT_ACCEPTABLE, &failure);
+    }
+    query.trace = trace::parent(&headers);
+    query.named = match server.queries.enter(role.id, &headers) {
+        Ok(named) => named,
+        Err(failure) => return failed(&failure),
     };
     let key = match key(&server, &headers, (&role, origin), shape, &body) {
         Ok(key) => key,
@@ -508,7 +375,10 @@ async fn query(
     match begun.await {
         Ok(Ok(())) => {
             let kind = [(header::CONTENT_TYPE, shape.content_type())];
-            (kind, Body::from_stream(self::pieces(pieces))).into_response()
+            match shape.is_table() {
+                true => (kind, Body::from_stream(whole(pieces))).into_response(),
+                false => (kind, Body::from_stream(self::pieces(pieces))).into_response(),
+            }
         }
         Ok(Err(refusal)) => {
             let status = refusal.status;
@@ -535,7 +405,7 @@ fn key(
             .with_hint("Send the statements as a list, in one request.");
         return Err((StatusCode::NOT_IMPLEMENTED, failure));
     }
-    if shape == Shape::Lines {
+    if shape != Shape::Json {
         let failure = Failure::unsupported("Idempotency-Key with a streamed reply")
             .with_hint("accept application/json");
         return Err((StatusCode::NOT_ACCEPTABLE, failure));
@@ -555,6 +425,15 @@ fn pieces(
     futures::stream::unfold(pieces, |mut pieces| async move {
         let piece = pieces.recv().await?;
         Some((Ok(piece), pieces))
+    })
+}
+
+/// The same for a format that cannot hold an error. An empty piece ends it. Without one the connection is broken off, so
+/// that the client does not take a part for the whole.
+fn whole(pieces: mpsc::Receiver<Bytes>) -> impl futures::Stream<Item = std::io::Result<Bytes>> {
+    futures::stream::try_unfold(pieces, |mut pieces| async move {
+        let piece = pieces.recv().await.ok_or(std::io::ErrorKind::Interrupted)?;
+        Ok((!piece.is_empty()).then_some((piece, pieces)))
     })
 }
 
@@ -612,27 +491,6 @@ fn refused(status: StatusCode, refusal: &Refusal) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn credentials() {
-        let token = |text: &str| Some(Credentials::Token(text.to_owned()));
-        let password = Some(Credentials::Password {
-            user: "ada".to_owned(),
-            password: "a:b".to_owned(),
-        });
-        for (header, expected) in [
-            ("Bearer ndbt_1", token("ndbt_1")),
-            ("bearer  x ", token("x")),
-            ("Token x", token("x")),
-            ("Basic YWRhOmE6Yg==", password),
-            ("Basic YWRh", None),
-            ("Basic !", None),
-            ("Digest x", None),
-            ("Bearer", None),
-        ] {
-            assert!(Credentials::read(header.as_bytes()) == expected, "{header}");
-        }
-    }
 
     #[test]
     fn foreign_hosts_are_told_from_ours() {

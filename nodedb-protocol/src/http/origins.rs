@@ -67,7 +67,7 @@ pub(super) async fn share(
     let mut response = match is_preflight {
         true => {
             let allowed = [
-                (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST"),
+                (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST, DELETE"),
                 // The wildcard does not cover Authorization.
                 (header::ACCESS_CONTROL_ALLOW_HEADERS, "authorization, *"),
                 (header::ACCESS_CONTROL_MAX_AGE, PREFLIGHT_SECONDS),

@@ -4,8 +4,10 @@ use std::convert::Infallible;
 
 use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
+use axum::http::{HeaderMap, StatusCode, header};
 use futures::StreamExt;
 use nodedb_types::{Failure, Result, SqlState};
+use serde::de::DeserializeOwned;
 
 use super::{BODY_BYTES_MAX, Server};
 use crate::buffers::Counted;
@@ -18,18 +20,59 @@ impl FromRequest<Server> for Received {
     type Rejection = Infallible;
 
     async fn from_request(request: Request, server: &Server) -> Result<Received, Infallible> {
-        Ok(Received(read(request, server).await))
+        Ok(Received(read(request, server, BODY_BYTES_MAX).await))
     }
 }
 
-async fn read(request: Request, server: &Server) -> Result<Bytes> {
+/// The `Content-Type` in lower case, without its parameters.
+pub(super) fn media_type(headers: &HeaderMap) -> String {
+    let declared = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|kind| kind.to_str().ok());
+    let kind = declared.and_then(|declared| declared.split(';').next());
+    kind.unwrap_or_default().trim().to_ascii_lowercase()
+}
+
+/// A JSON body of at most so many bytes. It must be declared as that, which the form of another site cannot do.
+pub(super) async fn json<T: DeserializeOwned>(
+    request: Request,
+    server: &Server,
+    bytes_max: usize,
+) -> Result<T, (StatusCode, Failure)> {
+    if media_type(request.headers()) != "application/json" {
+        let failure = Failure::new(
+            SqlState::ProtocolViolation,
+            "the body must be declared as JSON",
+        );
+        return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, failure));
+    }
+    let body = read(request, server, bytes_max).await;
+    let body = body.map_err(|failure| (super::status_of(failure.code()), failure))?;
+    let invalid = |why: &dyn std::fmt::Display| {
+        let failure = Failure::new(
+            SqlState::InvalidParameterValue,
+            format!("invalid request body: {why}"),
+        );
+        (StatusCode::BAD_REQUEST, failure)
+    };
+    // serde would take an array for the fields of a struct.
+    if !body.trim_ascii_start().starts_with(b"{") {
+        return Err(invalid(&"a JSON object was expected"));
+    }
+    serde_json::from_slice(&body).map_err(|error| invalid(&error))
+}
+
+pub(super) fn incomplete() -> Failure {
+    Failure::new(SqlState::ProtocolViolation, "incomplete request body")
+}
+
+async fn read(request: Request, server: &Server, bytes_max: usize) -> Result<Bytes> {
     let mut chunks = request.into_body().into_data_stream();
     let (mut body, mut counted) = (Vec::new(), Counted::new(&server.node.shared().buffers));
     while let Some(chunk) = chunks.next().await {
-        let chunk = chunk
-            .map_err(|_| Failure::new(SqlState::ProtocolViolation, "incomplete request body"))?;
-        if body.len() + chunk.len() > BODY_BYTES_MAX {
-            return Err(too_long(BODY_BYTES_MAX));
+        let chunk = chunk.map_err(|_| incomplete())?;
+        if body.len() + chunk.len() > bytes_max {
+            return Err(too_long(bytes_max));
         }
         counted.resize(body.len() + chunk.len())?;
         body.extend_from_slice(&chunk);

@@ -110,8 +110,9 @@ pub(super) async fn answer(session: &mut Session, query: &Query, key: &Key, mut 
     body.most = REPLY_BYTES_MAX;
     body.is_kept = true;
     let closed = body.closed();
+    let cancel = session.cancel().clone();
     let ended = tokio::select! {
-        ended = run(session, query, key, &mut body, &mut statement) => Some(ended),
+        ended = query.named.watch(&cancel, run(session, query, key, &mut body, &mut statement)) => Some(ended),
         () = closed => None,
         () = node.shutdown.reached(Stage::Over) => Some(Err(stopping().into())),
     };

@@ -15,6 +15,8 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value as Json;
 
+use super::cancel::Named;
+use nodedb_bridge::trace::SpanContext;
 use nodedb_control::node::plans::Prepared;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
@@ -28,11 +30,16 @@ pub struct Text {
 }
 
 /// A request: a statement, or a list of them that takes effect as a whole.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default)]
 pub struct Query {
     pub statements: Vec<Text>,
     pub is_list: bool,
     pub timeout_ms: Option<u64>,
+    /// For clients whose numbers are doubles.
+    pub int8_as_string: bool,
+    /// From the headers: its `Query-Id`, and the parent of its spans.
+    pub named: Named,
+    pub trace: Option<SpanContext>,
 }
 
 /// A refusal with its status.
@@ -42,7 +49,13 @@ type Refused = (StatusCode, Failure);
 const JSON_VALUES_MAX: usize = 16 << 20;
 
 /// Members of the body.
-const MEMBERS: [&str; 4] = ["sql", "params", "statements", "timeout_ms"];
+const MEMBERS: [&str; 5] = [
+    "sql",
+    "params",
+    "statements",
+    "timeout_ms",
+    "int8_as_string",
+];
 /// Members of a statement in a list.
 const STATEMENT_MEMBERS: [&str; 2] = ["sql", "params"];
 
@@ -342,6 +355,14 @@ fn json(body: &[u8]) -> Result<Query> {
             let wanted = "a whole number of milliseconds, at least 1";
             return Err(invalid(format!("\"timeout_ms\" must be {wanted}")));
         }
+    }
+    if let Some(at) = all.iter().position(|(name, _)| name == "int8_as_string") {
+        let (_, Member::Json(Json::Bool(is_wanted))) = all.swap_remove(at) else {
+            return Err(invalid(
+                "\"int8_as_string\" must be true or false".to_owned(),
+            ));
+        };
+        query.int8_as_string = is_wanted;
     }
     let Some(at) = all.iter().position(|(name, _)| name == "statements") else {
         query.statements.push(members.statement()?);

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use axum::Extension;
-use axum::extract::{ConnectInfo, Path, RawQuery, State};
+use axum::extract::{ConnectInfo, RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::Response;
 use nodedb_control::node::activity::Origin;
@@ -15,6 +15,7 @@ use nodedb_types::{Failure, Result, SqlState};
 use serde_json::{Value as Json, json};
 
 use super::received::Received;
+use super::routes::Segment;
 use super::{Server, failed, problem};
 
 const PUBLISH: &str = "SELECT count(pg_catalog.ndb_publish($1, m ->> 'key', m -> 'value') IS NULL) AS published \
@@ -71,7 +72,7 @@ pub(super) async fn request(
     server: State<Server>,
     origin: ConnectInfo<Origin>,
     role: Extension<Arc<Role>>,
-    Path(name): Path<String>,
+    Segment(name): Segment,
     uri: Uri,
     headers: HeaderMap,
     Received(body): Received,

@@ -25,7 +25,8 @@ use super::answer::answer;
 use super::body::Body;
 use super::received::Received;
 use super::request::Query;
-use super::{Server, failed};
+use super::{Server, failed, hex};
+use nodedb_bridge::trace::SpanContext;
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
@@ -45,9 +46,10 @@ const WAITING_MAX: usize = 16;
 
 /// What a request asks of its transaction.
 enum Job {
-    Query(Query, Body),
+    Query(Box<(Query, Body)>),
     End {
         commits: bool,
+        trace: Option<SpanContext>,
         done: oneshot::Sender<Result<()>>,
     },
 }
@@ -80,10 +82,6 @@ fn unknown() -> Failure {
     )
     .with_detail("It has ended, or was idle for too long.")
     .with_hint("Begin one with POST /v1/transactions.")
-}
-
-fn written(token: Token) -> String {
-    token.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn read(text: &[u8]) -> Option<Token> {
@@ -135,7 +133,7 @@ impl Transactions {
         query: Query,
         body: Body,
     ) -> Result<()> {
-        self.send(header, role, Job::Query(query, body))
+        self.send(header, role, Job::Query(Box::new((query, body))))
     }
 }
 
@@ -162,7 +160,7 @@ pub(super) async fn begin(
         Ok(entered) => entered,
         Err(failure) => return failed(&failure),
     };
-    let token = written(entered.token);
+    let token = hex(&entered.token);
     let (begun_tx, begun) = oneshot::channel();
     let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
         Box::pin(async move {
@@ -212,8 +210,13 @@ async fn serve(mut session: Session, mut jobs: mpsc::Receiver<Job>) {
             () = node.shutdown.reached(Stage::Stopping) => None,
         };
         match job {
-            Some(Job::Query(query, body)) => answer(&mut session, &query, body).await,
-            Some(Job::End { commits, done }) => {
+            Some(Job::Query(job)) => answer(&mut session, &job.0, job.1).await,
+            Some(Job::End {
+                commits,
+                trace,
+                done,
+            }) => {
+                session.trace_under(trace);
                 let ended = match commits {
                     true => session.commit_block().await,
                     false => {
@@ -256,7 +259,12 @@ async fn end(server: &Server, role: &Role, headers: &HeaderMap, commits: bool) -
         return failed(&failure);
     };
     let (done, ended) = oneshot::channel();
-    let job = Job::End { commits, done };
+    let trace = super::trace::parent(headers);
+    let job = Job::End {
+        commits,
+        trace,
+        done,
+    };
     if let Err(failure) = server.transactions.send(token.as_bytes(), role.id, job) {
         return failed(&failure);
     }
@@ -277,7 +285,7 @@ mod tests {
     #[test]
     fn tokens_are_read_as_they_are_written() {
         for token in [[0; 16], [255; 16], [7; 16]] {
-            assert_eq!(read(written(token).as_bytes()), Some(token));
+            assert_eq!(read(hex(&token).as_bytes()), Some(token));
         }
         for other in ["", "0", "+0000000000000000000000000000000", "é"] {
             assert!(read(other.as_bytes()).is_none() || other.starts_with('+'));

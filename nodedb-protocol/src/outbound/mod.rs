@@ -48,6 +48,18 @@ impl Http {
         let tls = OnceLock::new();
         Http(Arc::new(Shared { allowed, tls }))
     }
+
+    /// For a URL that the operator has configured, whose host may be private. Fails with 22023 if it is malformed.
+    pub fn trusting(url: &str) -> Result<Http> {
+        let invalid = |why: &str| {
+            let message = why.replace("webhook URL", "URL");
+            Failure::new(SqlState::InvalidParameterValue, message)
+        };
+        let target = Target::parse(url).map_err(|failure| invalid(failure.message()))?;
+        AllowList::parse(&target.host)
+            .map(Http::new)
+            .map_err(|why| invalid(&why))
+    }
 }
 
 /// A URL that a webhook can have.

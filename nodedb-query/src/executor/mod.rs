@@ -69,7 +69,7 @@ use crate::routine::Routines;
 pub(crate) use join::uses_tree;
 pub(crate) use key::is_its_key;
 pub use outline::Outline;
-pub use temporary::{TemporaryFiles, TemporaryFilesConfig};
+pub use temporary::{TemporaryFile, TemporaryFiles, TemporaryFilesConfig};
 pub use threads::{Executor, ExecutorConfig, RowStream};
 
 /// How the executor reads rows; control implements it for one statement.

@@ -82,9 +82,14 @@ impl TemporaryFiles {
     }
 
     pub(super) fn create(&self) -> nodedb_types::Result<TemporaryFile> {
+        self.create_with_ending("")
+    }
+
+    /// A new, empty file whose name ends with `ending`.
+    pub fn create_with_ending(&self, ending: &'static str) -> nodedb_types::Result<TemporaryFile> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let name = format!("rows-{}-{number}", std::process::id());
+        let name = format!("rows-{}-{number}{ending}", std::process::id());
         let path = self.0.config.directory.join(name);
         let mut options = OpenOptions::new();
         let options = options.write(true).create_new(true).mode(0o600);
@@ -140,7 +145,7 @@ impl Budget {
 
 /// A file that is only appended to. The last clone deletes it.
 #[derive(Clone)]
-pub(super) struct TemporaryFile(Arc<Named>);
+pub struct TemporaryFile(Arc<Named>);
 
 struct Named {
     path: PathBuf,
@@ -163,7 +168,7 @@ impl Drop for Named {
 impl TemporaryFile {
     /// Appends bytes and returns where they begin. A file has one writer. Fails with 57014 when the
     /// query was cancelled, so that operators that write for long notice it.
-    pub(super) fn append(&self, bytes: &[u8]) -> nodedb_types::Result<u64> {
+    pub fn append(&self, bytes: &[u8]) -> nodedb_types::Result<u64> {
         stop::check()?;
         let Named {
             path,
@@ -186,6 +191,10 @@ impl TemporaryFile {
         let file = File::open(&self.0.path);
         let read = file.and_then(|file| file.read_exact_at(bytes, start));
         read.map_err(|e| of_io(&e))
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0.path
     }
 
     fn len(&self) -> u64 {

@@ -34,7 +34,7 @@ impl Tree<'_> {
 impl Lines<'_> {
     pub(super) fn relational(&mut self, outline: &Outline, depth: usize) -> Result<()> {
         for (number, plan) in (1..).zip(&outline.ahead) {
-            self.node(depth, format!("InitPlan {number}"));
+            self.named(depth, "InitPlan", number);
             self.planned(outline, plan, depth + 1)?;
         }
         self.planned(outline, &outline.query, depth)
@@ -86,12 +86,14 @@ impl Lines<'_> {
                     Some(_) => "File",
                     None => "Catalog Table",
                 };
-                self.node(depth, format!("{what} {table:?}"));
+                self.named(depth, what, format!("{table:?}"));
             }
             Rel::Values { columns, rows } if columns.is_empty() && rows.len() == 1 => {
                 self.node(depth, "Result".to_owned());
             }
-            Rel::Values { rows, .. } => self.node(depth, format!("Values ({} rows)", rows.len())),
+            Rel::Values { rows, .. } => {
+                self.named(depth, "Values", format!("({} rows)", rows.len()))
+            }
             Rel::Join { kind, on, left, .. } => {
                 let is_cross = *on == Expr::bool(true);
                 let what = match kind {
@@ -162,21 +164,21 @@ impl Lines<'_> {
                 };
                 self.node(depth, what);
             }
-            Rel::Recursive { name, .. } => self.node(depth, format!("Recursive {name}")),
-            Rel::Working { name, .. } => self.node(depth, format!("Working Table {name}")),
+            Rel::Recursive { name, .. } => self.named(depth, "Recursive", name),
+            Rel::Working { name, .. } => self.named(depth, "Working Table", name),
             Rel::Walk(walk) => self.walk(walk, &tree.names, wanted, depth),
             Rel::Expand { .. } => self.node(depth, "ProjectSet".to_owned()),
             Rel::Algorithm { call, .. } => {
                 let (name, graph) = (call.algorithm.name, &call.graph);
-                self.node(depth, format!("Graph Algorithm {name} on {graph}"));
+                self.named(depth, "Graph Algorithm", format!("{name} on {graph}"));
             }
             Rel::Series { .. } => self.node(depth, "Function generate_series".to_owned()),
             Rel::Shared { part, .. } => {
                 if std::mem::replace(&mut tree.parts[*part], true) {
-                    self.node(depth, format!("Shared Rows {}, as above", part + 1));
+                    self.named(depth, "Shared Rows", format!("{}, as above", part + 1));
                     return Ok(());
                 }
-                self.node(depth, format!("Shared Rows {}", part + 1));
+                self.named(depth, "Shared Rows", part + 1);
                 let plan = tree.plan;
                 let (rel, wanted) = (&plan.graph.parts[*part].rel, &plan.parts[*part]);
                 return self.rel(tree, rel, wanted, depth + 1);
@@ -213,11 +215,9 @@ impl Lines<'_> {
         conditions: &[Expr],
         depth: usize,
     ) {
-        let own = &scan.collection.name;
-        let name = match scan.name == **own {
-            true => own.to_string(),
-            false => format!("{own} {}", scan.name),
-        };
+        // What was looked at would tell how many rows policies hide.
+        let table = &scan.collection;
+        let is_hidden = table.policies.hold_for(&table.access, &self.catalog.who());
         let mut runs: Vec<&ScanRun> = self
             .analyzed
             .iter()
@@ -231,7 +231,7 @@ impl Lines<'_> {
             Asked::Query(_) => "Set Query",
             Asked::Keys(_) => "Get",
         };
-        self.node(depth, format!("{what} on {name}"));
+        self.on_table(depth, what, table, Some(&scan.name));
         self.limits(scan_outline.limit, scan_outline.offset, depth);
         if !scan_outline.rest.is_empty() {
             let rest = Expr::all(scan_outline.rest.clone());
@@ -266,7 +266,7 @@ impl Lines<'_> {
                     let shown = tree.names.show(&Expr::all(conditions.to_vec()));
                     self.detail(depth, format!("Set: {shown}"));
                 }
-                self.cores(&runs, depth);
+                self.cores(if is_hidden { &[] } else { &runs }, depth);
             }
         }
     }

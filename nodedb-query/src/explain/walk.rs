@@ -11,7 +11,7 @@ impl Lines<'_> {
         let [before, after] = walk.direction.arrows();
         let (min, max) = (names.show(&walk.min), names.show_all(&walk.max));
         let pattern = format!("({left}){before}[]{after}{{{min},{max}}}({right})");
-        self.node(depth, format!("Graph Walk {pattern}"));
+        self.named(depth, "Graph Walk", pattern);
         let search = match (walk.selector_for(|id| wanted.contains(id)), walk.selector) {
             (None, _) => "all paths, depth first",
             (Some(_), None) => "distinct ends, breadth first",

@@ -478,7 +478,9 @@ fn explain_names_sets_and_order() {
             &[],
         )
         .unwrap();
-    let lines = crate::explain(&plan, None, db.catalog.as_ref(), None).unwrap();
+    let lines = crate::explain(&plan, None, db.catalog.as_ref(), None)
+        .unwrap()
+        .lines;
     assert_eq!(lines[0], "Set Query on packages");
     let text = lines.join("\n");
     assert!(text.contains("ranked by packages_meaning (hnsw)"), "{text}");
@@ -491,6 +493,7 @@ fn explain_names_sets_and_order() {
     let plan = db.plan(range, &[]).unwrap();
     let text = crate::explain(&plan, None, db.catalog.as_ref(), None)
         .unwrap()
+        .lines
         .join("\n");
     for one in [
         "Set: (1 OR 2)",

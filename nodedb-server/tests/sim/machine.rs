@@ -191,7 +191,7 @@ impl Machine {
         let tasks = Tasks::new(self.time.clone());
         let upcalls = std::mem::take(&mut ends.upcalls);
         let dispatcher = Dispatcher::of_ends(&mut ends, depths.streams, tasks.clone());
-        let worker = Worker::new(node, ends.worker, dispatcher, snapshots.slot(0));
+        let worker = Worker::new(node, dispatcher, snapshots.slot(0));
         let (submit, submitted) = mpsc::sync_channel(16);
         let spawn = Box::new(move |task| {
             let sent = submit.try_send(task);

@@ -518,16 +518,19 @@ pub(super) fn explain(parser: &mut Parser) -> ParseResult<Statement> {
     if parser.eat("why") {
         return explain_why(parser);
     }
-    let analyze = explain_options(parser)?;
+    let options = explain_options(parser)?;
     if parser.sees("explain") {
         return parser.unexpected("a statement");
     }
     let (syntax, statement) = super::statement(parser)?;
     match statement {
-        Statement::Sql(statement) => Ok(Statement::Explain { analyze, statement }),
+        Statement::Sql(statement) => Ok(Statement::Explain { options, statement }),
         Statement::Schema(change) => match *change {
-            SchemaStatement::AlterTable(_) if analyze => {
+            SchemaStatement::AlterTable(_) if options.analyze => {
                 unsupported("EXPLAIN ANALYZE of ALTER TABLE")
+            }
+            SchemaStatement::AlterTable(_) if options.is_json => {
+                unsupported("EXPLAIN of ALTER TABLE in JSON")
             }
             SchemaStatement::AlterTable(alter) => Ok(Statement::ExplainAlter(Box::new(alter))),
             _ => unsupported(format!("EXPLAIN of {}", syntax.tag)),
@@ -554,35 +557,37 @@ fn explain_why(parser: &mut Parser) -> ParseResult<Statement> {
     }
 }
 
-/// Returns whether the statement is to be run.
-fn explain_options(parser: &mut Parser) -> ParseResult<bool> {
+fn explain_options(parser: &mut Parser) -> ParseResult<super::ExplainOptions> {
+    let mut chosen = super::ExplainOptions::default();
     if !parser.sees("(") || is_any(parser.ahead(1), "( select with values") {
-        let analyze = parser.eat("analyze") || parser.eat("analyse");
+        chosen.analyze = parser.eat("analyze") || parser.eat("analyse");
         parser.eat("verbose");
-        return Ok(analyze);
+        return Ok(chosen);
     }
-    let mut analyze = false;
     for (name, value) in options(parser)? {
         let is_on = match (name.as_str(), value.to_lowercase().as_str()) {
-            ("format", "text") | (_, "true" | "on" | "1") => true,
-            (_, "false" | "off" | "0") => false,
-            ("format", "json" | "xml" | "yaml") => {
-                return unsupported("EXPLAIN in another format than text");
+            ("format", "text") => false,
+            ("format", "json") => true,
+            ("format", "xml" | "yaml") => {
+                return unsupported("EXPLAIN in another format than text or JSON");
             }
+            (name, "true" | "on" | "1") if name != "format" => true,
+            (name, "false" | "off" | "0") if name != "format" => false,
             (_, other) => {
                 let message = format!("unrecognized value for EXPLAIN option: \"{other}\"");
                 return Err(Failure::new(SqlState::InvalidParameterValue, message).into());
             }
         };
         match name.as_str() {
-            "analyze" | "analyse" => analyze = is_on,
+            "analyze" | "analyse" => chosen.analyze = is_on,
+            "format" => chosen.is_json = is_on,
             // The plan is always shown whole, with the costs and times that there are.
-            "verbose" | "costs" | "timing" | "summary" | "format" => {}
+            "verbose" | "costs" | "timing" | "summary" => {}
             "buffers" | "wal" | "settings" => {
                 return unsupported(format!("the EXPLAIN option {name}"));
             }
             _ => return invalid(format!("unrecognized EXPLAIN option \"{name}\"")),
         }
     }
-    Ok(analyze)
+    Ok(chosen)
 }

@@ -45,6 +45,14 @@ use crate::print::{Print, Printer, when};
 pub use syntax::{Class, STATEMENTS, Syntax, UNSUPPORTED, UNSUPPORTED_OBJECTS};
 pub(crate) use syntax::{QUERY, find, statement};
 
+/// The options of `EXPLAIN` that have an effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ExplainOptions {
+    /// The statement is run.
+    pub analyze: bool,
+    pub is_json: bool,
+}
+
 /// A statement's tree.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Statement {
@@ -52,7 +60,7 @@ pub enum Statement {
     Sql(Box<ast::Statement>),
     /// `EXPLAIN` of such a statement.
     Explain {
-        analyze: bool,
+        options: ExplainOptions,
         statement: Box<ast::Statement>,
     },
     /// `LIVE` and a query.
@@ -86,8 +94,12 @@ impl Print for Statement {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
             Statement::Sql(statement) => out.put(statement),
-            Statement::Explain { analyze, statement } => {
-                out.put(("EXPLAIN ", when(*analyze, "ANALYZE "), statement));
+            Statement::Explain { options, statement } if options.is_json => {
+                let analyze = when(options.analyze, "ANALYZE, ");
+                out.put(("EXPLAIN (", analyze, "FORMAT JSON) ", statement));
+            }
+            Statement::Explain { options, statement } => {
+                out.put(("EXPLAIN ", when(options.analyze, "ANALYZE "), statement));
             }
             Statement::Live(query) => out.put(("LIVE ", query)),
             Statement::ExplainAlter(statement) => out.put(("EXPLAIN ", statement)),

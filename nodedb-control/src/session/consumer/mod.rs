@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`job`] | the background job that starts the tasks and holds back the log |
 //! | `runner` | one consumer's task: batches, retries and dead letters |
+//! | `trace` | the spans of a batch |
 //! | `feeds` | the events of tables |
 //! | `trigger` | async triggers |
 //! | `view` | incremental views |
@@ -18,6 +19,7 @@ pub mod job;
 mod outgoing;
 mod runner;
 mod statement;
+mod trace;
 mod trigger;
 mod view;
 mod webhook;

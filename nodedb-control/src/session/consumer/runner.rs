@@ -19,7 +19,7 @@ use nodedb_types::limits::{
 use nodedb_types::{CommitTs, Failure, Result, SqlState, Value, json};
 use tokio::sync::watch;
 
-use super::{Applied, Batch, Event, Handler, OnFailure, Source, session_of};
+use super::{Applied, Batch, Event, Handler, OnFailure, Source, session_of, trace};
 use crate::background::JobContext;
 use crate::catalog::consumer::{self, Definition, Position};
 use crate::catalog::system::{CONSUMERS, DEAD_LETTERS};
@@ -266,11 +266,23 @@ impl<H: Handler> Runner<H> {
     }
 
     async fn try_events(&mut self, session: &mut Session, count: usize) -> Result<()> {
-        match self
+        let mut spans = trace::begin(session, &self.consumer, &self.batch.positions[..count]);
+        let applied = self
             .handler
             .apply(session, &self.batch.events[..count])
-            .await?
-        {
+            .await;
+        if let Ok(Applied::Events(count)) = applied {
+            trace::keep_applied(&mut spans, count);
+        }
+        let committed = match applied {
+            Ok(applied) => self.commit_applied(session, applied).await,
+            Err(failure) => Err(failure),
+        };
+        committed.inspect_err(|failure| spans.iter_mut().for_each(|(_, span)| span.fail(failure)))
+    }
+
+    async fn commit_applied(&mut self, session: &mut Session, applied: Applied) -> Result<()> {
+        match applied {
             Applied::Events(count) => self.finish(session, count, Vec::new()).await,
             Applied::Until { position, events } => {
                 if self.commit(session, position.clone(), Vec::new()).await? {

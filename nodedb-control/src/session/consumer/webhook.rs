@@ -19,7 +19,6 @@ use crate::catalog::Snapshot;
 use crate::catalog::consumer::Position;
 use crate::catalog::group::Source;
 use crate::catalog::webhook::{Options, Secret, Webhook};
-use crate::node::Worker;
 use crate::node::outbound::{Client, Post, undelivered};
 use crate::runtime;
 use crate::session::{Session, utility};
@@ -145,14 +144,18 @@ impl Sender {
     }
 
     /// `events`: JSON objects.
-    async fn send(&mut self, worker: &Worker, events: &[&str]) -> Result<()> {
+    async fn send(&mut self, session: &Session, events: &[&str]) -> Result<()> {
+        let worker = &session.worker;
         let webhook = definition(&worker.catalog.load(), self.id)?;
         self.attempts_max = webhook.options.max_attempts;
         let body = format!("[{}]", events.join(","));
         let seconds = worker.node.clock.time().unix_ms() / 1000;
+        let mut headers = signed(self.id, &webhook.secret, &body, seconds).to_vec();
+        let trace = session.inner.tracing.current();
+        headers.extend(trace.map(|span| ("traceparent", span.context.to_string())));
         let post = Post {
             url: &webhook.url,
-            headers: &signed(self.id, &webhook.secret, &body, seconds),
+            headers: &headers,
             body: &body,
         };
         let outbound = worker.node.sessions.consumers.outbound()?;
@@ -188,7 +191,7 @@ impl Handler for Sender {
 
     async fn apply(&mut self, session: &mut Session, events: &[Outgoing]) -> Result<Applied> {
         let all: Vec<_> = events.iter().map(|event| &*event.json).collect();
-        self.send(&session.worker, &all).await?;
+        self.send(session, &all).await?;
         Ok(Applied::Events(events.len()))
     }
 
@@ -209,6 +212,6 @@ impl Handler for Sender {
     }
 
     async fn retry(&mut self, session: &mut Session, payload: &str) -> Result<()> {
-        self.send(&session.worker, &[payload]).await
+        self.send(session, &[payload]).await
     }
 }

@@ -152,6 +152,7 @@ impl<'a> LiveQueries<'a> {
             deadline_ns: None,
             runtime: runtime.clone(),
             pool: None,
+            trace: None,
         };
         let changed = worker.catalog.changed();
         if self.round.is_empty() && worker.catalog.version() == self.catalog_version {

@@ -23,8 +23,8 @@ use nodedb_types::row::RowView;
 use nodedb_types::schema::IndexState;
 use nodedb_types::{
     ActorId, Collection, CollectionId, Column, CommitTs, CoreId, DataType, Engine, Failure, Index,
-    IndexId, Result, SchemaVersion, SessionId, ShardId, SqlState, Surrogate, TraceId, TxnId, Value,
-    key, row,
+    IndexId, Result, SchemaVersion, SessionId, ShardId, SqlState, Surrogate, TxnId, Value, key,
+    row,
 };
 
 use crate::core::{Core, CoreConfig, Faults, LogWatermarks, Progress, ReadOnlyFlag, Shared};
@@ -260,7 +260,7 @@ impl Node {
         Arc::new(Statement {
             session: SessionId(1),
             actor: ActorId(9),
-            trace: TraceId(1),
+            trace: None,
             deadline_ns: Some(self.time.monotonic_ns() + 5_000_000_000),
             snapshot,
             schema_versions: [].into(),

@@ -12,7 +12,7 @@ use nodedb_bridge::plan::{Get, OutputColumn, RowAction, RowWrite, SchemaStep, Wr
 use nodedb_bridge::reply::{Frame, ReplyReader, open};
 use nodedb_bridge::request::{Op, Request, Statement};
 use nodedb_bridge::wiring::{Depths, WorkerEnds, wire};
-use nodedb_types::{ActorId, CoreId, Failure, SessionId, ShardId, SqlState, TraceId, Value, key};
+use nodedb_types::{ActorId, CoreId, Failure, SessionId, ShardId, SqlState, Value, key};
 
 use super::machine::{COLLECTION, collection, encode};
 use crate::core::run::{CoreThread, IoChoice, ThreadConfig};
@@ -93,7 +93,7 @@ impl Server {
         let statement = Arc::new(Statement {
             session: SessionId(1),
             actor: ActorId(1),
-            trace: TraceId(1),
+            trace: None,
             deadline_ns: None,
             snapshot: self.clock.now(),
             schema_versions: [].into(),

@@ -135,7 +135,9 @@ impl Conditions {
             if batch.num_rows() == 0 {
                 break;
             }
+            let from_ns = cx.metered_ns();
             let met = condition.evaluate(cx, &batch).await?;
+            part.leaf(*at)?.add_time(cx, from_ns);
             let met = BooleanArray::new(truth(&met)?, None);
             let count = met.true_count();
             part.leaf(*at)?.add_to_tally(count, 0);

@@ -23,7 +23,6 @@ use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
 use nodedb_types::{
     ActorId, CollectionId, CommitTs, CoreId, DataType, Failure, Result, SessionId, SqlState,
-    TraceId,
 };
 
 use self::shard::{Fields, Shard};
@@ -102,7 +101,7 @@ impl Session {
             statement: Arc::new(Statement {
                 session: SessionId(1),
                 actor: ActorId::SYSTEM,
-                trace: TraceId(1),
+                trace: None,
                 deadline_ns: Some(1_000_000_000),
                 snapshot,
                 schema_versions: [].into(),

@@ -9,32 +9,28 @@ mod message;
 mod socket;
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Extension;
 use axum::body::{Body, Bytes};
-use axum::extract::{ConnectInfo, RawQuery, Request, State};
+use axum::extract::{RawQuery, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
 use nodedb_bridge::live::QueryId;
 use nodedb_control::node::Worker;
-use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
 use nodedb_control::session::live::{LiveQueries, Update};
 use nodedb_control::shutdown::{FAREWELL, Stage, stopping, terminated};
-use nodedb_types::role::Role;
-use nodedb_types::{Failure, Result, SqlState, access_token};
+use nodedb_types::{Failure, Result, SqlState};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 use super::influx::parameters;
-use super::listener::Certified;
 use super::received::Received;
 use super::request::{Query, Text};
-use super::{Credentials, Server, failed, problem};
+use super::{Server, failed, problem};
 use crate::login::Admitted;
 use message::Framing;
 
@@ -71,25 +67,6 @@ fn invalid(message: String) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message)
 }
 
-fn admitted(
-    role: Arc<Role>,
-    origin: Origin,
-    certified: Certified,
-    headers: &HeaderMap,
-) -> Admitted {
-    let credentials = headers.get(header::AUTHORIZATION);
-    let token = match credentials.and_then(|header| Credentials::read(header.as_bytes())) {
-        Some(Credentials::Token(token)) => Some(access_token::hash(&token)),
-        _ => None,
-    };
-    Admitted {
-        role,
-        origin,
-        certified: certified.0,
-        token,
-    }
-}
-
 /// The statement of `?sql=…&params=[…]`, if there is one.
 fn statement_in(address: &str) -> Result<Option<Text>> {
     let (mut sql, mut params) = (None, Vec::new());
@@ -109,9 +86,7 @@ fn statement_in(address: &str) -> Result<Option<Text>> {
 
 pub(super) async fn get(
     State(server): State<Server>,
-    ConnectInfo(origin): ConnectInfo<Origin>,
-    Extension(role): Extension<Arc<Role>>,
-    Extension(certified): Extension<Certified>,
+    Extension(login): Extension<Admitted>,
     request: Request,
 ) -> Response {
     let headers = request.headers();
@@ -122,7 +97,6 @@ pub(super) async fn get(
     {
         return super::cross_origin();
     }
-    let login = admitted(role, origin, certified, headers);
     let is_socket = headers.get(header::UPGRADE);
     let is_socket = is_socket.is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
     match statement_in(request.uri().query().unwrap_or_default()) {
@@ -138,9 +112,7 @@ pub(super) async fn get(
 
 pub(super) async fn post(
     State(server): State<Server>,
-    ConnectInfo(origin): ConnectInfo<Origin>,
-    Extension(role): Extension<Arc<Role>>,
-    Extension(certified): Extension<Certified>,
+    Extension(login): Extension<Admitted>,
     RawQuery(address): RawQuery,
     headers: HeaderMap,
     Received(body): Received,
@@ -153,7 +125,9 @@ pub(super) async fn post(
         Ok(query) => query,
         Err((status, failure)) => return problem(status, &failure),
     };
-    let login = admitted(role, origin, certified, &headers);
+    if query.int8_as_string {
+        return failed(&Failure::unsupported("int8_as_string in a live query"));
+    }
     let is_alone = !query.is_list && !headers.contains_key(super::transactions::HEADER);
     match query.statements.pop().filter(|_| is_alone) {
         Some(statement) => events(&server, login, statement, query.timeout_ms).await,

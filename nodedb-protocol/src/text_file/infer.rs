@@ -22,7 +22,7 @@ const EXACT_DIGITS_MAX: usize = 15;
 
 /// What a value is written as.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Written {
+pub enum Written {
     /// A field of CSV, which may mean any type.
     Field,
     /// The kinds of JSON.
@@ -34,7 +34,7 @@ pub(super) enum Written {
 
 impl Written {
     /// The kind of a JSON value that is not null, and its text without quotes.
-    pub(super) fn of_json(value: &str) -> (Written, &str) {
+    pub fn of_json(value: &str) -> (Written, &str) {
         match value.as_bytes() {
             [b'"', .., b'"'] => (Written::String, &value[1..value.len() - 1]),
             b"true" | b"false" => (Written::Bool, value),
@@ -44,7 +44,7 @@ impl Written {
     }
 
     /// Whether a text has the form of a type, and loses nothing as a value of it. It may still be out of range.
-    pub(super) fn suits(self, text: &str, data_type: &DataType) -> bool {
+    pub fn suits(self, text: &str, data_type: &DataType) -> bool {
         use Written::{Bool, Field, Number, String};
         match (data_type, self) {
             (DataType::Text(_) | DataType::Jsonb, _) => true,

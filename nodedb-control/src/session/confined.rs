@@ -1,0 +1,90 @@
+//! Sessions that can only read, whatever their role may do. The MCP endpoint gives them to agents.
+//!
+//! A read-only transaction is not enough: it can be made writable, and it may notify, lock, end other sessions and write
+//! files. Here nothing of that works, also not in a function, and no statement lifts the restriction.
+
+use std::sync::Arc;
+
+use nodedb_query::catalog::{Sessions, Signal};
+use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_sql::statement::Class;
+use nodedb_sql::statement::maintenance::Maintenance;
+use nodedb_types::{Result, RoleId};
+
+use super::Session;
+use crate::node::Node;
+use crate::transaction::sequence_calls::Mode;
+
+impl Session {
+    /// From now on the session can only read. Whatever else fails with 25006.
+    pub fn confine(&mut self) {
+        (self.login.is_read_only, self.login.is_confined) = (true, true);
+    }
+
+    /// What the session may do beside reading.
+    pub(super) fn mode(&self) -> Mode {
+        match self.check_writable("nextval()") {
+            Ok(()) => Mode::ReadWrite,
+            Err(_) if self.login.is_confined => Mode::Confined,
+            Err(_) if self.login.is_read_only => Mode::FollowerReads,
+            Err(_) => Mode::ReadOnly,
+        }
+    }
+
+    /// In a confined session, fails for a utility statement that is not known to only read.
+    pub(super) fn check_confined(&self, parsed: &Parsed) -> Result<()> {
+        let reads = match &parsed.statement {
+            _ if !self.login.is_confined => true,
+            Statement::Maintenance(statement)
+                if matches!(**statement, Maintenance::Vacuum { .. }) =>
+            {
+                false
+            }
+            // The statements inside of these are checked when they run.
+            Statement::Cursor(_) | Statement::Prepared(_) | Statement::Do(_) => true,
+            // Settings end with the session.
+            Statement::Setting(_) | Statement::SetConfig(_) => true,
+            Statement::ReadStream(_) | Statement::ExplainAlter(_) => true,
+            _ => parsed.syntax.class == Class::Inspection,
+        };
+        match reads {
+            true => Ok(()),
+            false => Err(Mode::Confined.refusal(parsed.syntax.tag)),
+        }
+    }
+
+    /// The other sessions, as functions reach them.
+    pub(super) fn confine_sessions(&self, sessions: &mut Arc<dyn Sessions>) {
+        if self.login.is_confined {
+            *sessions = Arc::new(Watched(self.worker.node.clone()));
+        }
+    }
+}
+
+/// Sessions that can be looked at, and not acted on.
+struct Watched(Arc<Node>);
+
+impl Sessions for Watched {
+    fn signal(&self, _: RoleId, _: i32, signal: Signal) -> Result<bool> {
+        Err(Mode::Confined.refusal(match signal {
+            Signal::Cancel => "pg_cancel_backend()",
+            Signal::Terminate => "pg_terminate_backend()",
+        }))
+    }
+
+    fn reset_statements(&self, _: RoleId, _: [i64; 3]) -> Result<()> {
+        Err(Mode::Confined.refusal("pg_stat_statements_reset()"))
+    }
+
+    fn notification_queue_usage(&self) -> f64 {
+        self.0.notification_queue_usage()
+    }
+
+    fn blockers(&self, process_id: i32) -> Vec<i32> {
+        self.0.blockers(process_id)
+    }
+
+    fn now_us(&self) -> i64 {
+        Sessions::now_us(&*self.0)
+    }
+}

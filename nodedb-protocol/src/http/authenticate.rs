@@ -1,0 +1,259 @@
+//! Finds out as which role a request comes: by its `Authorization` header, its login session or its certificate.
+//!
+//! Credentials that are sent are always checked, so a request with stale ones never runs as the superuser of a node without
+//! passwords.
+
+use axum::Extension;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::Response;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use nodedb_control::node::activity::Origin;
+use nodedb_control::node::{Node, cluster};
+use nodedb_control::persist::follower;
+use nodedb_types::role::OWNER;
+use nodedb_types::{DatabaseId, Failure, SqlState, access_token};
+
+use super::listener::Certified;
+use super::{DATABASE_HEADER, Server, failed, problem, routes, sessions};
+use crate::login::{self, Admitted, Demand};
+
+/// What a client has shown.
+#[derive(Clone, Copy)]
+pub(super) enum How {
+    Nothing,
+    Password,
+    Token,
+    Certificate,
+    Session,
+}
+
+impl How {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            How::Nothing => "none",
+            How::Password => "password",
+            How::Token => "token",
+            How::Certificate => "certificate",
+            How::Session => "session",
+        }
+    }
+}
+
+/// Gives the handlers behind it the role, the [`Admitted`] login, and [`How`] it was shown.
+pub(super) async fn authenticate(
+    State(server): State<Server>,
+    ConnectInfo(origin): ConnectInfo<Origin>,
+    Extension(certified): Extension<Certified>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let (path, headers) = (request.uri().path(), request.headers());
+    if ["/healthz", "/readyz"].contains(&path) {
+        return next.run(request).await;
+    }
+    if let Some(cluster) = server.node.cluster()
+        && cluster.role() != cluster::Role::Leading
+        && !follower::has_catalog(cluster).await
+    {
+        return failed(&crate::relay::no_leader());
+    }
+    if let Err(failure) = login::check_encrypted(origin) {
+        // Without a challenge and without the console: nobody should send a password now.
+        return problem(StatusCode::FORBIDDEN, &failure);
+    }
+    let is_open = || {
+        matches!(
+            login::demand(&server.node, OWNER, origin, None),
+            Ok(Demand::Nothing(_))
+        )
+    };
+    if is_forwarded(headers) && is_open() {
+        let message = "requests through a proxy need a user and a password";
+        let failure = Failure::new(SqlState::InvalidAuthorization, message)
+            .with_hint("Set the superuser's password with ndb passwd.");
+        return problem(StatusCode::FORBIDDEN, &failure);
+    }
+    let is_of_session = path == sessions::PATH;
+    if routes::is_public(path) || is_of_session && request.method() != Method::GET {
+        return next.run(request).await;
+    }
+    match admit(&server, headers, origin, certified).await {
+        Ok((mut login, how)) => {
+            login.origin.database = match database_of(&server.node, headers) {
+                Ok(database) => database,
+                Err(failure) => return failed(&failure),
+            };
+            let known = request.extensions_mut();
+            known.insert(ConnectInfo(login.origin));
+            known.insert(login.role.clone());
+            known.insert(how);
+            known.insert(login);
+            next.run(request).await
+        }
+        Err(_) if is_of_session && !headers.contains_key(header::AUTHORIZATION) => {
+            next.run(request).await
+        }
+        Err(failure) => {
+            let is_of_script = headers.contains_key(sessions::HEADER)
+                || headers
+                    .get("sec-fetch-mode")
+                    .is_some_and(|mode| mode != "navigate");
+            unauthorized(&failure, !is_of_script)
+        }
+    }
+}
+
+async fn admit(
+    server: &Server,
+    headers: &HeaderMap,
+    origin: Origin,
+    Certified(certified): Certified,
+) -> Result<(Admitted, How), Failure> {
+    let (node, user) = (&server.node, certified.as_deref());
+    let refused = |message, hint: &str| {
+        Err(Failure::new(SqlState::InvalidAuthorization, message).with_hint(hint))
+    };
+    let header = headers.get(header::AUTHORIZATION);
+    let (role, token, how) = match header.map(|header| Credentials::read(header.as_bytes())) {
+        Some(Some(Credentials::Password {
+            user: name,
+            password,
+        })) => {
+            let role = login::with_password(node, &name, &password, origin, user).await?;
+            (role, None, How::Password)
+        }
+        Some(Some(Credentials::Token(token))) => {
+            let role = login::with_token(node, &token, origin).await?;
+            (role, Some(access_token::hash(&token)), How::Token)
+        }
+        Some(None) => {
+            return refused(
+                "invalid Authorization header",
+                "Basic needs a user and a password. Bearer needs a token.",
+            );
+        }
+        None if headers.contains_key(sessions::HEADER) => {
+            return Ok((server.sessions.resume(node, headers, origin)?, How::Session));
+        }
+        None => match login::demand(node, user.unwrap_or(OWNER), origin, user)? {
+            Demand::Nothing(role) => (role, None, user.map_or(How::Nothing, |_| How::Certificate)),
+            Demand::Password(_) => {
+                let hint = "Send a user and a password (curl -u user), or a token (Authorization: Bearer).";
+                return refused("authentication required", hint);
+            }
+        },
+    };
+    let login = Admitted {
+        role,
+        origin,
+        certified,
+        token,
+        session: None,
+    };
+    Ok((login, how))
+}
+
+/// 401. `offers_basic`: that challenge makes a browser show its own dialog.
+pub(super) fn unauthorized(failure: &Failure, offers_basic: bool) -> Response {
+    let mut response = problem(StatusCode::UNAUTHORIZED, failure);
+    for wanted in &CHALLENGES[usize::from(!offers_basic)..] {
+        let wanted = header::HeaderValue::from_static(wanted);
+        response
+            .headers_mut()
+            .append(header::WWW_AUTHENTICATE, wanted);
+    }
+    response
+}
+
+/// The database that a request names. 3D000 if there is none of that name.
+fn database_of(node: &Node, headers: &HeaderMap) -> Result<Option<DatabaseId>, Failure> {
+    let id_of = |name: &header::HeaderValue| {
+        Ok(node
+            .catalogs
+            .shared()
+            .database_named(&String::from_utf8_lossy(name.as_bytes()))?
+            .id)
+    };
+    let named = headers.get(DATABASE_HEADER).map(id_of).transpose()?;
+    Ok(named.filter(|id| *id != DatabaseId::DEFAULT))
+}
+
+/// Whether a proxy says that it sends the request for somebody else.
+fn is_forwarded(headers: &HeaderMap) -> bool {
+    let names = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
+    names.iter().any(|name| headers.contains_key(*name))
+}
+
+/// What a client that is not known may send, each in a header of its own.
+const CHALLENGES: [&str; 2] = [
+    "Basic realm=\"nodedb\", charset=\"UTF-8\"",
+    "Bearer realm=\"nodedb\"",
+];
+
+/// What an `Authorization` header holds.
+#[derive(PartialEq)]
+pub(crate) enum Credentials {
+    /// `Basic`
+    Password { user: String, password: String },
+    /// `Bearer`
+    Token(String),
+}
+
+impl Credentials {
+    /// `None` for a header that is not understood.
+    pub(crate) fn read(header: &[u8]) -> Option<Credentials> {
+        let (scheme, credentials) = std::str::from_utf8(header).ok()?.split_once(' ')?;
+        let credentials = credentials.trim();
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return Some(Credentials::Token(credentials.to_owned()));
+        }
+        // Clients of InfluxDB send a token, or a user and a password.
+        if scheme.eq_ignore_ascii_case("token") {
+            return Some(match credentials.split_once(':') {
+                Some((user, password)) => Credentials::Password {
+                    user: user.to_owned(),
+                    password: password.to_owned(),
+                },
+                None => Credentials::Token(credentials.to_owned()),
+            });
+        }
+        if !scheme.eq_ignore_ascii_case("basic") {
+            return None;
+        }
+        let credentials = String::from_utf8(STANDARD.decode(credentials).ok()?).ok()?;
+        let (user, password) = credentials.split_once(':')?;
+        Some(Credentials::Password {
+            user: user.to_owned(),
+            password: password.to_owned(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials() {
+        let token = |text: &str| Some(Credentials::Token(text.to_owned()));
+        let password = Some(Credentials::Password {
+            user: "ada".to_owned(),
+            password: "a:b".to_owned(),
+        });
+        for (header, expected) in [
+            ("Bearer ndbt_1", token("ndbt_1")),
+            ("bearer  x ", token("x")),
+            ("Token x", token("x")),
+            ("Basic YWRhOmE6Yg==", password),
+            ("Basic YWRh", None),
+            ("Basic !", None),
+            ("Digest x", None),
+            ("Bearer", None),
+        ] {
+            assert!(Credentials::read(header.as_bytes()) == expected, "{header}");
+        }
+    }
+}

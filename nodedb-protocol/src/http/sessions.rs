@@ -1,0 +1,335 @@
+//! Login sessions for browsers: `POST`, `GET` and `DELETE /v1/session`.
+//!
+//! A session has two random halves, and a request needs both. One is an HttpOnly cookie, which scripts cannot steal. The other
+//! comes with the reply to the login and goes into the header `X-CSRF-Token`, which other sites cannot send. A browser sends a
+//! cookie to every port of its host, so the cookie alone must give nothing, not even the second half.
+//!
+//! Only a hash of the two is kept, in memory. So sessions end with the process, and in a cluster with the leader's tenure.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use axum::Extension;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use nodedb_control::node::Node;
+use nodedb_control::node::activity::Origin;
+use nodedb_control::random::random;
+use nodedb_types::role::Right;
+use nodedb_types::{DatabaseId, Failure, Result, SqlState, access_token};
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+
+use super::authenticate::{How, unauthorized};
+use super::listener::{Certified, Scope};
+use super::{Server, failed, hex, received};
+use crate::login::{self, Admitted, Lifetime};
+
+pub(super) const PATH: &str = "/v1/session";
+pub(super) const HEADER: &str = "x-csrf-token";
+/// The port follows, so that two servers on one host do not replace each other's cookie.
+const COOKIE: &str = "ndb_session_";
+
+/// How long a session lasts at most, and without a request.
+const LIFETIME: Duration = Duration::from_secs(12 * 3600);
+const IDLE_MAX: Duration = Duration::from_secs(2 * 3600);
+/// Beyond this, a login fails with 53300.
+const SESSIONS_MAX: usize = 10_000;
+/// Beyond this, a login ends the role's session that was used longest ago.
+const OF_ROLE_MAX: usize = 100;
+
+type Key = [u8; 32];
+
+#[derive(Default)]
+pub(super) struct Sessions(Mutex<HashMap<Key, Entry>>);
+
+struct Entry {
+    login: Admitted,
+    lifetime: Arc<Lifetime>,
+    used: Instant,
+}
+
+impl Entry {
+    fn is_over(&self, now: Instant) -> bool {
+        self.lifetime.left(now).is_zero() || now.saturating_duration_since(self.used) >= IDLE_MAX
+    }
+}
+
+fn key_of(cookie: &str, token: &str) -> Key {
+    access_token::hash(&format!("{cookie};{token}"))
+}
+
+/// One for each session cookie of a request.
+fn keys(headers: &HeaderMap) -> Vec<Key> {
+    let token = headers.get(HEADER).and_then(|token| token.to_str().ok());
+    let lines = headers.get_all(header::COOKIE).into_iter();
+    let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let key = |cookie: &[u8]| {
+        let own = std::str::from_utf8(cookie)
+            .ok()?
+            .trim()
+            .strip_prefix(COOKIE)?;
+        Some(key_of(
+            own.split_once('=')?.1,
+            token.filter(|token| token.len() == 64)?,
+        ))
+    };
+    cookies.filter_map(key).collect()
+}
+
+impl Sessions {
+    fn lock(&self) -> MutexGuard<'_, HashMap<Key, Entry>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn begin(&self, key: Key, login: &mut Admitted, now: Instant) -> Result<()> {
+        let mut all = self.lock();
+        all.retain(|_, entry| !entry.is_over(now));
+        let own = || {
+            all.iter()
+                .filter(|(_, entry)| entry.login.role.id == login.role.id)
+        };
+        let oldest = own()
+            .min_by_key(|(_, entry)| entry.used)
+            .map(|(key, _)| *key);
+        let oldest = oldest.filter(|_| own().count() >= OF_ROLE_MAX);
+        if let Some(entry) = oldest.and_then(|key| all.remove(&key)) {
+            entry.lifetime.end();
+        }
+        if all.len() >= SESSIONS_MAX {
+            let message = format!("too many login sessions (at most {SESSIONS_MAX})");
+            return Err(Failure::new(SqlState::TooManyConnections, message));
+        }
+        let lifetime = Arc::new(Lifetime::until(now + LIFETIME));
+        login.session = Some(lifetime.clone());
+        let entry = Entry {
+            login: login.clone(),
+            lifetime,
+            used: now,
+        };
+        all.insert(key, entry);
+        Ok(())
+    }
+
+    /// The login of a request's session, which counts as a use.
+    fn find(&self, headers: &HeaderMap, now: Instant) -> Option<Admitted> {
+        let (keys, mut all) = (keys(headers), self.lock());
+        let key = keys.iter().find(|key| all.contains_key(*key))?;
+        let entry = all.get_mut(key).filter(|entry| !entry.is_over(now))?;
+        entry.used = now;
+        Some(entry.login.clone())
+    }
+
+    /// The same with the role as it is now. Fails with 28000 if there is no such session, or if it has ended.
+    pub(super) fn resume(
+        &self,
+        node: &Node,
+        headers: &HeaderMap,
+        origin: Origin,
+    ) -> Result<Admitted> {
+        let ended = || {
+            Failure::new(
+                SqlState::InvalidAuthorization,
+                "the login session has ended",
+            )
+            .with_hint("Log in again with POST /v1/session.")
+        };
+        let login = self.find(headers, Instant::now()).ok_or_else(ended)?;
+        let login = Admitted { origin, ..login };
+        match login.current_role(node) {
+            Ok(role) => Ok(Admitted { role, ..login }),
+            Err(_) => {
+                // Undoing the change of the role does not bring it back.
+                login.session.iter().for_each(|lifetime| lifetime.end());
+                Err(ended())
+            }
+        }
+    }
+}
+
+fn described(node: &Node, login: &Admitted, how: How) -> Json {
+    let database = node
+        .catalogs
+        .get(login.origin.database.unwrap_or(DatabaseId::DEFAULT));
+    let mut json = json!({
+        "user": &*login.role.name,
+        "superuser": login.role.has(Right::Superuser),
+        "authentication": how.name(),
+        "database": database.map(|catalog| catalog.load().database().name.to_string()),
+        "version": env!("CARGO_PKG_VERSION"),
+    });
+    if let Some(lifetime) = &login.session {
+        json["expires_in_ms"] = (lifetime.left(Instant::now()).as_millis() as u64).into();
+    }
+    json
+}
+
+/// Says who the client is. That nobody has logged in is no error.
+pub(super) async fn show(State(server): State<Server>, request: Request) -> Response {
+    let known = request.extensions();
+    let json = match known.get::<Admitted>().zip(known.get::<How>()) {
+        Some((login, how)) => described(&server.node, login, *how),
+        None => json!({ "user": null }),
+    };
+    axum::Json(json).into_response()
+}
+
+#[derive(Deserialize)]
+#[serde(
+    untagged,
+    deny_unknown_fields,
+    expecting = "it needs \"user\" and \"password\", or \"token\""
+)]
+enum Credentials {
+    Password {
+        user: String,
+        #[serde(default)]
+        password: String,
+    },
+    Token {
+        token: String,
+    },
+}
+
+/// The header that sets the cookie.
+fn cookie(
+    server: &Server,
+    (scope, origin): (Scope, Origin),
+    headers: &HeaderMap,
+    value: &str,
+) -> [(header::HeaderName, String); 1] {
+    let port = scope.address(server.address).port();
+    let seconds = if value.is_empty() {
+        0
+    } else {
+        LIFETIME.as_secs()
+    };
+    // A proxy may have ended the encryption.
+    let page = headers.get(header::ORIGIN);
+    let is_secure = origin.encryption.is_some()
+        || page.is_some_and(|page| page.as_bytes().starts_with(b"https:"));
+    let secure = if is_secure { "; Secure" } else { "" };
+    let line = format!(
+        "{COOKIE}{port}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}"
+    );
+    [(header::SET_COOKIE, line)]
+}
+
+pub(super) async fn log_in(
+    State(server): State<Server>,
+    ConnectInfo(origin): ConnectInfo<Origin>,
+    Extension(scope): Extension<Scope>,
+    Extension(Certified(certified)): Extension<Certified>,
+    headers: HeaderMap,
+    request: Request,
+) -> Response {
+    let node = &server.node;
+    let read = received::json(request, &server, login::MESSAGE_BYTES_MAX);
+    // reason: a client that is not known yet must not hold a connection.
+    let (role, token) = match tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, read).await {
+        Ok(Ok(Credentials::Password { user, password })) => {
+            let role = login::with_password(node, &user, &password, origin, certified.as_deref());
+            (role.await, None)
+        }
+        Ok(Ok(Credentials::Token { token })) => {
+            let role = login::with_token(node, &token, origin).await;
+            (role, Some(access_token::hash(&token)))
+        }
+        Ok(Err((status, failure))) => return super::problem(status, &failure),
+        Err(_) => return failed(&received::incomplete()),
+    };
+    let mut login = match role {
+        Ok(role) => Admitted {
+            role,
+            origin,
+            certified,
+            token,
+            session: None,
+        },
+        Err(failure) => return unauthorized(&failure, false),
+    };
+    let begun = random::<64>().and_then(|bytes| {
+        let (value, token) = (hex(&bytes[..32]), hex(&bytes[32..]));
+        server
+            .sessions
+            .begin(key_of(&value, &token), &mut login, Instant::now())?;
+        Ok((value, token))
+    });
+    match begun {
+        Ok((value, token)) => {
+            let mut json = described(node, &login, How::Session);
+            json["csrf_token"] = token.into();
+            let cookie = cookie(&server, (scope, origin), &headers, &value);
+            (StatusCode::CREATED, cookie, axum::Json(json)).into_response()
+        }
+        Err(failure) => failed(&failure),
+    }
+}
+
+pub(super) async fn log_out(
+    State(server): State<Server>,
+    ConnectInfo(origin): ConnectInfo<Origin>,
+    Extension(scope): Extension<Scope>,
+    headers: HeaderMap,
+) -> Response {
+    let (keys, mut all) = (keys(&headers), server.sessions.lock());
+    let Some(entry) = keys.iter().find_map(|key| all.remove(key)) else {
+        return StatusCode::NO_CONTENT.into_response();
+    };
+    entry.lifetime.end();
+    (
+        StatusCode::NO_CONTENT,
+        cookie(&server, (scope, origin), &headers, ""),
+    )
+        .into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use nodedb_types::role::Role;
+
+    use super::*;
+
+    fn begun(sessions: &Sessions, number: usize, now: Instant) -> HeaderMap {
+        let (value, token) = (format!("{number}"), "0".repeat(64));
+        let mut login = Admitted {
+            role: Arc::new(Role::owner()),
+            origin: Origin::default(),
+            certified: None,
+            token: None,
+            session: None,
+        };
+        sessions
+            .begin(key_of(&value, &token), &mut login, now)
+            .expect("room");
+        let mut headers = HeaderMap::new();
+        let cookies = format!("other=1; {COOKIE}1=x; {COOKIE}2={value}");
+        headers.insert(header::COOKIE, cookies.parse().expect("a header"));
+        headers.insert(HEADER, token.parse().expect("a header"));
+        headers
+    }
+
+    #[test]
+    fn sessions_expire() {
+        let (sessions, start) = (Sessions::default(), Instant::now());
+        let (busy, idle) = (begun(&sessions, 1, start), begun(&sessions, 2, start));
+        for hours in 1..=12 {
+            let now = start + Duration::from_secs(hours * 3600);
+            assert_eq!(sessions.find(&busy, now).is_some(), hours < 12);
+        }
+        assert!(sessions.find(&idle, start + IDLE_MAX).is_none());
+    }
+
+    #[test]
+    fn the_oldest_session_of_a_role_makes_room() {
+        let (sessions, start) = (Sessions::default(), Instant::now());
+        let at = |number: usize| start + Duration::from_secs(number as u64);
+        let all: Vec<_> = (0..=OF_ROLE_MAX)
+            .map(|n| begun(&sessions, n, at(n)))
+            .collect();
+        assert!(sessions.find(&all[0], at(200)).is_none());
+        assert!(sessions.find(&all[1], at(200)).is_some());
+    }
+}

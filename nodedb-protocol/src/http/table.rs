@@ -1,0 +1,190 @@
+//! The rows of one statement as CSV or as an Arrow IPC stream.
+//!
+//! CSV is that of `COPY`, with a header. Arrow has standard types only, so that any library reads it: arrays are lists, and
+//! what Arrow lacks is text. Each field's metadata has the SQL type.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, ListArray, RecordBatch, RecordBatchOptions};
+use arrow::buffer::{NullBuffer, OffsetBuffer};
+use arrow::datatypes::{DataType as Arrow, Decimal128Type, Field, Schema, SchemaRef};
+use arrow_ipc::writer::StreamWriter;
+use nodedb_query::catalog::ResultColumn;
+use nodedb_types::arrow_map::{self, BatchBuilder};
+use nodedb_types::delimited::Dialect;
+use nodedb_types::numeric::DECIMAL_NAN;
+use nodedb_types::text::{self, Style};
+use nodedb_types::{DataType, Failure, Result, Value};
+
+use crate::pgwire::value::shown;
+
+const TEXT: DataType = DataType::Text(None);
+/// Rows that are encoded at a time, so that the other sessions of the worker get their turn.
+pub(super) const ROWS_AT_A_TIME: usize = 2048;
+
+pub(super) struct TableWriter {
+    columns: Arc<[ResultColumn]>,
+    format: Format,
+}
+
+enum Format {
+    Csv(Dialect, Style, Vec<u8>),
+    Arrow(SchemaRef, Box<StreamWriter<Vec<u8>>>),
+}
+
+fn internal(error: impl std::fmt::Display) -> Failure {
+    Failure::internal(format!("rows could not be encoded: {error}"))
+}
+
+impl TableWriter {
+    pub(super) fn csv(columns: Arc<[ResultColumn]>, style: &Style) -> TableWriter {
+        let (dialect, mut out) = (Dialect::csv(b','), Vec::new());
+        if !columns.is_empty() {
+            dialect.write(
+                columns.iter().map(|column| Some(&*column.name)),
+                &[],
+                &mut out,
+            );
+        }
+        let format = Format::Csv(dialect, style.clone(), out);
+        TableWriter { columns, format }
+    }
+
+    pub(super) fn arrow(columns: Arc<[ResultColumn]>) -> Result<TableWriter> {
+        let fields = columns
+            .iter()
+            .map(|column| field(&column.name, column.data_type));
+        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        let stream = StreamWriter::try_new(Vec::new(), &schema).map_err(internal)?;
+        let format = Format::Arrow(schema, Box::new(stream));
+        Ok(TableWriter { columns, format })
+    }
+
+    pub(super) fn write(&mut self, batch: &RecordBatch) -> Result<()> {
+        let columns = || batch.columns().iter().zip(&*self.columns);
+        match &mut self.format {
+            Format::Csv(dialect, style, out) => {
+                for row in 0..batch.num_rows() {
+                    let cells =
+                        columns().map(|(array, of)| shown(array, row, &of.data_type, style));
+                    let cells = cells.collect::<Result<Vec<_>>>()?;
+                    dialect.write(cells.iter().map(Option::as_deref), &[], out);
+                }
+                Ok(())
+            }
+            Format::Arrow(schema, stream) => {
+                let arrays = columns().map(|(array, of)| standard(array, of.data_type));
+                let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+                let arrays = arrays.collect::<Result<_>>()?;
+                let batch = RecordBatch::try_new_with_options(schema.clone(), arrays, &options);
+                stream.write(&batch.map_err(internal)?).map_err(internal)
+            }
+        }
+    }
+
+    pub(super) fn finish(&mut self) -> Result<()> {
+        match &mut self.format {
+            Format::Csv(..) => Ok(()),
+            Format::Arrow(_, stream) => stream.finish().map_err(internal),
+        }
+    }
+
+    /// What is written and not taken yet.
+    pub(super) fn written(&mut self) -> &mut Vec<u8> {
+        match &mut self.format {
+            Format::Csv(.., out) => out,
+            Format::Arrow(_, stream) => stream.get_mut(),
+        }
+    }
+}
+
+/// The type as which a value that is no array is sent.
+fn sent_as(data_type: DataType) -> DataType {
+    match data_type {
+        DataType::Numeric(None) | DataType::WideNumeric(..) => TEXT,
+        DataType::Logical(_) | DataType::Record(_) => TEXT,
+        other => other,
+    }
+}
+
+fn field(name: &str, data_type: DataType) -> Field {
+    let arrow = match data_type {
+        DataType::Array(element) => Arrow::List(Arc::new(field("item", element.into()))),
+        other => arrow_map::arrow_type(&sent_as(other)),
+    };
+    let extension = match data_type {
+        DataType::Uuid => Some("arrow.uuid"),
+        DataType::Geometry(_) | DataType::Geography(_) => Some("geoarrow.wkb"),
+        _ => None,
+    };
+    let extension = extension.map(|name| ("ARROW:extension:name".to_owned(), name.to_owned()));
+    let own = ("nodedb.sql_type".to_owned(), data_type.name().to_string());
+    Field::new(name, arrow, true).with_metadata(extension.into_iter().chain([own]).collect())
+}
+
+/// A column in the layout of its [`field`].
+fn standard(array: &ArrayRef, data_type: DataType) -> Result<ArrayRef> {
+    let values = (0..array.len()).map(|row| arrow_map::value_at(array, row, &data_type));
+    let DataType::Array(element) = data_type else {
+        let is_ready = sent_as(data_type) == data_type
+            && *array.data_type() == arrow_map::arrow_type(&data_type);
+        return checked(if is_ready {
+            array.clone()
+        } else {
+            built(values, data_type)?
+        });
+    };
+    let (mut items, mut lengths, mut valid) = (Vec::new(), Vec::new(), Vec::new());
+    for value in values {
+        let before = items.len();
+        match value? {
+            Value::Array(array) if array.dimensions().len() > 1 => {
+                return Err(
+                    Failure::unsupported("an array of several dimensions in Arrow")
+                        .with_hint("Cast it to text, or use to_jsonb."),
+                );
+            }
+            Value::Array(array) => {
+                items.extend(array.items()?);
+                valid.push(true);
+            }
+            _ => valid.push(false),
+        }
+        lengths.push(items.len() - before);
+    }
+    let items = checked(built(items.into_iter().map(Ok), element.into())?)?;
+    let (item, ends) = (
+        Arc::new(field("item", element.into())),
+        OffsetBuffer::from_lengths(lengths),
+    );
+    let list = ListArray::try_new(item, ends, items, Some(NullBuffer::from(valid)));
+    Ok(Arc::new(list.map_err(internal)?))
+}
+
+fn built(values: impl Iterator<Item = Result<Value>>, data_type: DataType) -> Result<ArrayRef> {
+    let to = sent_as(data_type);
+    let mut builder = BatchBuilder::new(&[(String::new(), to)]);
+    for value in values {
+        let mut value = value?;
+        if to != data_type && !value.is_null() {
+            let mut written = String::new();
+            text::format(&arrow_map::portable_value(value, data_type)?, &mut written);
+            value = Value::Text(written);
+        }
+        builder.push_value(0, &value)?;
+        builder.end_row();
+    }
+    Ok(builder.finish()?.column(0).clone())
+}
+
+/// Arrow's decimals have no NaN.
+fn checked(array: ArrayRef) -> Result<ArrayRef> {
+    let decimals = array.as_primitive_opt::<Decimal128Type>();
+    match decimals.is_some_and(|all| all.iter().any(|value| value == Some(DECIMAL_NAN))) {
+        true => {
+            Err(Failure::unsupported("a numeric NaN in Arrow")
+                .with_hint("Cast the column to float8."))
+        }
+        false => Ok(array),
+    }
+}

@@ -1,0 +1,391 @@
+//! The temporary file of an upload, its preview, and its rows as text.
+//!
+//! Reading blocks, so each pass over a file has a thread of low priority. It stops when its result is no longer wanted.
+
+use std::io::{self, BufRead, BufReader, Read};
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use flate2::read::MultiGzDecoder;
+use nodedb_bridge::schedule;
+use nodedb_control::node::Node;
+use nodedb_query::TemporaryFile;
+use nodedb_query::catalog::{Files, VirtualTable};
+use nodedb_types::delimited::Dialect;
+use nodedb_types::{DataType, Failure, Result, SqlState, arrow_map, text};
+use tokio::sync::mpsc;
+
+use crate::text_file::sample::{Reader, Sample, Source, in_row, next_object, position};
+use crate::text_file::{Lines, TextFormat, malformed, ndjson, utf8};
+
+/// Longest row of a text file, bytes.
+const RECORD_BYTES_MAX: usize = 8 << 20;
+/// Most bytes that a file is decompressed to.
+const CONTENTS_BYTES_MAX: u64 = 16 << 30;
+/// zstd may take 2 to the power of this for its window, bytes.
+const WINDOW_LOG_MAX: u32 = 24;
+const PREVIEW_ROWS: usize = 20;
+/// A preview cuts longer cells, and ends after the row that reaches its size.
+const PREVIEW_CELL_BYTES: usize = 500;
+const PREVIEW_BYTES: usize = 256 << 10;
+/// Bytes of rows that go to the session at a time.
+const PIECE_BYTES: usize = nodedb_control::execute::bulk::BYTES;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    Text(TextFormat),
+    Parquet,
+}
+
+impl Format {
+    pub(super) fn named(name: &str) -> Option<Format> {
+        let text = [TextFormat::Csv, TextFormat::Tsv, TextFormat::Ndjson].map(Format::Text);
+        text.into_iter()
+            .chain([Format::Parquet])
+            .find(|format| format.name() == name)
+    }
+
+    pub(super) fn of_file(name: &str) -> Option<Format> {
+        let name = name.to_ascii_lowercase();
+        match name
+            .trim_end_matches(".gz")
+            .trim_end_matches(".zst")
+            .rsplit_once('.')?
+            .1
+        {
+            "txt" => Format::named("csv"),
+            "json" | "jsonl" => Format::named("ndjson"),
+            ending => Format::named(ending),
+        }
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Format::Text(TextFormat::Csv) => "csv",
+            Format::Text(TextFormat::Tsv) => "tsv",
+            Format::Text(TextFormat::Ndjson) => "ndjson",
+            Format::Parquet => "parquet",
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct File {
+    stored: TemporaryFile,
+    pub format: Format,
+    pub bytes: u64,
+    /// Reads Parquet.
+    tables: Option<Arc<dyn Files>>,
+}
+
+pub(super) struct Preview {
+    pub columns: Vec<(String, DataType)>,
+    pub row_count: u64,
+    pub rows: Vec<Vec<Option<String>>>,
+}
+
+/// What is read of each row.
+pub(super) enum Wanted {
+    /// The columns at these positions, as text for these types.
+    Columns(Vec<(usize, DataType)>),
+    /// The whole object of NDJSON.
+    Objects,
+}
+
+/// Rows in the text format of `COPY`, and their number.
+pub(super) type Piece = (Vec<u8>, u64);
+
+/// Takes the cells of a row. False stops the pass.
+type Visit<'a> = &'a mut dyn FnMut(&[Option<&str>]) -> bool;
+/// Whether the result of a pass is no longer wanted.
+type IsAbandoned = Arc<dyn Fn() -> bool + Send + Sync>;
+
+/// Fails when its reader has gone, or after too many bytes.
+struct Guarded {
+    contents: Box<dyn Read + Send>,
+    bytes_left: u64,
+    is_abandoned: IsAbandoned,
+}
+
+impl Read for Guarded {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.contents.read(buffer)?;
+        match self.bytes_left.checked_sub(read as u64) {
+            Some(left) if !(self.is_abandoned)() => self.bytes_left = left,
+            _ => {
+                let message = format!("the file holds more than {} GiB", CONTENTS_BYTES_MAX >> 30);
+                return Err(io::Error::other(Failure::new(
+                    SqlState::ProgramLimitExceeded,
+                    message,
+                )));
+            }
+        }
+        Ok(read)
+    }
+}
+
+fn of_io(error: io::Error) -> Failure {
+    Failure::new(
+        SqlState::IoError,
+        format!("could not read the upload: {error}"),
+    )
+}
+
+pub(super) fn broken_off() -> Failure {
+    Failure::internal("reading the upload has stopped unexpectedly")
+}
+
+/// Starts a pass. `work` may send results before its last one.
+fn start<T: Send + 'static>(
+    work: impl FnOnce(&mpsc::Sender<Result<T>>, IsAbandoned) -> Result<T> + Send + 'static,
+) -> Result<mpsc::Receiver<Result<T>>> {
+    let (sender, results) = mpsc::channel(4);
+    let pass = move || {
+        schedule::low_priority();
+        let watched = sender.clone();
+        let last = work(&sender, Arc::new(move || watched.is_closed()));
+        // The receiver may be gone.
+        let _ = sender.blocking_send(last);
+    };
+    let thread = std::thread::Builder::new().name("upload".to_owned());
+    thread.spawn(pass).map_err(of_io)?;
+    Ok(results)
+}
+
+impl File {
+    pub(super) fn create(node: &Node, format: Format) -> Result<File> {
+        let files = node
+            .executor
+            .as_ref()
+            .and_then(|executor| executor.temporary_files());
+        let files = files.ok_or_else(|| {
+            Failure::new(
+                SqlState::ConfigurationLimitExceeded,
+                "uploads need temporary files",
+            )
+            .with_hint("Raise --temp-file-limit.")
+        })?;
+        let ending = if format == Format::Parquet {
+            ".parquet"
+        } else {
+            ""
+        };
+        Ok(File {
+            stored: files.create_with_ending(ending)?,
+            format,
+            bytes: 0,
+            tables: node.files.get().cloned(),
+        })
+    }
+
+    pub(super) async fn append(&mut self, chunk: Bytes) -> Result<()> {
+        self.bytes += chunk.len() as u64;
+        let stored = self.stored.clone();
+        let written = tokio::task::spawn_blocking(move || stored.append(&chunk)).await;
+        written.map_err(|_| broken_off())?.map(drop)
+    }
+
+    /// Reads all of a text file, so a malformed one fails here.
+    pub(super) async fn preview(&self) -> Result<Preview> {
+        let file = self.clone();
+        let mut results = start(move |_, is_abandoned| file.survey(&is_abandoned))?;
+        results.recv().await.ok_or_else(broken_off)?
+    }
+
+    /// All rows. The last piece is the only one that is empty. `names`: the columns of the preview.
+    pub(super) fn rows(
+        &self,
+        names: Vec<String>,
+        wanted: Wanted,
+    ) -> Result<mpsc::Receiver<Result<Piece>>> {
+        let file = self.clone();
+        start(move |pieces, is_abandoned| {
+            let (dialect, mut piece) = (Dialect::text(), Piece::default());
+            file.visit(&names, &wanted, &is_abandoned, &mut |cells| {
+                dialect.write(cells.iter().copied(), &[], &mut piece.0);
+                piece.1 += 1;
+                piece.0.len() < PIECE_BYTES
+                    || pieces.blocking_send(Ok(std::mem::take(&mut piece))).is_ok()
+            })?;
+            if piece.1 > 0 {
+                // The receiver may be gone.
+                let _ = pieces.blocking_send(Ok(piece));
+            }
+            Ok(Piece::default())
+        })
+    }
+
+    fn survey(&self, is_abandoned: &IsAbandoned) -> Result<Preview> {
+        let (columns, row_count): (Vec<_>, _) = match self.format {
+            Format::Text(format) => {
+                let mut sample = Sample::default();
+                sample.add_rows(self.lines(is_abandoned)?, format, usize::MAX)?;
+                let rows = sample.rows() as u64;
+                (sample.columns(), rows)
+            }
+            Format::Parquet => {
+                let table = self.table()?;
+                let columns = table
+                    .columns()
+                    .into_iter()
+                    .map(|own| (own.name, own.data_type));
+                (columns.collect(), table.count().unwrap_or_default())
+            }
+        };
+        if columns.is_empty() {
+            return Err(malformed("the file has no columns"));
+        }
+        let names: Vec<String> = columns.iter().map(|(name, _)| name.clone()).collect();
+        let all = Wanted::Columns(columns.iter().map(|(_, of)| *of).enumerate().collect());
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        self.visit(&names, &all, is_abandoned, &mut |cells| {
+            let cut = |cell: &str| match cell.floor_char_boundary(PREVIEW_CELL_BYTES) {
+                end if end < cell.len() => format!("{}…", &cell[..end]),
+                _ => cell.to_owned(),
+            };
+            let row: Vec<_> = cells.iter().map(|cell| cell.map(cut)).collect();
+            bytes += row.iter().flatten().map(String::len).sum::<usize>();
+            rows.push(row);
+            rows.len() < PREVIEW_ROWS && bytes < PREVIEW_BYTES
+        })?;
+        Ok(Preview {
+            columns,
+            row_count,
+            rows,
+        })
+    }
+
+    /// Compression is recognized by the first bytes.
+    fn lines(&self, is_abandoned: &IsAbandoned) -> Result<Source> {
+        let file = std::fs::File::open(self.stored.path()).map_err(of_io)?;
+        let mut first = [0; 4];
+        file.read_at(&mut first, 0).map_err(of_io)?;
+        let contents: Box<dyn Read + Send> = match first {
+            [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(file)),
+            [0x28, 0xb5, 0x2f, 0xfd] => {
+                let mut decoder = zstd::stream::read::Decoder::new(file).map_err(of_io)?;
+                decoder.window_log_max(WINDOW_LOG_MAX).map_err(of_io)?;
+                Box::new(decoder)
+            }
+            _ => Box::new(file),
+        };
+        let contents: Box<dyn BufRead + Send> = Box::new(BufReader::new(Guarded {
+            contents,
+            bytes_left: CONTENTS_BYTES_MAX,
+            is_abandoned: is_abandoned.clone(),
+        }));
+        let mut lines = Lines::new(contents)?;
+        lines.record_bytes_max = RECORD_BYTES_MAX;
+        Ok(lines)
+    }
+
+    fn table(&self) -> Result<Arc<dyn VirtualTable>> {
+        let tables = self
+            .tables
+            .as_ref()
+            .ok_or_else(|| Failure::unsupported("Parquet in this program"))?;
+        let table = tables.table(&self.stored.path().to_string_lossy());
+        table.map_err(|failure| self.without_path(&failure))
+    }
+
+    /// The client does not know the temporary file.
+    fn without_path(&self, failure: &Failure) -> Failure {
+        let prefix = format!("{}: ", self.stored.path().display());
+        let message = failure.message().replace(&prefix, "");
+        match failure.code() {
+            SqlState::FeatureNotSupported => Failure::new(failure.code(), message),
+            _ => malformed(message),
+        }
+    }
+
+    fn visit(
+        &self,
+        names: &[String],
+        wanted: &Wanted,
+        is_abandoned: &IsAbandoned,
+        visit: Visit<'_>,
+    ) -> Result<()> {
+        let format = match (self.format, wanted) {
+            (Format::Text(format), _) => format,
+            (Format::Parquet, Wanted::Columns(columns)) => return self.visit_table(columns, visit),
+            (Format::Parquet, Wanted::Objects) => return Err(broken_off()),
+        };
+        let mut reader = Reader::new(self.lines(is_abandoned)?, format)?;
+        for number in 1.. {
+            if !visit_row(&mut reader, names, wanted, visit)
+                .map_err(|failure| in_row(number, &failure))?
+            {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn visit_table(&self, wanted: &[(usize, DataType)], visit: Visit<'_>) -> Result<()> {
+        let table = self.table()?;
+        let (columns, mut read) = (
+            table.columns(),
+            Vec::from_iter(wanted.iter().map(|(at, _)| *at)),
+        );
+        read.sort_unstable();
+        read.dedup();
+        for batch in table.pieces(&read).ok_or_else(broken_off)? {
+            let batch = batch.map_err(|failure| self.without_path(&failure))?;
+            for row in 0..batch.num_rows() {
+                let cell = |(at, _): &(usize, DataType)| {
+                    let array = batch.column(read.partition_point(|other| other < at));
+                    let value = arrow_map::value_at(array, row, &columns[*at].data_type)?;
+                    Ok((!value.is_null()).then(|| {
+                        let mut written = String::new();
+                        text::format(&value, &mut written);
+                        written
+                    }))
+                };
+                let cells = wanted.iter().map(cell).collect::<Result<Vec<_>>>()?;
+                if !visit(&Vec::from_iter(cells.iter().map(Option::as_deref))) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// False at the end.
+fn visit_row(
+    reader: &mut Reader,
+    names: &[String],
+    wanted: &Wanted,
+    visit: Visit<'_>,
+) -> Result<bool> {
+    match (reader, wanted) {
+        (Reader::Fields(records, _), Wanted::Columns(columns)) => {
+            let Some(record) = records.next_record()? else {
+                return Ok(false);
+            };
+            let cells = columns
+                .iter()
+                .map(|(at, _)| record[*at].as_deref().map(utf8).transpose());
+            Ok(visit(&cells.collect::<Result<Vec<_>>>()?))
+        }
+        (Reader::Objects(lines, line), Wanted::Columns(columns)) => {
+            let Some(members) = next_object(lines, line)? else {
+                return Ok(false);
+            };
+            let mut found = vec!["null"; names.len()];
+            for (at, (name, value)) in members.into_iter().enumerate() {
+                found[position(names, &name, at).ok_or_else(broken_off)?] = value;
+            }
+            let cells = columns
+                .iter()
+                .map(|(at, of)| ndjson::text_of(found[*at], of));
+            let cells = cells.collect::<Result<Vec<_>>>()?;
+            Ok(visit(&Vec::from_iter(cells.iter().map(Option::as_deref))))
+        }
+        (Reader::Objects(lines, line), Wanted::Objects) => {
+            Ok(next_object(lines, line)?.is_some() && visit(&[Some(utf8(line)?.trim())]))
+        }
+        (Reader::Fields(..), Wanted::Objects) => Err(broken_off()),
+    }
+}

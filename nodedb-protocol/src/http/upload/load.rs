@@ -1,0 +1,207 @@
+//! Imports an upload: `CREATE TABLE` if that is wanted, and `COPY`, in one transaction.
+
+use std::sync::atomic::Ordering;
+
+use nodedb_control::session::Session;
+use nodedb_control::session::copy::CopyIn;
+use nodedb_control::session::execution::Tag;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
+use nodedb_sql::statement::transaction::Modes;
+use nodedb_types::limits::COLUMNS_MAX;
+use nodedb_types::schema::{DOCUMENT, Engine};
+use nodedb_types::{DataType, Failure, Result};
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+use sqlparser::ast::{Ident, ObjectName};
+
+use super::file::{Format, Wanted, broken_off};
+use super::{Upload, invalid};
+use crate::http::cancel::Named;
+use crate::text_file::TextFormat;
+
+/// Longest name of a type, bytes.
+const TYPE_BYTES_MAX: usize = 256;
+
+/// The body of the request. Names are taken literally.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Import {
+    table: String,
+    schema: Option<String>,
+    #[serde(default)]
+    create: bool,
+    columns: Option<Vec<Column>>,
+    #[serde(default)]
+    primary_key: Vec<String>,
+}
+
+#[derive(Deserialize, Clone)]
+#[serde(deny_unknown_fields)]
+struct Column {
+    /// Its position in the preview.
+    source: usize,
+    name: Option<String>,
+    #[serde(rename = "type")]
+    data_type: Option<String>,
+}
+
+/// A column of the file, with its name in the table and its type for `CREATE TABLE`.
+struct Chosen<'a> {
+    source: usize,
+    name: &'a str,
+    data_type: Sql,
+}
+
+fn name(text: &str) -> Result<Sql> {
+    match text.is_empty() || text.contains('\0') {
+        true => Err(invalid("a name must not be empty or contain a zero byte")),
+        false => Ok(Sql::name(text)),
+    }
+}
+
+fn names<'a>(all: impl Iterator<Item = &'a str>) -> Result<Sql> {
+    Ok(Sql::list(all.map(name).collect::<Result<Vec<_>>>()?))
+}
+
+impl Import {
+    pub(super) async fn run(
+        &self,
+        session: &mut Session,
+        upload: &Upload,
+        named: &Named,
+    ) -> Result<Json> {
+        session.begin_block(Modes::default())?;
+        match self.write(session, upload, named).await {
+            Ok(json) => session.commit_block().await.map(|()| json),
+            Err(failure) => {
+                session.roll_back_block().await;
+                Err(failure.without_position())
+            }
+        }
+    }
+
+    fn chosen<'a>(&'a self, upload: &'a Upload) -> Result<Vec<Chosen<'a>>> {
+        let found = &upload.preview.columns;
+        let as_found = |source: usize| {
+            let (name, data_type) = found
+                .get(source)
+                .ok_or_else(|| invalid(format!("the file has no column at position {source}")))?;
+            let data_type = Sql::data_type(data_type);
+            Ok(Chosen {
+                source,
+                name,
+                data_type,
+            })
+        };
+        let Some(columns) = &self.columns else {
+            return (0..found.len()).map(as_found).collect();
+        };
+        if !(1..=COLUMNS_MAX).contains(&columns.len()) {
+            return Err(invalid(format!(
+                "\"columns\" must have 1 to {COLUMNS_MAX} items"
+            )));
+        }
+        let choose = |column: &'a Column| {
+            let mut chosen = as_found(column.source)?;
+            chosen.name = column.name.as_deref().unwrap_or(chosen.name);
+            match &column.data_type {
+                Some(_) if !self.create => return Err(invalid("\"type\" needs \"create\"")),
+                Some(text) if text.len() > TYPE_BYTES_MAX => {
+                    return Err(invalid("\"type\" is too long"));
+                }
+                Some(text) => chosen.data_type = Sql::written_type(text)?,
+                None => {}
+            }
+            Ok(chosen)
+        };
+        columns.iter().map(choose).collect()
+    }
+
+    async fn create(
+        &self,
+        session: &mut Session,
+        table: &ObjectName,
+        chosen: &[Chosen<'_>],
+    ) -> Result<()> {
+        let column = |own: &Chosen<'_>| Ok(sql!("{} {}", name(own.name)?, own.data_type.clone()));
+        let mut parts = chosen.iter().map(column).collect::<Result<Vec<_>>>()?;
+        if !self.primary_key.is_empty() {
+            parts.push(sql!(
+                "PRIMARY KEY ({})",
+                names(self.primary_key.iter().map(String::as_str))?
+            ));
+        }
+        let create = sql!(
+            "CREATE TABLE {} ({})",
+            Sql::written(table),
+            Sql::list(parts)
+        );
+        session.run_built(&create, &[]).await.map(drop)
+    }
+
+    async fn write(&self, session: &mut Session, upload: &Upload, named: &Named) -> Result<Json> {
+        let parts = self.schema.iter().chain([&self.table]);
+        let parts = parts.map(|part| name(part).map(|_| Ident::with_quote('"', part)));
+        let written = ObjectName::from(parts.collect::<Result<Vec<_>>>()?);
+        let chosen = self.chosen(upload)?;
+        let relation = match self.create {
+            true => {
+                let relation = session.catalog().new_relation(&written)?;
+                self.create(session, &written, &chosen).await?;
+                relation
+            }
+            false if self.primary_key.is_empty() => session.catalog().relation(&written)?,
+            false => return Err(invalid("\"primary_key\" needs \"create\"")),
+        };
+        let table = session.catalog().require(&relation)?.clone();
+        let are_documents = table.engine == Engine::Document
+            && upload.file.format == Format::Text(TextFormat::Ndjson)
+            && self.columns.is_none();
+        // COPY reports a column that the table lacks.
+        let of_table = |own: &Chosen<'_>| {
+            let found = table
+                .target_column(own.name)
+                .map(|at| table.columns[at].data_type);
+            (own.source, found.unwrap_or(DataType::Text(None)))
+        };
+        let (columns, wanted) = match are_documents {
+            true => (Sql::name(DOCUMENT), Wanted::Objects),
+            false => (
+                names(chosen.iter().map(|own| own.name))?,
+                Wanted::Columns(chosen.iter().map(of_table).collect()),
+            ),
+        };
+        let statement =
+            sql!("COPY {} ({}) FROM STDIN", Sql::relation(&relation), columns).statement()?;
+        let no_binary = |_: &[u8], _: &DataType, _| Err(Failure::internal("the rows are text"));
+        let mut copy = session
+            .copy_in(&statement, no_binary)?
+            .ok_or_else(broken_off)?;
+        if let Err(failure) = feed(&mut copy, upload, wanted, named).await {
+            return Err(copy.give_up(failure).await);
+        }
+        let Tag::Changed(_, rows) = copy.finish_in(session).await?.tag else {
+            return Err(broken_off());
+        };
+        named.check()?;
+        Ok(
+            json!({"schema": relation.schema(), "table": &*relation, "created": self.create, "rows": rows}),
+        )
+    }
+}
+
+async fn feed(copy: &mut CopyIn, upload: &Upload, wanted: Wanted, named: &Named) -> Result<()> {
+    let names = upload.preview.columns.iter().map(|(name, _)| name.clone());
+    let mut pieces = upload.file.rows(names.collect(), wanted)?;
+    loop {
+        let (text, rows) = pieces.recv().await.ok_or_else(broken_off)??;
+        if rows == 0 {
+            return Ok(());
+        }
+        named.check()?;
+        copy.feed(&text).await?;
+        upload.rows_imported.fetch_add(rows, Ordering::Relaxed);
+        tokio::task::yield_now().await;
+    }
+}

@@ -1,0 +1,418 @@
+//! Uploads: a file is sent once, previewed with the types of its columns, and imported into a table.
+//!
+//! 1. `POST /v1/uploads` writes the body to a temporary file, and reads all of it to infer the types ([`file`]).
+//! 2. `POST /v1/uploads/{id}/import` is one transaction with the client's rights ([`load`]). After a failure the upload stays.
+//! 3. It is deleted by a successful import, by `DELETE`, or after [`KEPT`].
+//!
+//! Uploads share `--temp-file-limit` with statements. Only the role that has sent one can use it.
+
+mod file;
+mod load;
+
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::{ConnectInfo, RawQuery, Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use futures::StreamExt;
+use futures::channel::oneshot;
+use nodedb_control::node::Worker;
+use nodedb_control::node::activity::Origin;
+use nodedb_control::random::random;
+use nodedb_control::session::Session;
+use nodedb_control::shutdown::{Stage, stopping};
+use nodedb_types::role::{Right, Role};
+use nodedb_types::{Failure, Result, RoleId, SqlState};
+use serde_json::{Value as Json, json};
+
+use super::influx::parameters;
+use super::routes::Segment;
+use super::{Server, failed, hex, problem, received, trace};
+use file::{File, Format, Preview};
+
+/// How long an upload is kept.
+const KEPT: Duration = Duration::from_secs(30 * 60);
+/// Largest file, bytes. More fails with 54000.
+const FILE_BYTES_MAX: u64 = 1 << 30;
+/// Uploads of a node, also those that are being received. Each can have a thread. More fail with 53300.
+const UPLOADS_MAX: usize = 32;
+/// Beyond this, an upload replaces the role's oldest one that is not in use.
+const OF_ROLE_MAX: usize = 8;
+/// How long a client may be silent while it sends a file.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+const NAME_BYTES_MAX: usize = 1024;
+/// Largest description of an import, bytes.
+const IMPORT_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Default)]
+pub(super) struct Uploads(Mutex<Places>);
+
+#[derive(Default)]
+struct Places {
+    ready: HashMap<String, Arc<Upload>>,
+    /// Those that are ready, are being received, or are deleted and still in use.
+    taken: Vec<Weak<RoleId>>,
+}
+
+struct Upload {
+    id: String,
+    name: String,
+    /// Its place, with the role that has sent it.
+    role: Arc<RoleId>,
+    file: File,
+    preview: Preview,
+    until: Instant,
+    is_importing: AtomicBool,
+    rows_imported: AtomicU64,
+}
+
+impl Uploads {
+    fn lock(&self) -> MutexGuard<'_, Places> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn reserve(&self, role: RoleId) -> Result<Arc<RoleId>> {
+        let mut places = self.lock();
+        let of_role = |places: &Places| {
+            let all = places.taken.iter().filter_map(Weak::upgrade);
+            all.filter(|by| **by == role).count()
+        };
+        let idle = places
+            .ready
+            .values()
+            .filter(|own| *own.role == role && Arc::strong_count(own) == 1);
+        let oldest = idle.min_by_key(|own| own.until).map(|own| own.id.clone());
+        if let Some(id) = oldest.filter(|_| of_role(&places) >= OF_ROLE_MAX) {
+            places.ready.remove(&id);
+        }
+        places.taken.retain(|place| place.strong_count() > 0);
+        if places.taken.len() >= UPLOADS_MAX || of_role(&places) >= OF_ROLE_MAX {
+            return Err(
+                Failure::new(SqlState::TooManyConnections, "too many uploads")
+                    .with_hint("Wait for an import to end, or delete an upload."),
+            );
+        }
+        let place = Arc::new(role);
+        places.taken.push(Arc::downgrade(&place));
+        Ok(place)
+    }
+
+    fn find(&self, id: &str, role: &Role) -> Option<Arc<Upload>> {
+        let found = self.lock().ready.get(id).cloned();
+        found.filter(|upload| *upload.role == role.id)
+    }
+
+    /// Deletes old uploads. It never ends.
+    pub(super) async fn expire(&self) {
+        // reason: their clients may never come back.
+        let mut ticks = tokio::time::interval(Duration::from_secs(30));
+        loop {
+            ticks.tick().await;
+            let now = Instant::now();
+            self.lock().ready.retain(|_, upload| now < upload.until);
+        }
+    }
+}
+
+fn unknown() -> Response {
+    let failure = Failure::new(SqlState::UndefinedObject, "there is no such upload")
+        .with_detail("It was imported or deleted, or it has expired.");
+    problem(StatusCode::NOT_FOUND, &failure)
+}
+
+fn invalid(message: impl Into<String>) -> Failure {
+    Failure::new(SqlState::InvalidParameterValue, message)
+}
+
+/// A name for the table of a file that needs no quotes, as a rule.
+fn table_name(file: &str) -> String {
+    let stem = file
+        .rsplit(['/', '\\'])
+        .next()
+        .and_then(|name| name.split('.').next());
+    let stem = stem.unwrap_or_default().to_lowercase();
+    let words = stem
+        .split(|c: char| !c.is_alphanumeric())
+        .filter(|word| !word.is_empty());
+    let name = match words.collect::<Vec<_>>().join("_") {
+        name if name.is_empty() => "imported".to_owned(),
+        name if name.starts_with(char::is_numeric) => format!("t_{name}"),
+        name => name,
+    };
+    name[..name.floor_char_boundary(63)].to_owned()
+}
+
+impl Upload {
+    fn json(&self) -> Json {
+        let columns = self.preview.columns.iter();
+        let columns = columns.map(|(name, of)| json!({"name": name, "type": of.name()}));
+        json!({
+            "id": self.id,
+            "name": self.name,
+            "format": self.file.format.name(),
+            "bytes": self.file.bytes,
+            "row_count": self.preview.row_count,
+            "rows_imported": self.rows_imported.load(Ordering::Relaxed),
+            "expires_in_ms": self.until.saturating_duration_since(Instant::now()).as_millis() as u64,
+            "table": table_name(&self.name),
+            "columns": columns.collect::<Json>(),
+            "rows": self.preview.rows,
+        })
+    }
+}
+
+/// The file's name and format.
+fn described(address: &str) -> Result<(String, Format)> {
+    let (mut name, mut format) = (String::new(), None);
+    for (parameter, value) in parameters(address) {
+        match &*parameter {
+            "name" if value.len() <= NAME_BYTES_MAX => name = value,
+            "name" => {
+                return Err(invalid(format!(
+                    "the name is longer than {NAME_BYTES_MAX} bytes"
+                )));
+            }
+            "format" => format = Some(value),
+            _ => {
+                return Err(invalid(format!(
+                    "unrecognized URL parameter \"{parameter}\""
+                )));
+            }
+        }
+    }
+    let format = match format {
+        Some(format) => Format::named(&format),
+        None => Format::of_file(&name),
+    };
+    let unknown = || {
+        invalid("the format of the file is not known")
+            .with_hint("Add ?name= with its ending, or ?format= with csv, tsv, ndjson or parquet.")
+    };
+    Ok((name, format.ok_or_else(unknown)?))
+}
+
+pub(super) async fn create(
+    State(server): State<Server>,
+    Extension(role): Extension<Arc<Role>>,
+    RawQuery(address): RawQuery,
+    headers: HeaderMap,
+    body: Body,
+) -> Response {
+    // These are what the form of another site can send, and what curl sends unless it is told otherwise.
+    let kind = received::media_type(&headers);
+    if [
+        "",
+        "text/plain",
+        "application/x-www-form-urlencoded",
+        "multipart/form-data",
+    ]
+    .contains(&&*kind)
+    {
+        let failure = Failure::new(
+            SqlState::ProtocolViolation,
+            "the body must be the file itself",
+        )
+        .with_hint("Set Content-Type to application/octet-stream or text/csv.");
+        return problem(StatusCode::UNSUPPORTED_MEDIA_TYPE, &failure);
+    }
+    let received = receive(
+        &server,
+        &role,
+        address.as_deref().unwrap_or_default(),
+        &headers,
+        body,
+    );
+    let upload = tokio::select! {
+        upload = received => upload,
+        () = server.node.shutdown.reached(Stage::Stopping) => Err(stopping()),
+    };
+    match upload {
+        Ok(upload) => {
+            let (json, place) = (upload.json(), format!("/v1/uploads/{}", upload.id));
+            server
+                .uploads
+                .lock()
+                .ready
+                .insert(upload.id.clone(), Arc::new(upload));
+            (
+                StatusCode::CREATED,
+                [(header::LOCATION, place)],
+                axum::Json(json),
+            )
+                .into_response()
+        }
+        Err(failure) => failed(&failure),
+    }
+}
+
+async fn receive(
+    server: &Server,
+    role: &Role,
+    address: &str,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<Upload> {
+    let (name, format) = described(address)?;
+    if format == Format::Parquet && !role.has(Right::Superuser) {
+        // The memory that its reader takes has no limit.
+        return Err(Failure::new(
+            SqlState::InsufficientPrivilege,
+            "must be superuser to upload Parquet",
+        )
+        .with_hint("Use ndb import, which reads the file on your machine."));
+    }
+    let check_size = |bytes: u64| match bytes <= FILE_BYTES_MAX {
+        true => Ok(()),
+        false => Err(Failure::new(
+            SqlState::ProgramLimitExceeded,
+            "the file is larger than 1 GiB",
+        )
+        .with_hint("Compress it with gzip or zstd, or use ndb import.")),
+    };
+    let announced = headers.get(header::CONTENT_LENGTH);
+    check_size(
+        announced
+            .and_then(|bytes| bytes.to_str().ok()?.parse().ok())
+            .unwrap_or(0),
+    )?;
+    let place = server.uploads.reserve(role.id)?;
+    let (mut file, mut chunks) = (File::create(&server.node, format)?, body.into_data_stream());
+    loop {
+        // reason: a client that sends nothing holds one of few places.
+        match tokio::time::timeout(SILENCE_MAX, chunks.next()).await {
+            Ok(Some(Ok(chunk))) => {
+                check_size(file.bytes + chunk.len() as u64)?;
+                file.append(chunk).await?;
+            }
+            Ok(None) => break,
+            _ => return Err(received::incomplete()),
+        }
+    }
+    Ok(Upload {
+        id: hex(&random::<16>()?),
+        name,
+        role: place,
+        preview: file.preview().await?,
+        file,
+        until: Instant::now() + KEPT,
+        is_importing: AtomicBool::new(false),
+        rows_imported: AtomicU64::new(0),
+    })
+}
+
+pub(super) async fn show(
+    State(server): State<Server>,
+    Extension(role): Extension<Arc<Role>>,
+    Segment(id): Segment,
+) -> Response {
+    let found = server.uploads.find(&id, &role);
+    found.map_or_else(unknown, |upload| axum::Json(upload.json()).into_response())
+}
+
+pub(super) async fn delete(
+    State(server): State<Server>,
+    Extension(role): Extension<Arc<Role>>,
+    Segment(id): Segment,
+) -> Response {
+    server.uploads.find(&id, &role).map_or_else(unknown, |_| {
+        server.uploads.lock().ready.remove(&id);
+        StatusCode::NO_CONTENT.into_response()
+    })
+}
+
+/// An upload that is being imported.
+struct Importing(Arc<Upload>);
+
+impl Drop for Importing {
+    fn drop(&mut self) {
+        self.0.rows_imported.store(0, Ordering::Relaxed);
+        self.0.is_importing.store(false, Ordering::SeqCst);
+    }
+}
+
+pub(super) async fn import(
+    State(server): State<Server>,
+    ConnectInfo(origin): ConnectInfo<Origin>,
+    Extension(role): Extension<Arc<Role>>,
+    Segment(id): Segment,
+    headers: HeaderMap,
+    request: Request,
+) -> Response {
+    let wanted: load::Import = match received::json(request, &server, IMPORT_BYTES_MAX).await {
+        Ok(wanted) => wanted,
+        Err((status, failure)) => return problem(status, &failure),
+    };
+    if headers.contains_key(super::transactions::HEADER)
+        || headers.contains_key(super::replies::HEADER)
+    {
+        return failed(&Failure::unsupported(
+            "an import with a Transaction or an Idempotency-Key",
+        ));
+    }
+    let Some(upload) = server.uploads.find(&id, &role) else {
+        return unknown();
+    };
+    if upload.is_importing.swap(true, Ordering::SeqCst) {
+        let failure = Failure::new(SqlState::ObjectInUse, "the upload is being imported");
+        return problem(StatusCode::CONFLICT, &failure);
+    }
+    let upload = Importing(upload);
+    let named = match server.queries.enter(role.id, &headers) {
+        Ok(named) => named,
+        Err(failure) => return failed(&failure),
+    };
+    let (parent, uploads) = (trace::parent(&headers), server.uploads.clone());
+    let (mut told, telling) = oneshot::channel();
+    let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
+        Box::pin(async move {
+            let imported = async {
+                let mut session = Session::new(&worker, origin, &role, [], Vec::new())?;
+                session.trace_under(parent);
+                let cancel = session.cancel().clone();
+                named
+                    .watch(&cancel, wanted.run(&mut session, &upload.0, &named))
+                    .await
+            };
+            let imported = tokio::select! {
+                imported = imported => imported,
+                () = told.cancellation() => return,
+                () = worker.node.shutdown.reached(Stage::Over) => Err(stopping()),
+            };
+            if imported.is_ok() {
+                uploads.lock().ready.remove(&id);
+            }
+            drop((upload, named));
+            // The client may be gone.
+            let _ = told.send(imported);
+        })
+    }));
+    let imported = match submitted {
+        Ok(()) => telling.await.unwrap_or_else(|_| Err(stopping())),
+        Err(failure) => Err(failure),
+    };
+    imported.map_or_else(
+        |failure| failed(&failure),
+        |json| axum::Json(json).into_response(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_suggest_names() {
+        assert_eq!(
+            table_name("C:\\data\\Sales Q1 (final).csv.gz"),
+            "sales_q1_final"
+        );
+        assert_eq!(table_name("2026.tsv"), "t_2026");
+        assert_eq!(table_name(".csv"), "imported");
+    }
+}

@@ -1,0 +1,112 @@
+//! Reads CSV, TSV and NDJSON, for uploads, `ndb import` and files in queries.
+//!
+//! Text is UTF-8, with or without a byte order mark. Lines are read as bytes, so an error can name the row with invalid
+//! UTF-8. Their length is limited, so an unterminated quote cannot fill the memory. Malformed text fails with 22P04. All of
+//! it blocks.
+
+pub mod csv;
+mod infer;
+pub mod ndjson;
+pub mod sample;
+
+use std::io::{BufRead, Read};
+
+use nodedb_types::limits::{COLUMNS_MAX, MESSAGE_BYTES_MAX};
+use nodedb_types::{Failure, Result, SqlState};
+
+pub use infer::Written;
+
+/// Fields of a record, members of an object, and columns of a file. They are matched by name, which takes quadratic time.
+const FIELDS_MAX: usize = 4 * COLUMNS_MAX;
+const MARK: &[u8] = b"\xef\xbb\xbf";
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TextFormat {
+    Csv,
+    Tsv,
+    Ndjson,
+}
+
+pub fn malformed(message: impl Into<String>) -> Failure {
+    Failure::new(SqlState::BadCopyFormat, message)
+}
+
+fn too_many_columns() -> Failure {
+    let message = format!("a text file can have at most {FIELDS_MAX} columns");
+    Failure::new(SqlState::TooManyColumns, message)
+}
+
+fn unreadable(error: std::io::Error) -> Failure {
+    error
+        .downcast()
+        .unwrap_or_else(|error| malformed(error.to_string()))
+}
+
+/// Lines of a text.
+pub struct Lines<R> {
+    source: R,
+    /// Of the line that was read last; the first is 1.
+    pub number: u64,
+    /// By default, what fits into a message.
+    pub record_bytes_max: usize,
+}
+
+impl<R: BufRead> Lines<R> {
+    /// Skips a byte order mark. Fails for text in UTF-16, which has another.
+    pub fn new(mut source: R) -> Result<Lines<R>> {
+        let first = source.fill_buf().map_err(unreadable)?;
+        if first.starts_with(b"\xff\xfe") || first.starts_with(b"\xfe\xff") {
+            return Err(malformed(
+                "the text is UTF-16; import reads UTF-8: iconv -f UTF-16 -t UTF-8",
+            ));
+        }
+        if first.starts_with(MARK) {
+            source.consume(MARK.len());
+        }
+        Ok(Lines {
+            source,
+            number: 0,
+            record_bytes_max: MESSAGE_BYTES_MAX,
+        })
+    }
+
+    /// Adds the next line to a record, with its end; false when there is none.
+    pub fn add_to(&mut self, record: &mut Vec<u8>) -> Result<bool> {
+        let room = (self.record_bytes_max + 1).saturating_sub(record.len()) as u64;
+        let read = (&mut self.source).take(room).read_until(b'\n', record);
+        let read = read.map_err(unreadable)?;
+        if record.len() > self.record_bytes_max {
+            return Err(self.too_long());
+        }
+        self.number += u64::from(read > 0);
+        Ok(read > 0)
+    }
+
+    fn too_long(&self) -> Failure {
+        malformed(format!("longer than {} MiB", self.record_bytes_max >> 20))
+    }
+}
+
+/// A line or a field as text.
+pub fn utf8(bytes: &[u8]) -> Result<&str> {
+    std::str::from_utf8(bytes)
+        .map_err(|error| malformed(format!("invalid UTF-8 after {} bytes", error.valid_up_to())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marks_are_skipped_and_lines_counted() {
+        let mut lines = Lines::new(&b"\xef\xbb\xbfa\nb"[..]).expect("a text");
+        let mut record = Vec::new();
+        assert!(lines.add_to(&mut record).expect("a line"));
+        assert_eq!((record.as_slice(), lines.number), (&b"a\n"[..], 1));
+        assert!(lines.add_to(&mut record).expect("a line"));
+        assert!(!lines.add_to(&mut record).expect("the end"));
+        assert_eq!((record.as_slice(), lines.number), (&b"a\nb"[..], 2));
+        assert!(Lines::new(&b"\xff\xfea\0"[..]).is_err());
+        utf8(b"a\xe9").expect_err("Latin 1");
+    }
+}

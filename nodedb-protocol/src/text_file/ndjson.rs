@@ -1,0 +1,120 @@
+//! NDJSON: an object per line.
+//!
+//! Values stay as they are written until their column's type is known, so no number loses digits.
+
+use std::borrow::Cow;
+
+use nodedb_types::json::Json;
+use nodedb_types::text::{self, push_element};
+use nodedb_types::{DataType, Result, Value};
+
+use super::{FIELDS_MAX, malformed, too_many_columns};
+
+/// The names of an object's members, each with the text of its value. The values are not checked.
+pub fn members(object: &str) -> Result<Vec<(String, &str)>> {
+    let no_object = || malformed("not a JSON object");
+    let inner = object.strip_prefix('{').and_then(|o| o.strip_suffix('}'));
+    let mut rest = inner.ok_or_else(no_object)?.trim();
+    let mut members = Vec::new();
+    while !rest.is_empty() {
+        let (name, after) = split_at(rest, b':').ok_or_else(no_object)?;
+        let name = serde_json::from_str(name).ok();
+        let value = after.and_then(|after| split_at(after, b','));
+        let value = value.filter(|(value, after)| !value.is_empty() && *after != Some(""));
+        let (name, (value, after)) = name.zip(value).ok_or_else(no_object)?;
+        if members.len() == FIELDS_MAX {
+            return Err(too_many_columns());
+        }
+        members.push((name, value));
+        rest = after.unwrap_or_default();
+    }
+    Ok(members)
+}
+
+/// The text before the first separator outside of strings and brackets, and that behind it if there is one. `None`
+/// when a string or a bracket is not closed.
+fn split_at(text: &str, separator: u8) -> Option<(&str, Option<&str>)> {
+    let (mut depth, mut in_string) = (0_usize, false);
+    let mut bytes = text.bytes().enumerate();
+    while let Some((at, byte)) = bytes.next() {
+        match byte {
+            b'"' => in_string = !in_string,
+            b'\\' if in_string => {
+                bytes.next()?;
+            }
+            _ if in_string => {}
+            b'[' | b'{' => depth += 1,
+            b']' | b'}' => depth = depth.checked_sub(1)?,
+            _ if byte == separator && depth == 0 => {
+                return Some((text[..at].trim(), Some(text[at + 1..].trim_start())));
+            }
+            _ => {}
+        }
+    }
+    (depth == 0 && !in_string).then(|| (text.trim(), None))
+}
+
+/// The text of a JSON value as a value of a column.
+pub fn value_of(written: &str, data_type: &DataType) -> Result<Value> {
+    match text_of(written, data_type)? {
+        Some(text) => text::parse(&text, data_type),
+        None => Ok(Value::Null),
+    }
+}
+
+/// The same as the text that the column's type reads. `None` is NULL.
+pub fn text_of<'a>(written: &'a str, data_type: &DataType) -> Result<Option<Cow<'a, str>>> {
+    match written {
+        "null" => return Ok(None),
+        _ if data_type.is_json() => return Ok(Some(written.into())),
+        _ => {}
+    }
+    Ok(Some(match (Json::parse(written)?, data_type) {
+        (Json::String(string), _) => string.into(),
+        (Json::Array(items), DataType::Array(_)) => array_text(&items).into(),
+        _ => written.into(),
+    }))
+}
+
+/// A JSON array as the text of an array.
+fn array_text(items: &[Json]) -> String {
+    let mut text = String::from("{");
+    for (at, item) in items.iter().enumerate() {
+        if at > 0 {
+            text.push(',');
+        }
+        match item {
+            Json::Null => text.push_str("NULL"),
+            Json::String(item) => push_element(item, &mut text),
+            other => {
+                let mut written = String::new();
+                other.write(&mut written);
+                push_element(&written, &mut text);
+            }
+        }
+    }
+    text.push('}');
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_keep_their_text() {
+        let found = members(r#"{ "a\":": [1, {"b": "},"}], "n" : 1.10e+400 }"#);
+        let expected = [("a\":", r#"[1, {"b": "},"}]"#), ("n", "1.10e+400")];
+        let expected = expected.map(|(name, value)| (name.to_owned(), value));
+        assert_eq!(found.expect("an object"), expected);
+        for wrong in [
+            "[1]",
+            "{a: 1}",
+            r#"{"a"}"#,
+            r#"{"a": 1,}"#,
+            r#"{"a": 1} {"a": 2}"#,
+        ] {
+            members(wrong).expect_err(wrong);
+        }
+    }
+}
