@@ -109,6 +109,64 @@ scenario("rows are edited, changes are previewed, and hits are explained", async
   await see("ranking 2");
 });
 
+scenario(
+  "the editor completes names, takes parameters, marks errors and cancels",
+  async ({ page, problems, visit, run, click, see }) => {
+    await visit("query");
+    await see("A chart");
+    await page.getByRole("textbox", { name: "SQL" }).fill("SELECT * FROM packages WHERE ");
+    await page.keyboard.type("instal");
+    await page.getByRole("option", { name: "installed_kib" }).waitFor();
+    await page.getByRole("textbox", { name: "SQL" }).fill("SELECT 1; SELECT $1::int * 2");
+    await page.getByLabel("Parameter 1").fill("21");
+    await click("Run");
+    await page.getByRole("gridcell", { name: "42" }).waitFor();
+    await run("SELECT '😀', nmae FROM packages");
+    assert.equal(await page.locator(".cm-lintRange-error").innerText(), "nmae");
+    const other = await node.open();
+    await other.visit("server");
+    await run("SELECT pg_sleep(600)");
+    await other.see("pg_sleep");
+    await other.page.close();
+    await click("Cancel");
+    await see("57014");
+    // Chromium logs each reply with an error status.
+    problems.splice(0, Infinity, ...problems.filter((text) => !/status of 40[08]/.test(text)));
+  },
+);
+
+scenario("events appear as they happen, and a dead letter is retried", async ({ page, visit, click, see }) => {
+  await node.sql(
+    "CREATE TOPIC sales",
+    "CREATE SCHEDULE nightly CRON '30 2 * * *' AS SELECT 1",
+    "CREATE EXTENSION pg_stat_statements",
+    "CREATE TABLE orders (id INT PRIMARY KEY)",
+    "CREATE TABLE totals (id INT CONSTRAINT small CHECK (id < 5))",
+    "CREATE FUNCTION add_up() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO totals VALUES (NEW.id); RETURN NULL; END $$",
+    "CREATE TRIGGER adding AFTER INSERT ON orders FOR EACH ROW ASYNC EXECUTE FUNCTION add_up()",
+    "INSERT INTO orders VALUES (7)",
+  );
+  await visit("events?tab=Topics");
+  await see("0 entered");
+  await node.sql("PUBLISH TO sales KEY 'first sale' VALUE '{}'");
+  await see("first sale");
+  await click("Live query");
+  await page.getByRole("textbox", { name: "Live query" }).fill("SELECT * FROM totals");
+  await click("Follow");
+  await see("0 rows");
+  await click("Schedules");
+  await see("nightly");
+  await click("Webhooks");
+  await see("You own no webhooks");
+  await click("Consumers");
+  await see("Dead letters of orders.adding");
+  await node.sql("ALTER TABLE totals DROP CONSTRAINT small");
+  await click("Retry");
+  await page.getByText("Dead letters of").waitFor({ state: "detached" });
+  await visit("server");
+  await see("Longest");
+});
+
 /** Shows a table on every page, and calls `check` on each. `text` is a value of its first row. */
 async function showEverywhere(
   { page, visit, run, click, see }: Tab,

@@ -54,7 +54,7 @@ function layOut(vertices: Vertex[], edges: Edge[], positions: Map<string, Positi
         .distance(90),
     )
     .force("charge", forceManyBody().strength(-320))
-    .force("collide", forceCollide(34))
+    .force("collide", forceCollide(vertices.length > 100 ? 30 : 52))
     .force("x", forceX().strength(0.03))
     .force("y", forceY().strength(0.07))
     .stop()
@@ -130,7 +130,7 @@ export default function Network({ vertices, edges, selected, onSelect, onOpen }:
                 transform={`translate(${positions.get(id)!.x} ${positions.get(id)!.y})`}
                 role="button"
                 tabIndex={0}
-                aria-label={label || "(empty)"}
+                aria-label={cut(label, 20) || "(empty)"}
                 aria-pressed={id === selected}
                 data-draggable
                 data-hue={hue}

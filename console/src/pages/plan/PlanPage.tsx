@@ -154,7 +154,7 @@ function PlanView({ plan }: { plan: Plan }) {
           <Card
             title={headline(scan, stages)}
             aside={
-              scan.Cores && <small>One strand for each core. Its thickness follows the cube root of the rows.</small>
+              scan.Cores && <small>One strand for each core. The band's width follows the cube root of the rows.</small>
             }
           >
             <Funnel stages={stages} cores={scan.Cores ?? []} />
