@@ -127,11 +127,12 @@ scenario(
     await other.visit("server");
     await run("SELECT pg_sleep(600)");
     await other.see("pg_sleep");
-    await other.page.close();
     await click("Cancel");
     await see("57014");
+    await other.see("No statement is running.");
+    await other.page.close();
     // Chromium logs each reply with an error status.
-    problems.splice(0, Infinity, ...problems.filter((text) => !/status of 40[08]/.test(text)));
+    problems.splice(0, Infinity, ...problems.filter((text) => !/status of 400/.test(text)));
   },
 );
 

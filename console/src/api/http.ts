@@ -26,6 +26,16 @@ export const UNREACHABLE: Problem = {
   hint: "Check that the server is running, and try again.",
 };
 
+/**
+ * A statement is cancelled by aborting its request. `DELETE /v1/queries/{id}` would end it with status 408,
+ * and Chromium sends a request again if it gets that status on a connection that it has used before.
+ */
+export const CANCELLED: Problem = {
+  code: "57014",
+  message: "the statement was cancelled",
+  detail: "Its writes are rolled back, unless it was already committing.",
+};
+
 export const problemOf = (error: unknown): Problem =>
   error instanceof Failure ? error.problem : { message: error instanceof Error ? error.message : String(error) };
 

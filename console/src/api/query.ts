@@ -66,15 +66,16 @@ export interface Streamed {
   isCut: boolean;
 }
 
-/** Runs statements as one transaction, and reports the number of rows received. `cancelQuery(id)` stops it. */
+/** Runs statements as one transaction, and reports the number of rows received. */
 export async function streamQuery(
   statements: Statement[],
-  id: string,
+  signal: AbortSignal,
   onRows: (rows: number) => void,
 ): Promise<Streamed> {
   const response = await request("/v1/query", {
     json: statements.length === 1 ? statements[0] : { statements },
-    headers: { Accept: "application/x-ndjson", "Query-Id": id },
+    headers: { Accept: "application/x-ndjson" },
+    signal,
   });
   const results: Result[] = [];
   let current: Result = { columns: [], rows: [] };
@@ -103,8 +104,3 @@ export async function streamQuery(
   if (results.length < statements.length + Number(statements.length > 1)) throw new Failure(UNREACHABLE);
   return { results: results.slice(0, statements.length), isCut: false };
 }
-
-export const newQueryId = () => `console-${crypto.getRandomValues(new Uint32Array(3)).join("-")}`;
-
-/** The statement may have ended meanwhile, so a failure means nothing. */
-export const cancelQuery = (id: string) => request(`/v1/queries/${id}`, { method: "DELETE" }).catch(() => {});

@@ -41,10 +41,10 @@ export function upload(file: File, onProgress: (share: number) => void, signal: 
   });
 }
 
-export const importUpload = (id: string, options: ImportOptions, queryId: string) =>
+export const importUpload = (id: string, options: ImportOptions, signal: AbortSignal) =>
   requestJson<{ schema: string; table: string; rows: number }>(`/v1/uploads/${id}/import`, {
     json: options,
-    headers: { "Query-Id": queryId },
+    signal,
   });
 
 export const fetchUpload = (id: string) => requestJson<Upload>(`/v1/uploads/${id}`);

@@ -5,6 +5,7 @@ import {
   autocompletion,
   closeBrackets,
   closeBracketsKeymap,
+  insertBracket,
   type Completion,
   type CompletionContext,
 } from "@codemirror/autocomplete";
@@ -117,6 +118,34 @@ interface Props {
   ref?: Ref<EditorHandle>;
 }
 
+/** When Chromium replaces coloured text itself, it writes a `style` attribute, which the security policy forbids. */
+const typeOverSelection = EditorView.domEventHandlers({
+  beforeinput(event, view) {
+    const selection = getSelection();
+    const range = selection?.rangeCount ? selection.getRangeAt(0) : undefined;
+    if (event.inputType !== "insertText" || !event.data || !range || range.collapsed) return false;
+    const { from, to } = view.state.selection.main;
+    // The editor learns of a new selection a moment after the browser, and knows the part that is scrolled out of the DOM.
+    const replaced =
+      from < to
+        ? { from, to }
+        : {
+            from: view.posAtDOM(range.startContainer, range.startOffset),
+            to: view.posAtDOM(range.endContainer, range.endOffset),
+          };
+    const insert = view.state.toText(event.data);
+    view.dispatch(
+      insertBracket(view.state, event.data) ?? {
+        changes: { ...replaced, insert },
+        selection: { anchor: replaced.from + insert.length },
+        userEvent: "input.type",
+        scrollIntoView: true,
+      },
+    );
+    return true;
+  },
+});
+
 const catalogPart = new Compartment();
 
 export function Editor({ label, value, onChange, onRun, onExplain, hint = "", mark, ref }: Props) {
@@ -152,6 +181,7 @@ export function Editor({ label, value, onChange, onRun, onExplain, hint = "", ma
           ...historyKeymap,
         ]),
         catalogPart.of(language([], [])),
+        typeOverSelection,
         lineNumbers(),
         history(),
         bracketMatching(),

@@ -5,7 +5,6 @@ import { ChartColumn, CircleCheck } from "lucide-react";
 import { useEffect, useState } from "react";
 import { refresh } from "../../api/cache";
 import { useCatalog } from "../../api/catalog";
-import { cancelQuery, newQueryId } from "../../api/query";
 import { discardUpload, fetchUpload, importUpload, upload, type Upload } from "../../api/uploads";
 import { bytes, cut, plural } from "../../format";
 import { go } from "../../shell/route";
@@ -52,7 +51,7 @@ function Preview({ upload, onClose }: { upload: Upload; onClose(): void }) {
   const [columns, setColumns] = useState(
     upload.columns.map((column, source) => ({ ...column, source, isTaken: true, isKey: false })),
   );
-  const [queryId] = useState(newQueryId);
+  const [abort] = useState(() => new AbortController());
   const existing = useCatalog().data?.tables.find(({ label }) => label === table);
   const taken = columns.filter(({ isTaken }) => isTaken);
   const key = taken.filter(({ isKey }) => isKey).map(({ name }) => name);
@@ -69,7 +68,7 @@ function Preview({ upload, onClose }: { upload: Upload; onClose(): void }) {
           columns: taken.map(({ source, name, type }) => ({ source, name, type: existing ? undefined : type })),
           primary_key: !existing && key.length > 0 ? key : undefined,
         },
-        queryId,
+        abort.signal,
       ),
     onSuccess: () => void refresh(),
   });
@@ -84,7 +83,7 @@ function Preview({ upload, onClose }: { upload: Upload; onClose(): void }) {
     enabled: isSlow && load.isPending,
     refetchInterval: 500,
   });
-  const cancel = () => (load.isPending ? cancelQuery(queryId) : (discardUpload(upload.id), onClose()));
+  const cancel = () => (abort.abort(), discardUpload(upload.id), onClose());
 
   if (load.data) {
     const name = `${quoteName(load.data.schema)}.${quoteName(load.data.table)}`;
@@ -113,7 +112,7 @@ function Preview({ upload, onClose }: { upload: Upload; onClose(): void }) {
     <Dialog
       title={`Import ${upload.name}`}
       size="large"
-      onClose={() => (cancel(), onClose())}
+      onClose={cancel}
       footer={
         <>
           <ErrorNote error={load.error} />

@@ -4,8 +4,8 @@ import { CircleCheck, FileUp, Funnel, History, Play, Square, SquareTerminal } fr
 import { useEffect, useRef, useState } from "react";
 import { refresh } from "../../api/cache";
 import { useCatalog } from "../../api/catalog";
-import { problemOf, type Problem } from "../../api/http";
-import { cancelQuery, newQueryId, streamQuery, type Streamed } from "../../api/query";
+import { CANCELLED, problemOf, type Problem } from "../../api/http";
+import { streamQuery, type Streamed } from "../../api/query";
 import { useSession, type Session } from "../../api/session";
 import { count, duration, moment, plural } from "../../format";
 import { chooseFile } from "../../shell/FileDrop";
@@ -32,8 +32,11 @@ import { DraftEditor, RUN_KEYS, useDraft } from "./DraftEditor";
 import { examples } from "./examples";
 import { ResultView } from "./ResultView";
 
-type Done = { state: "done"; id: string; ms: number; view?: "Chart" } & Streamed;
-type Run = { state: "running"; id: string; rows: number } | Done | { state: "failed"; problem: Problem; mark?: Mark };
+type Done = { state: "done"; start: number; ms: number; view?: "Chart" } & Streamed;
+type Run =
+  | { state: "running"; abort: AbortController; rows: number }
+  | Done
+  | { state: "failed"; problem: Problem; mark?: Mark };
 
 const lastRun = new Store<Run | undefined>(undefined);
 
@@ -44,17 +47,19 @@ async function execute(session: Session, draft: Draft, selection: Span, view?: "
     liveQuery.set(spans[0]!.sql);
     return go("events", { tab: "Live query" });
   }
-  const [id, start] = [newQueryId(), performance.now()];
+  const [abort, start] = [new AbortController(), performance.now()];
   const entry = { sql: selection.sql, params: draft.params };
-  lastRun.set({ state: "running", id, rows: 0 });
+  lastRun.set({ state: "running", abort, rows: 0 });
   try {
     const statements = spans.map(({ sql }) => withParameters(sql, draft));
-    const streamed = await streamQuery(statements, id, (rows) => lastRun.set({ state: "running", id, rows }));
-    lastRun.set({ state: "done", id, ms: performance.now() - start, view, ...streamed });
+    const streamed = await streamQuery(statements, abort.signal, (rows) =>
+      lastRun.set({ state: "running", abort, rows }),
+    );
+    lastRun.set({ state: "done", start, ms: performance.now() - start, view, ...streamed });
     remember(session, entry, streamed.results.at(-1)?.command ?? "stopped");
     if (streamed.results.some(({ command }) => !command?.startsWith("SELECT"))) void refresh();
   } catch (error) {
-    const problem = problemOf(error);
+    const problem = abort.signal.aborted ? CANCELLED : problemOf(error);
     lastRun.set({ state: "failed", problem, mark: markOf(problem, draft.sql, spans[(problem.statement ?? 1) - 1]) });
     remember(session, entry, problem.message);
   }
@@ -87,7 +92,7 @@ export default function QueryPage() {
           Explain
         </Button>
         {run?.state === "running" ? (
-          <Button variant="danger" icon={Square} onClick={() => cancelQuery(run.id)}>
+          <Button variant="danger" icon={Square} onClick={() => run.abort.abort()}>
             Cancel
           </Button>
         ) : (
@@ -137,7 +142,7 @@ export default function QueryPage() {
             }
           />
         )}
-        {run?.state === "done" && <Outcome key={run.id} run={run} />}
+        {run?.state === "done" && <Outcome key={run.start} run={run} />}
       </div>
       {showsHistory && <HistoryDialog onChoose={setDraft} onClose={() => setShowsHistory(false)} />}
     </>
