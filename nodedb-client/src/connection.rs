@@ -13,7 +13,7 @@ use nodedb_types::wire::{
 };
 use nodedb_types::{Failure, Result, SqlState, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::sync::mpsc;
+use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::task::AbortHandle;
 
 use crate::rows::Rows;
@@ -181,6 +181,10 @@ impl Connection {
         self.shared.has_told.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn has_ended(&self) -> bool {
+        lock(&self.shared.ended).is_some()
+    }
+
     /// Closes the connection at once, whatever is under way on it.
     pub(crate) fn close(&self) {
         for task in &*lock(&self.shared.tasks) {
@@ -194,11 +198,12 @@ impl Connection {
         let needed = match request {
             Request::Query(query) if query.is_search() => wire::SEARCH_VERSION,
             Request::Fetch(_) => wire::FETCH_VERSION,
+            Request::Copy { .. } => wire::COPY_VERSION,
             _ => 0,
         };
         if self.version < needed {
             let version = self.version;
-            let what = format!("this query in version {version} of the native protocol");
+            let what = format!("this request in version {version} of the native protocol");
             return Err(Failure::unsupported(what).with_hint("Upgrade the server."));
         }
         self.send_written(|w| request.write(w)).await
@@ -251,21 +256,60 @@ impl Answer {
                 Err(ended.unwrap_or_else(|| broken("it was closed")))
             }
         };
-        self.over = !matches!(&piece, Ok(p) if matches!(p.kind, Kind::Rows | Kind::Notice));
+        self.over = !matches!(&piece, Ok(p) if is_followed(p.kind));
         piece
+    }
+
+    /// Whether `next` would return at once.
+    pub(crate) fn has_arrived(&self) -> bool {
+        !self.pieces.is_empty() || self.pieces.is_closed()
+    }
+
+    pub(crate) async fn send_data(&self, data: &[u8]) -> Result<()> {
+        let frame = wire::frame(self.number, Kind::Data, data)?;
+        let sent = self.connection.outbox.send(frame).await;
+        sent.map_err(|_| broken("it was closed"))
+    }
+
+    pub(crate) fn canceller(&self) -> Canceller {
+        Canceller {
+            number: self.number,
+            outbox: self.connection.outbox.clone(),
+        }
     }
 }
 
 impl Drop for Answer {
     fn drop(&mut self) {
         lock(&self.connection.shared.waiting).remove(&self.number);
-        if !self.over
-            && let Ok(frame) = wire::frame(self.number, Kind::Cancel, &[])
-        {
-            // A full outbox means that the server will see the reader gone when it writes.
-            let _ = self.connection.outbox.try_send(frame);
+        if !self.over {
+            self.canceller().cancel();
         }
     }
+}
+
+/// Stops a request, while its answer is still read.
+pub struct Canceller {
+    number: u32,
+    outbox: mpsc::Sender<Vec<u8>>,
+}
+
+impl Canceller {
+    /// Asks the server to stop. The answer then fails with 57014, unless the request has ended before.
+    pub fn cancel(&self) {
+        if let Ok(frame) = wire::frame(self.number, Kind::Cancel, &[])
+            && let Err(TrySendError::Full(frame)) = self.outbox.try_send(frame)
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let outbox = self.outbox.clone();
+            runtime.spawn(async move { outbox.send(frame).await });
+        }
+    }
+}
+
+/// Whether more frames of the same answer follow one of this kind.
+fn is_followed(kind: Kind) -> bool {
+    matches!(kind, Kind::Rows | Kind::Data | Kind::Notice)
 }
 
 async fn read_frame(read: &mut BufReader<Input>) -> Result<(Header, Vec<u8>)> {
@@ -308,7 +352,7 @@ async fn read_answers(mut read: BufReader<Input>, shared: Arc<Shared>) {
                 }))
                 .await;
         }
-        if !matches!(header.kind, Kind::Rows | Kind::Notice) {
+        if !is_followed(header.kind) {
             lock(&shared.waiting).remove(&header.request);
         }
     };

@@ -54,6 +54,7 @@ mod address;
 mod cell;
 mod channel;
 mod connection;
+mod copy;
 mod fetch;
 mod live;
 mod query;
@@ -69,6 +70,7 @@ use std::sync::Arc;
 
 pub use cell::Cell;
 pub use channel::Channel;
+pub use connection::Canceller;
 pub use fetch::{Fetch, FromTree, FromValue, Tree};
 pub use live::{Change, Live};
 pub use nodedb_types::notice::{Level, Notice};
@@ -83,7 +85,7 @@ pub use search::{FacetValue, Ranking, Step};
 pub use topic::Message;
 pub use transaction::Transaction;
 
-use nodedb_types::wire::Request;
+use nodedb_types::wire::{self, Request};
 use servers::Servers;
 use transaction::Spares;
 
@@ -93,6 +95,15 @@ use transaction::Spares;
 pub struct Client {
     channel: Arc<Channel>,
     spares: Arc<Spares>,
+}
+
+/// Whether a session is in a transaction that `BEGIN` has started.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TransactionState {
+    Idle,
+    Open,
+    /// A statement has failed, and only `ROLLBACK` is accepted.
+    Failed,
 }
 
 impl Deref for Client {
@@ -117,7 +128,10 @@ impl Client {
     ///
     /// Fails with 58030 when there is no server or it is not verified, 08P01 when it speaks something else.
     pub async fn connect(url: &str) -> Result<Client> {
-        let servers = Arc::new(Servers::new(url)?);
+        Client::open(Arc::new(Servers::new(url)?)).await
+    }
+
+    async fn open(servers: Arc<Servers>) -> Result<Client> {
         let cluster = servers.is_cluster().then(|| servers.clone());
         Ok(Client {
             channel: Arc::new(Channel::new(servers.open().await?, cluster)),
@@ -150,15 +164,38 @@ impl Client {
         Live::start(connection, text, params).await
     }
 
+    /// Opens another session as the same user: in `database`, or else in that of this client's URL. It also works after
+    /// this connection has ended. Fails as [`Client::connect`] does, and with 3D000 for an unknown database.
+    pub async fn connect_again(&self, database: Option<&str>) -> Result<Client> {
+        let servers = match database {
+            Some(name) => Arc::new(self.spares.servers.in_database(name)),
+            None => self.spares.servers.clone(),
+        };
+        Client::open(servers).await
+    }
+
+    /// Whether the first connection is known to have ended. It sends nothing.
+    pub fn is_closed(&self) -> bool {
+        self.channel.connection.has_ended()
+    }
+
+    /// Ends the first connection at once. Its requests fail, and the server rolls its transaction back.
+    pub fn close(&self) {
+        self.channel.connection.close();
+    }
+
     /// Returns when the server has answered.
     pub async fn ping(&self) -> Result<()> {
-        self.channel
-            .current()
-            .await?
-            .send(&Request::Ping)
-            .await?
-            .finish()
-            .await
-            .map(|_| ())
+        self.transaction_state().await.map(|_| ())
+    }
+
+    /// Asks the server for the state of this session. A server before version 6 of the protocol always reports `Idle`.
+    pub async fn transaction_state(&self) -> Result<TransactionState> {
+        let answer = self.channel.current().await?.send(&Request::Ping).await?;
+        Ok(match answer.finish().await?.command.as_str() {
+            wire::IN_TRANSACTION => TransactionState::Open,
+            wire::IN_FAILED_TRANSACTION => TransactionState::Failed,
+            _ => TransactionState::Idle,
+        })
     }
 }

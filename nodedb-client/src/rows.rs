@@ -11,11 +11,13 @@ use nodedb_types::notice::Notice;
 use nodedb_types::wire::{Done, Kind, Reader};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map};
 
-use crate::connection::{Answer, Piece};
+use crate::connection::{Answer, Canceller, Piece};
 
 /// The rows of an answer, as they arrive. Dropping it before its end cancels the work.
 pub struct Rows {
-    answer: Answer,
+    pub(crate) answer: Answer,
+    /// The last piece of a COPY that has arrived.
+    pub(crate) data: Option<Vec<u8>>,
     decoder: StreamDecoder,
     ready: VecDeque<RecordBatch>,
     done: Option<Done>,
@@ -28,6 +30,7 @@ impl Rows {
     pub(crate) fn new(answer: Answer) -> Rows {
         Rows {
             answer,
+            data: None,
             decoder: StreamDecoder::new(),
             ready: VecDeque::new(),
             done: None,
@@ -115,7 +118,13 @@ impl Rows {
         &self.notices
     }
 
-    async fn receive(&mut self) -> Result<()> {
+    /// A handle that stops the request. Unlike dropping the answer, that lets the caller learn whether a write has
+    /// taken effect.
+    pub fn canceller(&self) -> Canceller {
+        self.answer.canceller()
+    }
+
+    pub(crate) async fn receive(&mut self) -> Result<()> {
         let Piece { kind, payload } = self.answer.next().await?;
         match kind {
             Kind::Rows => {
@@ -130,6 +139,7 @@ impl Rows {
                     self.ready.extend(batch);
                 }
             }
+            Kind::Data => self.data = Some(payload),
             Kind::Done => self.done = Some(Done::decode(&payload)?),
             Kind::Notice => self.notices.push(Reader::new(&payload).notice()?),
             Kind::Failed => return Err(Reader::new(&payload).failure()?),

@@ -28,6 +28,18 @@ impl Servers {
         })
     }
 
+    /// The same servers and user, and another database.
+    pub(crate) fn in_database(&self, name: &str) -> Servers {
+        let mut targets = self.targets.clone();
+        for target in &mut targets {
+            target.address.database = Some(name.to_owned());
+        }
+        Servers {
+            targets,
+            preferred: AtomicUsize::new(self.preferred.load(Ordering::Relaxed)),
+        }
+    }
+
     pub(crate) fn is_cluster(&self) -> bool {
         self.targets.len() > 1
     }

@@ -81,11 +81,24 @@ pub struct Config {
     pub log: LogConfig,
     /// What of statements is logged.
     pub logging: Logging,
-    /// What was set, in this order, for the log.
-    pub given: Vec<(&'static str, String)>,
+    /// What was set, in this order.
+    pub given: Vec<Given>,
     /// `NODEDB_*` variables that were ignored, each with the variable that may have been meant.
     pub ignored: Vec<(String, Option<String>)>,
 }
+
+/// A setting that does not have its default.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Given {
+    pub name: &'static str,
+    /// As it was written. That of a secret is `(hidden)`.
+    pub value: String,
+    /// A flag, `the environment`, or the path of a file.
+    pub origin: String,
+}
+
+/// Settings whose values are never shown.
+const SECRETS: &[&str] = &["join_token"];
 
 /// How the consumers of events run.
 #[derive(Clone, PartialEq, Debug)]
@@ -526,8 +539,13 @@ impl Config {
             None => format!("{name} in {origin}"),
         };
         (setting.set)(self, value).map_err(|why| bad(format!("{place}: {why}")))?;
-        self.given.retain(|(known, _)| *known != setting.name);
-        self.given.push((setting.name, value.to_owned()));
+        self.given.retain(|given| given.name != setting.name);
+        let is_secret = SECRETS.contains(&setting.name);
+        self.given.push(Given {
+            name: setting.name,
+            value: if is_secret { "(hidden)" } else { value }.to_owned(),
+            origin: origin.to_owned(),
+        });
         Ok(())
     }
 

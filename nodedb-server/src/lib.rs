@@ -19,6 +19,8 @@ pub use config::Config;
 pub use node::Node;
 pub use nodedb_bridge::account::unpark_after_peaks;
 pub use nodedb_bridge::schedule;
+pub use nodedb_data::io::uring::probe_uring;
 pub use nodedb_query::catalog::{FileWriter, Files, Pieces, ResultColumn, VirtualTable};
 pub use nodedb_query::functions;
+pub use nodedb_sql::statement::STATEMENTS;
 pub use sockets::Addresses;

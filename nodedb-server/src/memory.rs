@@ -15,7 +15,8 @@ pub fn of_node(config: &Config) -> u64 {
     config.memory.unwrap_or_else(|| of_host() / 2)
 }
 
-fn of_host() -> u64 {
+/// Bytes that the machine, or the process's cgroup, has.
+pub fn of_host() -> u64 {
     let read = |path: &Path| std::fs::read_to_string(path).ok();
     let machine = read(Path::new("/proc/meminfo")).and_then(|text| total(&text));
     let group = read(Path::new("/proc/self/cgroup"));

@@ -298,8 +298,7 @@ pub(crate) fn log_start(config: &Config, layout: &Layout, addresses: Addresses) 
     let settings: Vec<String> = config
         .given
         .iter()
-        .filter(|(name, _)| *name != "join_token")
-        .map(|(name, value)| format!("{name} = {value}"))
+        .map(|given| format!("{} = {}", given.name, given.value))
         .collect();
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),

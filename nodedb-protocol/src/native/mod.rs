@@ -6,6 +6,7 @@
 //! uses a connection of its own for each transaction.
 
 mod answer;
+mod copy;
 mod live;
 mod statement;
 
@@ -38,7 +39,7 @@ use nodedb_control::node::plans::Prepared;
 use nodedb_control::node::{Counters, Worker};
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
-use nodedb_control::session::transaction::idle_in_transaction;
+use nodedb_control::session::transaction::{Status, idle_in_transaction};
 use nodedb_control::shutdown::{self, FAREWELL};
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::transaction::Modes;
@@ -130,6 +131,15 @@ struct Cancelled {
     waiting: RefCell<HashSet<u32>>,
 }
 
+/// A request that waits for its turn.
+struct Queued {
+    number: u32,
+    request: Request,
+    /// What the client sends for a COPY.
+    data: Option<mpsc::Receiver<copy::Piece>>,
+    _counted: Counted,
+}
+
 /// Why a request has no answer.
 struct Failed {
     failure: Failure,
@@ -194,18 +204,19 @@ impl Connection {
                         Err(_) => return Err(End::Broken(idle_in_transaction())),
                     },
                 };
-                let Some((number, request, _counted)) = next else {
+                let Some(queued) = next else {
                     break;
                 };
+                let (number, request) = (queued.number, (queued.request, queued.data));
                 idle.set(false);
                 cancelled.running.set(number);
                 cancelled.was_stopped.set(false);
                 let was_cancelled = cancelled.waiting.borrow_mut().remove(&number);
                 let outcome = match was_cancelled {
-                    true => Err(Failed::from(Failure::new(
-                        SqlState::QueryCanceled,
-                        "canceling statement due to user request",
-                    ))),
+                    true => {
+                        drop(request);
+                        Err(Failed::from(cancelled_by_client()))
+                    }
                     false => {
                         let answer =
                             self.answer((number, &cancelled), request, &mut session, worker);
@@ -383,7 +394,7 @@ impl Connection {
     async fn answer(
         &mut self,
         (number, cancelled): (u32, &Cancelled),
-        request: Request,
+        (request, data): (Request, Option<mpsc::Receiver<copy::Piece>>),
         session: &mut Session,
         worker: &Rc<Worker>,
     ) -> Result<Result<Done, Failed>, End> {
@@ -391,8 +402,12 @@ impl Connection {
             Ok(accuracy) => accuracy,
             Err(failure) => return Ok(Err(failure.into())),
         };
+        if let (Request::Copy { text }, Some(data)) = (&request, data) {
+            let copied = Box::pin(self.copy(number, text, data, session)).await?;
+            return Ok(copied.map_err(Failed::from));
+        }
         let controlled = match request {
-            Request::Ping => Some(Ok(())),
+            Request::Ping => return Ok(Ok(transaction_state(session))),
             Request::Begin => Some(session.begin_block(Modes::default())),
             Request::Commit => Some(session.commit_block().await),
             Request::Rollback => {
@@ -462,6 +477,24 @@ impl Connection {
             _ => sent,
         };
         Ok(Ok(Done { command, rows }))
+    }
+}
+
+fn cancelled_by_client() -> Failure {
+    let message = "canceling statement due to user request";
+    Failure::new(SqlState::QueryCanceled, message)
+}
+
+/// The answer to a ping.
+fn transaction_state(session: &Session) -> Done {
+    let command = match session.status() {
+        Status::Idle => "",
+        Status::InTransaction => wire::IN_TRANSACTION,
+        Status::Failed => wire::IN_FAILED_TRANSACTION,
+    };
+    Done {
+        command: command.to_owned(),
+        rows: 0,
     }
 }
 
@@ -545,17 +578,22 @@ fn lookup(session: &Session, name: &str) -> Result<std::sync::Arc<Collection>> {
 
 async fn read_requests(
     read: &mut BufReader<ReadHalf<Stream>>,
-    requests: &mpsc::Sender<(u32, Request, Counted)>,
+    requests: &mpsc::Sender<Queued>,
     cancelled: &Cancelled,
     sign: &nodedb_control::node::cancel::Cancel,
     worker: &Worker,
 ) -> Result<(), End> {
+    // The last COPY, and where its data goes.
+    let mut copying: Option<(u32, mpsc::Sender<copy::Piece>)> = None;
     loop {
         let mut counted = Counted::new(&worker.node.shared().buffers);
         let (header, payload) =
             read_frame(read, wire::PAYLOAD_BYTES_MAX, Some(&mut counted)).await?;
         if header.kind != Kind::Request {
             header.check(&payload).map_err(End::Broken)?;
+        }
+        if header.kind == Kind::Cancel {
+            copying.take_if(|(number, _)| *number == header.request);
         }
         match header.kind {
             Kind::Request => {
@@ -570,12 +608,25 @@ async fn read_requests(
                         .and_then(|request| request),
                 };
                 let request = request.map_err(End::Broken)?;
-                if requests
-                    .send((header.request, request, counted))
-                    .await
-                    .is_err()
+                let data = matches!(request, Request::Copy { .. }).then(|| {
+                    let (sender, data) = mpsc::channel(copy::PIECES_MAX);
+                    copying = Some((header.request, sender));
+                    data
+                });
+                let queued = Queued {
+                    number: header.request,
+                    request,
+                    data,
+                    _counted: counted,
+                };
+                requests.send(queued).await.map_err(|_| End::Gone)?;
+            }
+            Kind::Data => {
+                if let Some((number, sender)) = &copying
+                    && *number == header.request
                 {
-                    return Err(End::Gone);
+                    // The COPY may have failed already.
+                    let _ = sender.send((payload, counted)).await;
                 }
             }
             Kind::Cancel if cancelled.running.get() == header.request => {
@@ -592,7 +643,7 @@ async fn read_requests(
             _ => {
                 return Err(End::Broken(Failure::new(
                     SqlState::ProtocolViolation,
-                    "expected a request or a cancel frame",
+                    "expected a request, data or a cancel frame",
                 )));
             }
         }

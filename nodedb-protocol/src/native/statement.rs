@@ -92,6 +92,7 @@ pub(super) fn native(request: Request, collection: &Collection) -> Result<Option
     let statement = match request {
         Request::Sql { .. }
         | Request::Fetch(_)
+        | Request::Copy { .. }
         | Request::Ping
         | Request::Begin
         | Request::Commit

@@ -1,14 +1,15 @@
 //! The messages of `COPY … FROM STDIN` and `COPY … TO STDOUT`.
 
+use std::borrow::Cow;
 use std::pin::pin;
 
+use arrow::array::RecordBatch;
 use bytes::BytesMut;
 use nodedb_control::execute::bulk;
 use nodedb_control::session::Session;
 use nodedb_control::session::copy::{CopyIn, CopyOut, OutOptions, binary};
-use nodedb_control::session::execution::{Execution, Tag};
+use nodedb_control::session::execution::Tag;
 use nodedb_query::catalog::ResultColumn;
-use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::encoding::Conversion;
@@ -81,36 +82,25 @@ pub(super) async fn copy_to(
     mut copy: CopyOut,
 ) -> Result<(), Stop> {
     let columns = copy.execution.columns.clone().unwrap_or_default();
-    let OutOptions {
-        dialect,
-        has_header,
-        quoted,
-        encoding,
-    } = &copy.options;
-    let Some(dialect) = dialect else {
-        return copy_binary(socket, session, copy.execution, &columns).await;
+    let format = match copy.options.dialect {
+        Some(_) => Format::Text,
+        None => Format::Binary,
     };
-    reply::copy_out(&mut socket.out, columns.len(), Format::Text);
-    let mut line = Vec::new();
-    if *has_header {
-        let names = columns.iter().map(|column| Some(column.name.as_str()));
-        dialect.write(names, &[], &mut line);
-        put_line(socket, &line, *encoding)?;
+    reply::copy_out(&mut socket.out, columns.len(), format);
+    let mut encoder = Encoder::new(&copy.options, &columns);
+    if let Some(header) = encoder.header()? {
+        reply::copy_data(&mut socket.out, &header);
     }
     let mut sent = 0;
-    let mut cells: Vec<Option<String>> = vec![None; columns.len()];
     while let Some(batch) = watched(socket, pin!(copy.execution.next())).await?? {
         for row in 0..batch.num_rows() {
-            for (at, cell) in cells.iter_mut().enumerate() {
-                let array = batch.column(at);
-                *cell = value::shown(array, row, &columns[at].data_type, session.style())?;
-            }
-            line.clear();
-            dialect.write(cells.iter().map(Option::as_deref), quoted, &mut line);
-            put_line(socket, &line, *encoding)?;
+            reply::copy_data(&mut socket.out, &encoder.row(&batch, row, session)?);
             socket.flush_if_full().await?;
         }
         sent += batch.num_rows() as u64;
+    }
+    if let Some(trailer) = encoder.trailer() {
+        reply::copy_data(&mut socket.out, trailer);
     }
     reply::copy_done(&mut socket.out);
     count_rows(session, sent);
@@ -118,44 +108,83 @@ pub(super) async fn copy_to(
     Ok(())
 }
 
-fn put_line(socket: &mut Socket, line: &[u8], encoding: Encoding) -> Result<()> {
-    match encoding.is_unconverted() {
-        true => reply::copy_data(&mut socket.out, line),
-        false => reply::copy_data(&mut socket.out, &Conversion::ToClient(encoding).text(line)?),
-    }
-    Ok(())
+/// Encodes the rows of a `COPY … TO STDOUT`. Each result is one message of PostgreSQL's protocol.
+pub(crate) struct Encoder<'a> {
+    options: &'a OutOptions,
+    columns: &'a [ResultColumn],
+    cells: Vec<Option<String>>,
+    line: Vec<u8>,
+    binary: BytesMut,
+    has_begun: bool,
 }
 
-/// Sends the rows of a COPY in the binary format.
-async fn copy_binary(
-    socket: &mut Socket,
-    session: &Session,
-    mut execution: Execution,
-    columns: &[ResultColumn],
-) -> Result<(), Stop> {
-    reply::copy_out(&mut socket.out, columns.len(), Format::Binary);
-    let mut sent = 0;
-    // The header is in the message of the first row, as PostgreSQL sends it. Some clients rely on that.
-    let mut row_bytes = BytesMut::from(&binary::HEADER[..]);
-    while let Some(batch) = watched(socket, pin!(execution.next())).await?? {
-        for row in 0..batch.num_rows() {
-            value::copy_row(
-                &mut row_bytes,
-                &batch,
-                columns,
-                row,
-                session.settings.encoding(),
-            )?;
-            reply::copy_data(&mut socket.out, &row_bytes);
-            row_bytes.clear();
-            socket.flush_if_full().await?;
+impl<'a> Encoder<'a> {
+    pub(crate) fn new(options: &'a OutOptions, columns: &'a [ResultColumn]) -> Encoder<'a> {
+        Encoder {
+            options,
+            columns,
+            cells: vec![None; columns.len()],
+            line: Vec::new(),
+            binary: BytesMut::new(),
+            has_begun: false,
         }
-        sent += batch.num_rows() as u64;
     }
-    row_bytes.extend_from_slice(&binary::END);
-    reply::copy_data(&mut socket.out, &row_bytes);
-    reply::copy_done(&mut socket.out);
-    count_rows(session, sent);
-    complete(socket, &Tag::Changed("COPY", sent), sent);
-    Ok(())
+
+    /// The line with the names of the columns, if the options ask for it.
+    pub(crate) fn header(&mut self) -> Result<Option<Cow<'_, [u8]>>> {
+        let (Some(dialect), true) = (&self.options.dialect, self.options.has_header) else {
+            return Ok(None);
+        };
+        let names = self.columns.iter().map(|column| Some(column.name.as_str()));
+        dialect.write(names, &[], &mut self.line);
+        self.converted_line().map(Some)
+    }
+
+    pub(crate) fn row(
+        &mut self,
+        batch: &RecordBatch,
+        row: usize,
+        session: &Session,
+    ) -> Result<Cow<'_, [u8]>> {
+        let Some(dialect) = &self.options.dialect else {
+            self.begin_binary();
+            let encoding = session.settings.encoding();
+            value::copy_row(&mut self.binary, batch, self.columns, row, encoding)?;
+            return Ok(Cow::Borrowed(&self.binary));
+        };
+        for (at, cell) in self.cells.iter_mut().enumerate() {
+            let data_type = &self.columns[at].data_type;
+            *cell = value::shown(batch.column(at), row, data_type, session.style())?;
+        }
+        self.line.clear();
+        let cells = self.cells.iter().map(Option::as_deref);
+        dialect.write(cells, &self.options.quoted, &mut self.line);
+        self.converted_line()
+    }
+
+    /// The end of the binary format.
+    pub(crate) fn trailer(&mut self) -> Option<&[u8]> {
+        if self.options.dialect.is_some() {
+            return None;
+        }
+        self.begin_binary();
+        self.binary.extend_from_slice(&binary::END);
+        Some(&self.binary)
+    }
+
+    /// The header is in the message of the first row, as PostgreSQL sends it. Some clients rely on that.
+    fn begin_binary(&mut self) {
+        self.binary.clear();
+        if !std::mem::replace(&mut self.has_begun, true) {
+            self.binary.extend_from_slice(&binary::HEADER[..]);
+        }
+    }
+
+    fn converted_line(&self) -> Result<Cow<'_, [u8]>> {
+        let encoding = self.options.encoding;
+        Ok(match encoding.is_unconverted() {
+            true => Cow::Borrowed(&self.line),
+            false => Cow::Owned(Conversion::ToClient(encoding).text(&self.line)?),
+        })
+    }
 }

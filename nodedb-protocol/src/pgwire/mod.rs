@@ -6,7 +6,7 @@
 //! the state of the extended protocol between Syncs.
 
 pub mod connection;
-mod copy;
+pub(crate) mod copy;
 mod encoding;
 mod encryption;
 pub mod extended;

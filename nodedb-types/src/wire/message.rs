@@ -136,6 +136,10 @@ pub enum Request {
     Query(SetQuery),
     /// Rows with their related rows.
     Fetch(Box<Fetch>),
+    /// `COPY … FROM STDIN` or `COPY … TO STDOUT`. The data is in frames of [`Kind::Data`](super::Kind::Data).
+    Copy {
+        text: String,
+    },
     Ping,
     /// Begins a transaction: the requests that follow on the connection are part of it.
     Begin,
@@ -395,6 +399,10 @@ impl Request {
                 w.u8(10);
                 fetch.write(w);
             }
+            Request::Copy { text } => {
+                w.u8(11);
+                w.text(text);
+            }
             Request::Ping => w.u8(5),
             Request::Begin => w.u8(6),
             Request::Commit => w.u8(7),
@@ -434,6 +442,7 @@ impl Request {
                 Request::Query(query)
             }
             10 => Request::Fetch(Box::new(Fetch::read(&mut r)?)),
+            11 => Request::Copy { text: r.text()? },
             _ => return Err(violation("a request of unknown kind")),
         };
         r.finish()?;

@@ -35,7 +35,9 @@ pub const MAGIC: u32 = u32::from_le_bytes(*b"NDB1");
 /// The protocol's name in a TLS handshake (ALPN).
 pub const ALPN: &[u8] = b"ndb";
 /// The version spoken by this build.
-pub const VERSION: u16 = 5;
+pub const VERSION: u16 = 6;
+/// From this version on there is [`Request::Copy`], and a ping reports the state of the transaction.
+pub const COPY_VERSION: u16 = 6;
 /// From this version on there is the request [`Fetch`].
 pub const FETCH_VERSION: u16 = 5;
 /// From this version on a set query can have a [`Fusion`] and [`SearchOptions`].
@@ -44,6 +46,9 @@ pub const SEARCH_VERSION: u16 = 4;
 pub const NOTICE_VERSION: u16 = 3;
 /// From this version on clients say who they are.
 pub const LOGIN_VERSION: u16 = 2;
+/// The command tag of a ping in a transaction, and in one that has failed. Otherwise it is empty.
+pub const IN_TRANSACTION: &str = "IN TRANSACTION";
+pub const IN_FAILED_TRANSACTION: &str = "IN FAILED TRANSACTION";
 /// Bytes of a frame's header.
 pub const HEADER_BYTES: usize = 16;
 /// Longest payload, bytes.
@@ -61,6 +66,8 @@ pub enum Kind {
     Cancel = 3,
     /// To the server: [`Login`]; to the client: [`Challenge`].
     Login = 4,
+    /// Both ways: a piece of the data of a [`Request::Copy`], cut anywhere. An empty one ends the client's data.
+    Data = 5,
     /// To the client: a piece of an Arrow IPC stream.
     Rows = 16,
     /// To the client: [`Done`].
@@ -78,6 +85,7 @@ impl Kind {
             Kind::Request,
             Kind::Cancel,
             Kind::Login,
+            Kind::Data,
             Kind::Rows,
             Kind::Done,
             Kind::Failed,

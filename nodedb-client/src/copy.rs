@@ -1,0 +1,47 @@
+//! `COPY … FROM STDIN` and `COPY … TO STDOUT`: rows as text, CSV or PostgreSQL's binary format.
+
+use nodedb_types::Result;
+use nodedb_types::wire::Request;
+
+use crate::{Channel, Rows};
+
+/// Bytes of data in one frame.
+const PIECE_BYTES: usize = 64 << 10;
+
+impl Channel {
+    /// Starts a `COPY … FROM STDIN` or `COPY … TO STDOUT`. Move its data with [`Rows::send_data`] and [`Rows::end_data`],
+    /// or with [`Rows::next_data`]. Then [`Rows::finish`] gives the number of rows.
+    ///
+    /// A load is atomic: if it fails, or the answer is dropped before the end of the data, no row is written. Send no
+    /// other request on this connection until the data has ended. Fails with 0A000 if the server is too old.
+    pub async fn copy(&self, statement: &str) -> Result<Rows> {
+        let text = statement.to_owned();
+        self.current().await?.send(&Request::Copy { text }).await
+    }
+}
+
+impl Rows {
+    /// Sends data of a [`Channel::copy`], cut anywhere. Fails as soon as the server has refused earlier data.
+    pub async fn send_data(&mut self, data: &[u8]) -> Result<()> {
+        for piece in data.chunks(PIECE_BYTES) {
+            while self.answer.has_arrived() && self.done().is_none() {
+                self.receive().await?;
+            }
+            self.answer.send_data(piece).await?;
+        }
+        Ok(())
+    }
+
+    /// Says that all data of a [`Channel::copy`] is sent.
+    pub async fn end_data(&mut self) -> Result<()> {
+        self.answer.send_data(&[]).await
+    }
+
+    /// The next data that a [`Channel::copy`] returns, cut anywhere; `None` at the end.
+    pub async fn next_data(&mut self) -> Result<Option<Vec<u8>>> {
+        while self.data.is_none() && self.done().is_none() {
+            self.receive().await?;
+        }
+        Ok(self.data.take())
+    }
+}
