@@ -12,9 +12,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use nodedb_client::{Change, Client, Live, Row, Value};
-use nodedb_types::datetime::TimeZone;
 
-use crate::render::{self, Length};
+use crate::render;
 
 const INTRODUCTION: &str = "\
 Which packages use zlib within three steps, mention the analysis of memory or performance, and are located within
@@ -69,13 +68,7 @@ pub async fn run(client: &Client, full: Option<&Path>, check: bool) -> Result<()
     let begin = Instant::now();
     let answer = ask(client, QUESTION, &parameters).await?;
     let took_ms = begin.elapsed().as_secs_f64() * 1e3;
-    render::table(
-        &mut out,
-        Length::Whole,
-        &columns,
-        &answer,
-        &TimeZone::default(),
-    )?;
+    render::table(&mut out, &columns, &answer)?;
     writeln!(out, "answered in {took_ms:.1} ms, the round trip included")?;
     if check {
         let count = check::compare(client, &queries).await?;

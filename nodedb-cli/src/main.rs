@@ -3,12 +3,15 @@
 mod allocator;
 mod backup;
 mod cluster;
+mod config;
 mod demo;
+mod doctor;
 mod dump;
 mod embedded;
 mod files;
 mod load;
 mod login;
+mod manual;
 mod render;
 mod script;
 mod serve;
@@ -64,6 +67,8 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Serve a data directory to psql, drivers and HTTP
+    Serve(serve::Settings),
     /// Run statements on a server
     Sql(Sql),
     /// Load a CSV, TSV, NDJSON, Parquet or .npy file into a collection, or copy a SQLite or PostgreSQL database
@@ -84,6 +89,14 @@ enum Command {
     Cluster(cluster::Cluster),
     /// Load real data into a fresh node, ask one question over all engines, explain the answer
     Demo(Demo),
+    /// Check whether this machine suits a server with these settings, and say what to change
+    Doctor(serve::Settings),
+    /// Show the settings of a server
+    Config(config::Config),
+    /// Write the script that completes ndb's commands and options in a shell
+    Completions(manual::Completions),
+    /// Write the manual pages
+    Manual(manual::Manual),
 }
 
 #[derive(Args)]
@@ -149,21 +162,16 @@ fn main() -> ExitCode {
     if let Some(Err(wrong)) = first.as_deref().map(check_is_command) {
         return misused(&wrong);
     }
-    let command = Cli::command().subcommand(serve::command());
-    let arguments = command.get_matches();
+    let arguments = Cli::command().get_matches();
     // The folder may stand behind options.
     let folder = arguments.get_one::<PathBuf>("data_dir");
     let folder = folder.filter(|_| arguments.subcommand().is_none());
     if let Some(Err(wrong)) = folder.and_then(|f| f.to_str()).map(check_is_command) {
         return misused(&wrong);
     }
-    let done = match arguments.subcommand() {
-        // Its flags come from the table of settings.
-        Some(("serve", arguments)) => serve::run(arguments).map(|()| Exit::Good),
-        _ => Cli::from_arg_matches(&arguments)
-            .map_err(Into::into)
-            .and_then(run),
-    };
+    let done = Cli::from_arg_matches(&arguments)
+        .map_err(Into::into)
+        .and_then(run);
     match done {
         Ok(exit) => ExitCode::from(exit as u8),
         Err(error) if is_closed_output(&error) => ExitCode::from(OUTPUT_CLOSED),
@@ -191,9 +199,20 @@ fn is_closed_output(error: &anyhow::Error) -> bool {
 }
 
 fn run(cli: Cli) -> Result<Exit> {
-    if let Some(Command::Cluster(arguments)) = cli.command {
-        return cluster::run(arguments).map(|()| Exit::Good);
-    }
+    let done = match cli.command {
+        Some(Command::Serve(settings)) => serve::run(&settings),
+        Some(Command::Cluster(arguments)) => cluster::run(arguments),
+        Some(Command::Doctor(settings)) => return doctor::run(&settings),
+        Some(Command::Config(arguments)) => config::run(&arguments),
+        Some(Command::Completions(wanted)) => manual::completions(&wanted, Cli::command()),
+        Some(Command::Manual(wanted)) => manual::manual(&wanted, Cli::command()),
+        _ => return run_client(cli),
+    };
+    done.map(|()| Exit::Good)
+}
+
+/// The commands that connect to a node.
+fn run_client(cli: Cli) -> Result<Exit> {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.worker_threads(1).enable_all();
     if let Some(Command::Import(Import { url: Some(_), .. })) = &cli.command {
@@ -218,8 +237,8 @@ fn run(cli: Cli) -> Result<Exit> {
             Some(Command::Restore(wanted)) => backup::restore(&wanted),
             Some(Command::Check(wanted)) => backup::check(&wanted),
             Some(Command::Import(import)) => import_file(import).await,
-            Some(Command::Cluster(_)) => unreachable!("it needs no runtime"),
             Some(Command::Demo(demo)) => run_demo(demo).await,
+            Some(_) => unreachable!("it needs no runtime"),
             None => {
                 let dir = cli.data_dir.unwrap_or_else(|| PathBuf::from(DATA_DIR));
                 let node = Embedded::open(&dir).await?;
@@ -239,10 +258,9 @@ fn not_connected(failure: &Failure) -> Exit {
 /// A word that is neither a command nor something on disk is a slip of the pen, not the name of a
 /// new data directory: that is given with a `/`.
 fn check_is_command(word: &str) -> Result<()> {
-    let commands = [
-        "serve", "sql", "import", "backup", "restore", "check", "dump", "load", "passwd",
-        "cluster", "demo", "help",
-    ];
+    let table = Cli::command();
+    let names = table.get_subcommands().map(clap::Command::get_name);
+    let commands = Vec::from_iter(names.chain(["help"]));
     if word.starts_with('-')
         || word.contains('/')
         || commands.contains(&word)
@@ -250,7 +268,7 @@ fn check_is_command(word: &str) -> Result<()> {
     {
         return Ok(());
     }
-    let hint = match similar(word, commands) {
+    let hint = match similar(word, commands.iter().copied()) {
         Some(near) => format!("did you mean \"{near}\"?"),
         None => format!(
             "commands are {}; statements are run by ndb sql -c or ndb -c",
@@ -271,11 +289,7 @@ async fn statements(client: Client, statements: Statements) -> Result<Exit> {
     let mut shell = Shell::new(client, statements.format);
     match statements.file {
         None if !statements.commands.is_empty() => shell.run_arguments(&statements.commands).await,
-        Some(path) if path != Path::new("-") => {
-            let text = std::fs::read_to_string(&path)
-                .with_context(|| format!("cannot read {}", path.display()))?;
-            shell.run_text(&text).await
-        }
+        Some(path) if path != Path::new("-") => shell.run_file(&path).await,
         Some(_) => shell.run_stdin().await,
         None => shell.run_input().await,
     }

@@ -1,11 +1,13 @@
 //! `ndb serve`: a node in the foreground, until it is told to stop.
 
 use std::io::IsTerminal;
-use std::path::Path;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use nodedb_server::config::SETTINGS;
 use nodedb_server::{Config, Node, log};
 use nodedb_types::Failure;
@@ -18,23 +20,58 @@ fn flag(name: &str) -> String {
     name.replace('_', "-")
 }
 
-/// The command, with a flag for each setting.
-pub fn command() -> Command {
-    let file = Arg::new("config")
-        .long("config")
-        .value_name("FILE")
-        .help("settings as TOML; flags and NODEDB_* override it");
-    let command = Command::new("serve")
-        .about("Serve a data directory to psql, drivers and HTTP")
-        .arg(file);
-    SETTINGS.iter().fold(command, |command, setting| {
-        command.arg(
-            Arg::new(setting.name)
-                .long(flag(setting.name))
-                .value_name("VALUE")
-                .help(format!("{} [default: {}]", setting.help, setting.default)),
-        )
-    })
+/// The options that give the server's settings: a file, and a flag for each row of [`SETTINGS`].
+pub struct Settings {
+    file: Option<PathBuf>,
+    flags: Vec<(String, String)>,
+}
+
+impl Args for Settings {
+    fn augment_args(command: Command) -> Command {
+        let file = Arg::new("config")
+            .long("config")
+            .value_name("FILE")
+            .value_parser(clap::value_parser!(PathBuf))
+            .help("settings as TOML; flags and NODEDB_* override it");
+        SETTINGS.iter().fold(command.arg(file), |command, setting| {
+            command.arg(
+                Arg::new(setting.name)
+                    .long(flag(setting.name))
+                    .value_name("VALUE")
+                    .help(format!("{} [default: {}]", setting.help, setting.default)),
+            )
+        })
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Settings::augment_args(command)
+    }
+}
+
+impl FromArgMatches for Settings {
+    fn from_arg_matches(arguments: &ArgMatches) -> Result<Settings, clap::Error> {
+        let flags = SETTINGS.iter().filter_map(|setting| {
+            let value = arguments.get_one::<String>(setting.name)?;
+            Some((setting.name.to_owned(), value.clone()))
+        });
+        Ok(Settings {
+            file: arguments.get_one("config").cloned(),
+            flags: flags.collect(),
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, arguments: &ArgMatches) -> Result<(), clap::Error> {
+        Settings::from_arg_matches(arguments).map(|settings| *self = settings)
+    }
+}
+
+impl Settings {
+    /// Puts the file, the environment and the flags together.
+    pub fn load(&self) -> Result<Config> {
+        let flags = self.flags.iter().cloned();
+        Config::load(self.file.as_deref(), std::env::vars(), flags)
+            .map_err(|failure| explained(&failure))
+    }
 }
 
 /// A failure as the lines that an operator reads.
@@ -48,17 +85,10 @@ pub fn explained(failure: &Failure) -> anyhow::Error {
 }
 
 /// Serves until SIGINT or SIGTERM. SIGHUP reads the certificate for TLS again.
-pub fn run(arguments: &ArgMatches) -> Result<()> {
-    let flags = SETTINGS.iter().filter_map(|setting| {
-        let value = arguments.get_one::<String>(setting.name)?;
-        Some((setting.name.to_owned(), value.clone()))
-    });
-    let file = arguments.get_one::<String>("config").map(Path::new);
-    let config =
-        Config::load(file, std::env::vars(), flags).map_err(|failure| explained(&failure))?;
+pub fn run(settings: &Settings) -> Result<()> {
     let config = Config {
         has_tls: true,
-        ..config
+        ..settings.load()?
     };
     log::start(&config.log).map_err(|failure| explained(&failure))?;
     crate::allocator::start_trimmer(nodedb_server::memory::of_node(&config));
@@ -107,6 +137,9 @@ async fn run_until_told(node: &Node) -> Result<()> {
     let mut hangup = signal(SignalKind::hangup())?;
     let had_terminal = has_terminal();
     announce(node)?;
+    if let Err(error) = notify_systemd() {
+        eprintln!("ndb: cannot notify the service manager: {error}");
+    }
     loop {
         tokio::select! {
             _ = interrupt.recv() => return Ok(()),
@@ -121,6 +154,19 @@ async fn run_until_told(node: &Node) -> Result<()> {
             }
         }
     }
+}
+
+/// Tells a service manager that waits for it (`Type=notify`) that the server is ready.
+fn notify_systemd() -> std::io::Result<()> {
+    let Ok(socket) = std::env::var("NOTIFY_SOCKET") else {
+        return Ok(());
+    };
+    let address = match socket.strip_prefix('@') {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(&socket)?,
+    };
+    UnixDatagram::unbound()?.send_to_addr(b"READY=1", &address)?;
+    Ok(())
 }
 
 fn has_terminal() -> bool {

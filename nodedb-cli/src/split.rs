@@ -1,52 +1,111 @@
-//! Finds where a statement ends: at a semicolon outside of quotes, comments, parentheses and `BEGIN ATOMIC … END`.
+//! Splits SQL into tokens, and finds where a statement ends: at a semicolon outside of quotes, comments, parentheses and
+//! `BEGIN ATOMIC … END`.
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    /// A keyword, or a name without quotes.
+    Word,
+    QuotedName,
+    /// A string constant, also with dollar quotes.
+    Text,
+    Number,
+    Comment,
+    Space,
+    /// Any other single character.
+    Symbol,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Token<'t> {
+    pub kind: Kind,
+    pub text: &'t str,
+    /// Offset of its first byte.
+    pub start: usize,
+    /// A quote or a comment that is not closed. It takes the rest of the text.
+    pub is_open: bool,
+}
+
+impl Token<'_> {
+    /// Whether it is this keyword, in any case, or this symbol.
+    pub fn is(&self, text: &str) -> bool {
+        self.text.eq_ignore_ascii_case(text)
+    }
+
+    pub fn end(&self) -> usize {
+        self.start + self.text.len()
+    }
+
+    pub fn is_blank(&self) -> bool {
+        matches!(self.kind, Kind::Space | Kind::Comment)
+    }
+}
+
+/// The tokens of any text. Together they cover all of it.
+pub fn tokens(text: &str) -> impl Iterator<Item = Token<'_>> {
+    let (mut start, mut braces) = (0, 0usize);
+    std::iter::from_fn(move || {
+        let rest = &text.as_bytes()[start..];
+        let run = |is_part: fn(u8) -> bool| Some(rest.iter().take_while(|b| is_part(**b)).count());
+        let (kind, length) = match *rest.first()? {
+            b'\'' => (Kind::Text, skip_quoted(rest, b'\'')),
+            b'e' | b'E' if rest.get(1) == Some(&b'\'') => {
+                (Kind::Text, skip_escaped(&rest[1..], b'\'').map(|n| n + 1))
+            }
+            // A word may hold dollars, and may end with an E before a quote.
+            first if is_letter(first) => {
+                let is_part = |b| is_letter(b) || b.is_ascii_digit() || b == b'$';
+                (Kind::Word, run(is_part))
+            }
+            b'0'..=b'9' => (Kind::Number, run(|b| b.is_ascii_digit() || b == b'.')),
+            b'"' if braces > 0 => (Kind::Text, skip_escaped(rest, b'"')),
+            b'"' => (Kind::QuotedName, skip_quoted(rest, b'"')),
+            b'-' if rest.starts_with(b"--") => (Kind::Comment, run(|b| b != b'\n' && b != b'\r')),
+            b'/' if rest.starts_with(b"/*") => (Kind::Comment, skip_comment(rest)),
+            b'$' => match skip_dollar(rest) {
+                Some(1) => (Kind::Symbol, Some(1)),
+                length => (Kind::Text, length),
+            },
+            first if first.is_ascii_whitespace() => (Kind::Space, run(|b| b.is_ascii_whitespace())),
+            first => {
+                braces += usize::from(first == b'{');
+                braces = braces.saturating_sub(usize::from(first == b'}'));
+                (Kind::Symbol, Some(1))
+            }
+        };
+        let token = Token {
+            kind,
+            text: &text[start..start + length.unwrap_or(rest.len())],
+            start,
+            is_open: length.is_none(),
+        };
+        start = token.end();
+        Some(token)
+    })
+}
+
+/// The tokens that are neither spaces nor comments.
+pub fn words(text: &str) -> impl Iterator<Item = Token<'_>> {
+    tokens(text).filter(|token| !token.is_blank())
+}
 
 /// The byte just behind the first complete statement, or `None` while it goes on.
 pub fn end_of_statement(text: &str) -> Option<usize> {
-    let bytes = text.as_bytes();
-    let mut at = 0;
-    let (mut depth, mut braces) = (0usize, 0usize);
-    let mut body = Body::default();
-    while at < bytes.len() {
-        let rest = &bytes[at..];
-        at += match rest[0] {
-            b'\'' => skip_quoted(rest, b'\'')?,
-            b'e' | b'E' if rest.get(1) == Some(&b'\'') => 1 + skip_escaped(&rest[1..], b'\'')?,
-            // A word may hold dollars, and may end with an E before a quote.
-            first if is_letter(first) => {
-                let is_part = |b: &&u8| is_letter(**b) || b.is_ascii_digit() || **b == b'$';
-                let length = rest.iter().take_while(is_part).count();
-                if depth == 0 {
-                    body.see(&rest[..length]);
-                }
-                length
-            }
-            b'"' if braces > 0 => skip_escaped(rest, b'"')?,
-            b'"' => skip_quoted(rest, b'"')?,
-            b'-' if rest.starts_with(b"--") => rest
-                .iter()
-                .position(|&b| b == b'\n' || b == b'\r')
-                .map_or(rest.len(), |n| n + 1),
-            b'/' if rest.starts_with(b"/*") => skip_comment(rest)?,
-            b'$' => skip_dollar(rest)?,
-            b'(' => {
-                depth += 1;
-                1
-            }
-            b')' => {
-                depth = depth.saturating_sub(1);
-                1
-            }
-            b'{' => {
-                braces += 1;
-                1
-            }
-            b'}' => {
-                braces = braces.saturating_sub(1);
-                1
-            }
-            b';' if depth == 0 && body.depth == 0 => return Some(at + 1),
-            _ => 1,
-        };
+    let end = first_boundary(text, false)?;
+    Some(end.end())
+}
+
+/// The semicolon that ends the first statement or, with `stops_at_backslash`, an earlier backslash.
+pub fn first_boundary(text: &str, stops_at_backslash: bool) -> Option<Token<'_>> {
+    let (mut depth, mut body) = (0usize, Body::default());
+    for token in tokens(text) {
+        match (token.kind, token.text) {
+            (Kind::Word, word) if depth == 0 => body.see(word.as_bytes()),
+            (Kind::Symbol, "(") => depth += 1,
+            (Kind::Symbol, ")") => depth = depth.saturating_sub(1),
+            (Kind::Symbol, ";") if depth == 0 && body.depth == 0 => return Some(token),
+            (Kind::Symbol, "\\") if stops_at_backslash => return Some(token),
+            _ => {}
+        }
     }
     None
 }
@@ -210,6 +269,18 @@ mod tests {
             (r#"{a: "\";"} "\";"#, Some(15)),
         ] {
             assert_eq!(end_of_statement(text), end, "{text}");
+        }
+    }
+
+    #[test]
+    fn tokens_cover_any_text() {
+        let parts = [
+            "é", "'", "\"", "$", "\\", "e", "--", "/*", "*/", "{", "1", "\n",
+        ];
+        for number in 0..parts.len().pow(4) {
+            let part = |place| parts[number / parts.len().pow(place) % parts.len()];
+            let text: String = (0..4).map(part).collect();
+            assert_eq!(tokens(&text).map(|t| t.text).collect::<String>(), text);
         }
     }
 

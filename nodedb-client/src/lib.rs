@@ -174,6 +174,11 @@ impl Client {
         Client::open(servers).await
     }
 
+    /// `host:port` of the server that has accepted the last connection.
+    pub fn server(&self) -> String {
+        self.spares.servers.last()
+    }
+
     /// Whether the first connection is known to have ended. It sends nothing.
     pub fn is_closed(&self) -> bool {
         self.channel.connection.has_ended()

@@ -40,6 +40,12 @@ impl Servers {
         }
     }
 
+    /// `host:port` of the one that has answered last.
+    pub(crate) fn last(&self) -> String {
+        let target = &self.targets[self.preferred.load(Ordering::Relaxed)];
+        target.address.to_string()
+    }
+
     pub(crate) fn is_cluster(&self) -> bool {
         self.targets.len() > 1
     }

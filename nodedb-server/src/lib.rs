@@ -22,5 +22,5 @@ pub use nodedb_bridge::schedule;
 pub use nodedb_data::io::uring::probe_uring;
 pub use nodedb_query::catalog::{FileWriter, Files, Pieces, ResultColumn, VirtualTable};
 pub use nodedb_query::functions;
-pub use nodedb_sql::statement::STATEMENTS;
+pub use nodedb_sql::statement::{STATEMENTS, Syntax};
 pub use sockets::Addresses;

@@ -1,11 +1,12 @@
 //! Developer commands that never ship: `cargo xtask tidy` checks the project's rules,
-//! `cargo xtask soak` runs the loops in their long form.
+//! `cargo xtask soak` runs the loops in their long form, and `cargo xtask dist` makes the packages.
 //!
 //! A command is one module and one line in [`COMMANDS`]. Nothing here is linked into `ndb`, so
 //! this crate may use `anyhow` and print to standard output.
 
 #![allow(clippy::print_stdout)]
 
+mod dist;
 mod soak;
 mod tidy;
 
@@ -30,6 +31,7 @@ const COMMANDS: &[Command] = &[
         "run the kill and crash loops in their long form",
         soak::run,
     ),
+    ("dist", "make a tarball and a Debian package", dist::run),
 ];
 
 fn main() -> ExitCode {
