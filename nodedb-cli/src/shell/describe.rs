@@ -71,8 +71,10 @@ pub(super) const PRIVILEGES: Listing = Listing {
 };
 pub(super) const FUNCTIONS: Listing = Listing {
     names: Names::Functions,
-    columns: "n.nspname AS schema, p.proname AS name, pg_get_function_arguments(p.oid) AS arguments, \
-        pg_get_function_result(p.oid) AS result, CASE p.prokind WHEN 'p' THEN 'procedure' \
+    columns: "n.nspname AS schema, p.proname AS name, coalesce(pg_get_function_arguments(p.oid), \
+        (SELECT string_agg(format_type(a.type::oid, NULL), ', ' ORDER BY a.place) \
+        FROM unnest(string_to_array(p.proargtypes::text, ' ')) WITH ORDINALITY AS a (type, place))) AS arguments, \
+        coalesce(pg_get_function_result(p.oid), format_type(p.prorettype, NULL)) AS result, CASE p.prokind WHEN 'p' THEN 'procedure' \
         WHEN 'a' THEN 'aggregate' WHEN 'w' THEN 'window' ELSE 'function' END AS kind",
     details: "pg_get_userbyid(p.proowner) AS owner, obj_description(p.oid, 'pg_proc') AS description",
     from: "pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace",
@@ -93,7 +95,7 @@ pub(super) const TYPES: Listing = Listing {
     filter: "t.typcategory <> 'A' AND coalesce(c.relkind = 'c', true)",
     name: "t.typname",
     visible: Some("pg_type_is_visible(t.oid)"),
-    own: OWN_SCHEMA,
+    own: "t.typtype IN ('c', 'd', 'e') AND n.nspname NOT IN ('pg_catalog', 'information_schema')",
 };
 pub(super) const DOMAINS: Listing = Listing {
     columns: "n.nspname AS schema, t.typname AS name, format_type(t.typbasetype, t.typtypmod) AS type, \

@@ -234,3 +234,73 @@ fn exit_codes_are_those_of_psql() {
         .output();
     assert_eq!(done.expect("it runs").status.code(), Some(2));
 }
+
+#[test]
+fn copy_moves_all_rows_or_none() {
+    let folder = Folder::new("copy");
+    let server = start(&folder);
+    let run = |script: &str| {
+        let command = ndb(&server, folder.path(), &["sql", "--format", "csv"]);
+        let done = fed(command, script.as_bytes());
+        text(&done.stdout) + &text(&done.stderr)
+    };
+    let script = "CREATE TABLE t (id INT PRIMARY KEY, note TEXT);
+        COPY t FROM stdin;\n1\tit's; \\\\x\n2\t\\N\n\\.
+        INSERT INTO t SELECT i, repeat('x', 500) FROM generate_series(3, 3000) AS g (i);
+        BEGIN; CREATE TEMP TABLE u (LIKE t);
+        \\copy t TO 'a b.csv' WITH (FORMAT csv, HEADER)
+        \\copy u FROM 'a b.csv' csv header
+        \\copy t TO PROGRAM 'gzip >t.gz' (FORMAT binary)
+        \\copy u FROM PROGRAM 'gunzip <t.gz' (FORMAT binary)
+        SELECT count(*) FROM t JOIN u ON t.id = u.id AND t.note IS NOT DISTINCT FROM u.note;
+        COMMIT; COPY (TABLE t ORDER BY id LIMIT 2) TO STDOUT;";
+    assert_eq!(run(script), "count\n6000\n1\tit's; \\\\x\n2\t\\N\n");
+    for (failing, said) in [
+        // The server refuses the data while much is still to be sent.
+        ("\\copy t (id) FROM PROGRAM 'echo 0; yes'", "22P02"),
+        (
+            "\\copy t (id) FROM PROGRAM 'echo 0; exit 7'",
+            "exit status: 7",
+        ),
+        ("\\copy t FROM nosuch.csv", "cannot read nosuch.csv"),
+        ("\\copy t FROM .", "Is a directory"),
+        ("\\copy nosuch FROM 'a b.csv'", "42P01"),
+        ("\\copy nosuch TO 'a b.csv'", "42P01"),
+    ] {
+        let output = run(failing);
+        assert!(output.contains(said), "{failing}: {output}");
+    }
+    assert_eq!(run("SELECT count(*) FROM t"), "count\n3000\n");
+    let kept = folder.path().join("a b.csv").metadata().expect("the file");
+    assert!(kept.len() > 0, "a refused COPY leaves the file");
+}
+
+#[test]
+fn every_listing_runs_and_files_include_files() {
+    let folder = Folder::new("listings");
+    let server = start(&folder);
+    let run = |script: &str| {
+        let done = fed(ndb(&server, folder.path(), &["sql"]), script.as_bytes());
+        (text(&done.stdout), text(&done.stderr))
+    };
+    let (help, _) = run("\\?");
+    let listings = help.lines().filter(|line| line.contains("[PATTERN]"));
+    let names = listings.filter_map(|line| line.split_whitespace().next());
+    let script = String::from_iter(names.map(|name| format!("{name}+\n")));
+    let (out, errors) = run(&format!("{script}\\dtS\n\\df abs"));
+    assert_eq!(errors, "");
+    assert!(
+        out.contains("pg_class") && out.contains("smallint"),
+        "{out}"
+    );
+
+    let write = |name, text| std::fs::write(folder.path().join(name), text).expect("a file");
+    std::fs::create_dir(folder.path().join("sql")).expect("a folder");
+    write("sql/a.sql", "\\ir b.sql\n\\echo is not reached");
+    write("sql/b.sql", "\\echo in b\n\nSELECT 1/0;");
+    write("loop.sql", "\\i loop.sql");
+    let (out, errors) = run("\\i sql/a.sql");
+    assert_eq!(out, "in b\n");
+    assert_eq!(errors, "sql/b.sql:3: ERROR:  division by zero (22012)\n");
+    assert!(run("\\i loop.sql").1.contains("nested more than 32 deep"));
+}

@@ -1,0 +1,92 @@
+//! What an operator runs before the server: `ndb doctor`, `ndb config print`, completions and manual pages.
+
+use std::os::unix::net::UnixDatagram;
+use std::process::Command;
+
+use crate::import::text;
+use crate::server::{Folder, Server, serving};
+
+/// Runs a line of `bash` in which `$0` is `ndb`. Returns the exit code and the output, with single spaces.
+fn run(folder: &Folder, line: &str) -> (Option<i32>, String) {
+    let mut bash = Command::new("bash");
+    bash.args([
+        "-c",
+        &format!("exec 2>&1; {line}"),
+        env!("CARGO_BIN_EXE_ndb"),
+    ]);
+    let done = bash.current_dir(folder.path()).output().expect("it runs");
+    let output = text(&done.stdout);
+    (
+        done.status.code(),
+        Vec::from_iter(output.split_whitespace()).join(" "),
+    )
+}
+
+#[test]
+fn the_doctor_says_what_to_change_and_leaves_nothing() {
+    let folder = Folder::new("doctor");
+    let (code, said) = run(&folder, "ulimit -Sn 256; $0 doctor --io auto");
+    assert_eq!(code, Some(0), "{said}");
+    assert!(
+        said.contains("warning open files the limit is 256 Each"),
+        "{said}"
+    );
+    assert!(said.contains("sync time median"), "{said}");
+    assert_eq!(run(&folder, "ls -A").1, "");
+    let (code, said) = run(&folder, "$0 doctor --memory 900TB --data-dir /proc/data");
+    assert_eq!(code, Some(1), "{said}");
+    assert!(
+        said.contains("Lower --memory") && said.contains("cannot write in /proc"),
+        "{said}"
+    );
+}
+
+#[test]
+fn settings_name_their_origin_and_hide_secrets() {
+    let folder = Folder::new("config");
+    let line = "printf 'cores = 3\\npg_port = 1\\njoin_token = \"ndb1-x\"' >n.toml; \
+        NODEDB_PG_PORT=2 NODEDB_HTTP_PORT=2 NODEDB_PGPORT=9 $0 config print --config n.toml --http-port 3";
+    let (code, said) = run(&folder, line);
+    assert_eq!(code, Some(0), "{said}");
+    for expected in [
+        "cores n.toml 3",
+        "pg_port NODEDB_PG_PORT 2",
+        "http_port --http-port 3",
+        "native_port default 6433",
+        "join_token n.toml (hidden)",
+        "did you mean NODEDB_PG_PORT?",
+    ] {
+        assert!(said.contains(expected), "{expected}: {said}");
+    }
+}
+
+#[test]
+fn completions_and_the_manual_know_every_command() {
+    let folder = Folder::new("manual");
+    let line = "$0 completions bash >ndb.bash; . ./ndb.bash; COMP_WORDS=(ndb serve --pg-); COMP_CWORD=2; \
+        _ndb ndb --pg- serve; echo ${COMPREPLY[@]}";
+    assert_eq!(run(&folder, line).1, "--pg-port");
+    let (_, pages) = run(&folder, "$0 manual --dir man; ls man; cat man/ndb-sql.1");
+    for expected in [
+        "ndb.1",
+        "ndb-serve.1",
+        "ndb-cluster-init.1",
+        "ndb-config-print.1",
+        "watch",
+    ] {
+        assert!(pages.contains(expected), "{expected}: {pages}");
+    }
+}
+
+#[test]
+fn the_service_manager_hears_that_the_server_is_ready() {
+    let folder = Folder::new("notify");
+    let path = folder.path().join("socket");
+    let socket = UnixDatagram::bind(&path).expect("a socket");
+    let mut command = serving(&folder.path().join("data"), &["--cores", "1"]);
+    let _server = Server::launch(command.env("NOTIFY_SOCKET", path)).expect("a server");
+    let (mut message, wait) = ([0; 64], std::time::Duration::from_secs(30));
+    socket.set_read_timeout(Some(wait)).expect("a timeout");
+    let length = socket.recv(&mut message).expect("a message");
+    assert_eq!(&message[..length], b"READY=1");
+}
