@@ -46,7 +46,7 @@ impl Embedded {
             _ => failure,
         }
         })?;
-        let client = Client::connect(node.own_url()).await?;
+        let client = Client::connect_exclusive(node.own_url()).await?;
         Ok(Embedded { node, client })
     }
 

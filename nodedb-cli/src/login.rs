@@ -107,7 +107,7 @@ fn asked(prompt: &str) -> std::io::Result<String> {
 /// Connects to a server, with a password if one is known or needed.
 pub async fn connect(url: &str) -> Result<Client, Failure> {
     let Some(place) = place(url) else {
-        return Client::connect(url).await;
+        return Client::connect_exclusive(url).await;
     };
     if place.user.is_empty()
         && let Ok(token) = std::env::var(TOKEN)
@@ -118,7 +118,7 @@ pub async fn connect(url: &str) -> Result<Client, Failure> {
             return Err(failure.with_hint("CREATE TOKEN makes one."));
         }
         let user = access_token::USER;
-        return Client::connect(&with_password(&Place { user, ..place }, &token)).await;
+        return Client::connect_exclusive(&with_password(&Place { user, ..place }, &token)).await;
     }
     let name = if place.user.is_empty() {
         OWNER
@@ -126,14 +126,14 @@ pub async fn connect(url: &str) -> Result<Client, Failure> {
         place.user
     };
     if let Some(password) = known(name, place.rest) {
-        return Client::connect(&with_password(&place, &password)).await;
+        return Client::connect_exclusive(&with_password(&place, &password)).await;
     }
-    match Client::connect(url).await {
+    match Client::connect_exclusive(url).await {
         Err(failure)
             if failure.code() == SqlState::InvalidPassword && std::io::stdin().is_terminal() =>
         {
             let password = asked(&format!("Password for user {name}: ")).map_err(|_| failure)?;
-            Client::connect(&with_password(&place, &password)).await
+            Client::connect_exclusive(&with_password(&place, &password)).await
         }
         Err(failure) if failure.code() == SqlState::InvalidPassword => Err(failure.with_hint(
             "Give the password in PGPASSWORD, in ~/.pgpass, or as ndb://user:password@host.",

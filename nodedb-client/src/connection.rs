@@ -120,7 +120,12 @@ impl Connection {
     pub(crate) async fn open(target: &Target) -> Result<Connection> {
         let (read, mut write) = target.connect().await?;
         let mut read = BufReader::new(read);
-        let agent = concat!("nodedb-client/", env!("CARGO_PKG_VERSION")).to_owned();
+        let mark = if target.is_exclusive {
+            " exclusive"
+        } else {
+            ""
+        };
+        let agent = concat!("nodedb-client/", env!("CARGO_PKG_VERSION")).to_owned() + mark;
         let hello = Hello {
             version: wire::VERSION,
             agent,

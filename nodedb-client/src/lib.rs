@@ -131,6 +131,12 @@ impl Client {
         Client::open(Arc::new(Servers::new(url)?)).await
     }
 
+    /// As [`Client::connect`], for a program that sends one statement after the other, as a shell does. Its session accepts
+    /// `BEGIN`, `COMMIT` and `ROLLBACK` as statements. The requests of its clones are part of such a transaction.
+    pub async fn connect_exclusive(url: &str) -> Result<Client> {
+        Client::open(Arc::new(Servers::new(url)?.exclusive())).await
+    }
+
     async fn open(servers: Arc<Servers>) -> Result<Client> {
         let cluster = servers.is_cluster().then(|| servers.clone());
         Ok(Client {

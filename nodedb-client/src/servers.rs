@@ -28,6 +28,13 @@ impl Servers {
         })
     }
 
+    pub(crate) fn exclusive(mut self) -> Servers {
+        for target in &mut self.targets {
+            target.is_exclusive = true;
+        }
+        self
+    }
+
     /// The same servers and user, and another database.
     pub(crate) fn in_database(&self, name: &str) -> Servers {
         let mut targets = self.targets.clone();

@@ -29,6 +29,8 @@ pub(crate) type Output = Box<dyn AsyncWrite + Send + Unpin>;
 #[derive(Clone)]
 pub(crate) struct Target {
     pub(crate) address: Address,
+    /// See [`Client::connect_exclusive`](crate::Client::connect_exclusive).
+    pub(crate) is_exclusive: bool,
     /// `None` for connections without TLS.
     tls: Option<TlsConnector>,
 }
@@ -41,7 +43,11 @@ impl Target {
         let tls = tls
             .map(|trusted| connector(trusted, identity))
             .transpose()?;
-        Ok(Target { address, tls })
+        Ok(Target {
+            address,
+            is_exclusive: false,
+            tls,
+        })
     }
 
     /// Connects, and verifies the server when the connection has TLS. Fails with 58030, and with 28000 when a

@@ -105,8 +105,9 @@ impl Shell {
         let finished = tokio::select! {
             biased;
             () = interrupted(&mut self.interrupts) => None,
-            outcome = exchange.run(&mut rows, &self.output, &progress) => Some(outcome),
+            // Before the exchange, which can use up the task's budget.
             never = progress.run(&self.client) => match never {},
+            outcome = exchange.run(&mut rows, &self.output, &progress) => Some(outcome),
         };
         drop(progress);
         let outcome = match finished {

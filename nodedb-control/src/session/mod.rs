@@ -128,6 +128,8 @@ pub struct Session {
     place: Registered,
     /// Overrides `statement_timeout` for one statement, nanoseconds.
     pub timeout_ns: Option<u64>,
+    /// A native client has said that it does not share the session, so statements may begin transactions.
+    pub is_exclusive: bool,
     /// The last statement asked all cores one question.
     asked_all: Rc<Cell<bool>>,
     block: transaction::Block,
@@ -203,6 +205,7 @@ impl Session {
             },
             place,
             timeout_ns: None,
+            is_exclusive: false,
             asked_all: Rc::default(),
             block: transaction::Block::default(),
             sequences: Arc::default(),

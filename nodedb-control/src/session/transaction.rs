@@ -552,7 +552,7 @@ impl Session {
         ended
     }
 
-    /// By statements transactions begin and end over PostgreSQL's protocol only: elsewhere other
+    /// By statements transactions begin and end only in a session with one user: elsewhere other
     /// requests may come between them.
     fn check_protocol(&self, control: &Control) -> Result<()> {
         let protocol = self.activity().origin.protocol;
@@ -561,7 +561,9 @@ impl Session {
             Control::Begin { .. } | Control::Commit { .. } | Control::Rollback { .. }
         );
         let (over, hint) = match protocol {
-            Protocol::Native if is_end => ("the native protocol", NATIVE_HINT),
+            Protocol::Native if is_end && !self.is_exclusive => {
+                ("the native protocol", NATIVE_HINT)
+            }
             Protocol::Http if is_end => ("HTTP", HTTP_HINT),
             Protocol::Http if matches!(control, Control::SetSession(_)) => {
                 return Err(Failure::unsupported("SET SESSION over HTTP"));

@@ -89,6 +89,7 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
         origin,
         certified,
         version: 0,
+        is_exclusive: false,
         buffers: worker.node.shared().buffers.clone(),
     };
     let mut read = BufReader::new(read);
@@ -163,6 +164,8 @@ struct Connection {
     certified: Option<String>,
     /// Of the protocol, once it is agreed on.
     version: u16,
+    /// The client does not share its session.
+    is_exclusive: bool,
     /// The one that the client has asked for.
     database: Option<String>,
     buffers: Arc<Buffers>,
@@ -181,6 +184,7 @@ impl Connection {
             .map_err(End::Broken)?;
         let session = Session::new(worker, self.origin, &role, [], Vec::new());
         let mut session = session.map_err(End::Broken)?;
+        session.is_exclusive = self.is_exclusive;
         Counters::add(&worker.node.counters.connections, 1);
         let _connected = session.activity().connected();
         let cancelled = Rc::new(Cancelled::default());
@@ -355,6 +359,7 @@ impl Connection {
             agent,
             database: None,
         };
+        self.is_exclusive = hello.agent.ends_with(" exclusive");
         self.database = hello.database;
         self.send(0, Kind::Hello, &chosen.encode()).await?;
         self.write.flush().await?;

@@ -54,7 +54,7 @@ fn tab_completes_by_context() {
         ("sel\t", "=> select "),
         ("SELECT * FROM peo\t", "FROM people"),
         ("SELECT * FROM orders o WHERE o.am\t", "o.amount"),
-        ("SELECT * FROM people WHERE bo\t", "WHERE \"Born On\""),
+        ("SELECT * FROM people WHERE bor\t", "WHERE \"Born On\""),
         (
             "SELECT * FROM people p JOIN orders o ON \t",
             "o.buyer = p.id",
