@@ -95,17 +95,17 @@ impl Request {
 }
 
 /// A program that reads or writes the data. Dropping it ends the program.
-struct Program(Child);
+struct Process(Child);
 
-impl Program {
-    fn start(line: &str, is_load: bool) -> Outcome<Program> {
+impl Process {
+    fn start(line: &str, is_load: bool) -> Outcome<Process> {
         let mut command = program(line);
         match is_load {
             true => command.stdout(Stdio::piped()),
             false => command.stdin(Stdio::piped()),
         };
         let child = command.spawn();
-        Ok(Program(
+        Ok(Process(
             child.map_err(|e| cannot("run", line.as_ref(), &e))?,
         ))
     }
@@ -119,7 +119,7 @@ impl Program {
     }
 }
 
-impl Drop for Program {
+impl Drop for Process {
     fn drop(&mut self) {
         // It has usually ended already.
         let _ = self.0.kill();
@@ -129,7 +129,7 @@ impl Drop for Program {
 
 struct Load {
     source: Box<dyn Read + Send>,
-    program: Option<Program>,
+    program: Option<Process>,
 }
 
 enum Unload {
@@ -137,7 +137,7 @@ enum Unload {
     Standard,
     /// It is emptied only when the server has accepted the statement.
     File(File),
-    Program(Program),
+    Program(Process),
 }
 
 impl Shell {
@@ -158,7 +158,7 @@ impl Shell {
                     let file = options.write(true).create(true).truncate(false).open(&path);
                     Unload::File(file.map_err(|e| cannot("write", &path, &e))?)
                 }
-                Endpoint::Program(line) => Unload::Program(Program::start(line, false)?),
+                Endpoint::Program(line) => Unload::Program(Process::start(line, false)?),
             };
             let rows = self.client.copy(sql).await?;
             return self.supervise(sql, rows, unload, progress).await;
@@ -174,7 +174,7 @@ impl Shell {
                 Box::new(file)
             }
             (Endpoint::Program(line), _) => {
-                let started = program.insert(Program::start(line, true)?);
+                let started = program.insert(Process::start(line, true)?);
                 Box::new(started.0.stdout.take().expect("its output is a pipe"))
             }
             _ if self.draft.is_some() => {
@@ -224,7 +224,7 @@ impl Exchange for Load {
                 .bytes
                 .set(progress.bytes.get() + piece.len() as u64);
         }
-        self.program.map_or(Ok(()), Program::finish)?;
+        self.program.map_or(Ok(()), Process::finish)?;
         rows.end_data().await?;
         rows.next_data().await?;
         Ok(tag(rows, output))

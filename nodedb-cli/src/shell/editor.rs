@@ -56,7 +56,10 @@ impl Editor {
             ReedlineEvent::MenuPrevious,
         );
         let has_colors = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-        let menu = ColumnarMenu::default().with_name(MENU).with_marker("");
+        let menu = ColumnarMenu::default()
+            .with_name(MENU)
+            .with_marker("")
+            .with_input_mode(reedline::InputMode::FullBuffer);
         let mut editor = Reedline::create()
             .use_bracketed_paste(true)
             .with_ansi_colors(has_colors)

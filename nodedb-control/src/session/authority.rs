@@ -70,6 +70,8 @@ pub(super) struct Login {
     pub is_of_node: bool,
     /// It has asked for `follower_reads`. Also on the leader it then does nothing that a follower cannot do.
     pub is_read_only: bool,
+    /// A native client has said that it does not share the session.
+    pub is_exclusive: bool,
     /// The async triggers that have led to its writes.
     pub event_depth: u8,
 }

@@ -128,8 +128,6 @@ pub struct Session {
     place: Registered,
     /// Overrides `statement_timeout` for one statement, nanoseconds.
     pub timeout_ns: Option<u64>,
-    /// A native client has said that it does not share the session, so statements may begin transactions.
-    pub is_exclusive: bool,
     /// The last statement asked all cores one question.
     asked_all: Rc<Cell<bool>>,
     block: transaction::Block,
@@ -200,12 +198,12 @@ impl Session {
                 id: role.id,
                 name: role.name.clone(),
                 is_of_node: false,
+                is_exclusive: false,
                 is_read_only,
                 event_depth: 0,
             },
             place,
             timeout_ns: None,
-            is_exclusive: false,
             asked_all: Rc::default(),
             block: transaction::Block::default(),
             sequences: Arc::default(),

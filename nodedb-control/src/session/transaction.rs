@@ -75,6 +75,11 @@ impl Session {
         }
     }
 
+    /// Lets a native client that does not share its session begin and end transactions by statements.
+    pub fn set_exclusive(&mut self, is_exclusive: bool) {
+        self.login.is_exclusive = is_exclusive;
+    }
+
     /// How long the session may be idle now.
     pub fn idle_limit(&self) -> Option<Duration> {
         if !self.is_in_transaction() {
@@ -561,7 +566,7 @@ impl Session {
             Control::Begin { .. } | Control::Commit { .. } | Control::Rollback { .. }
         );
         let (over, hint) = match protocol {
-            Protocol::Native if is_end && !self.is_exclusive => {
+            Protocol::Native if is_end && !self.login.is_exclusive => {
                 ("the native protocol", NATIVE_HINT)
             }
             Protocol::Http if is_end => ("HTTP", HTTP_HINT),

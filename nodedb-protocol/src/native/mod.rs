@@ -184,7 +184,7 @@ impl Connection {
             .map_err(End::Broken)?;
         let session = Session::new(worker, self.origin, &role, [], Vec::new());
         let mut session = session.map_err(End::Broken)?;
-        session.is_exclusive = self.is_exclusive;
+        session.set_exclusive(self.is_exclusive);
         Counters::add(&worker.node.counters.connections, 1);
         let _connected = session.activity().connected();
         let cancelled = Rc::new(Cancelled::default());

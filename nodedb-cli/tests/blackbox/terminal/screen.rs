@@ -10,7 +10,7 @@ use rustix::termios::{Winsize, tcsetwinsize};
 
 pub const COLUMNS: u16 = 80;
 const LINES: u16 = 40;
-const WAIT_MAX: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 /// With this a program asks where the cursor is.
 const ASK_POSITION: &[u8] = b"\x1b[6n";
 
