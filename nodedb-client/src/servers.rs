@@ -28,6 +28,31 @@ impl Servers {
         })
     }
 
+    pub(crate) fn exclusive(mut self) -> Servers {
+        for target in &mut self.targets {
+            target.is_exclusive = true;
+        }
+        self
+    }
+
+    /// The same servers and user, and another database.
+    pub(crate) fn in_database(&self, name: &str) -> Servers {
+        let mut targets = self.targets.clone();
+        for target in &mut targets {
+            target.address.database = Some(name.to_owned());
+        }
+        Servers {
+            targets,
+            preferred: AtomicUsize::new(self.preferred.load(Ordering::Relaxed)),
+        }
+    }
+
+    /// `host:port` of the one that has answered last.
+    pub(crate) fn last(&self) -> String {
+        let target = &self.targets[self.preferred.load(Ordering::Relaxed)];
+        target.address.to_string()
+    }
+
     pub(crate) fn is_cluster(&self) -> bool {
         self.targets.len() > 1
     }

@@ -72,6 +72,8 @@ pub(super) struct Login {
     pub is_read_only: bool,
     /// See [`Session::confine`].
     pub is_confined: bool,
+    /// A native client has said that it does not share the session.
+    pub is_exclusive: bool,
     /// The async triggers that have led to its writes.
     pub event_depth: u8,
 }

@@ -201,6 +201,7 @@ impl Session {
                 id: role.id,
                 name: role.name.clone(),
                 is_of_node: false,
+                is_exclusive: false,
                 is_read_only,
                 is_confined: false,
                 event_depth: 0,
