@@ -2,8 +2,8 @@
 
 import axe from "axe-core";
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { after, test } from "node:test";
-import { gzipSync } from "node:zlib";
 import type { BrowserContextOptions } from "playwright-core";
 import { start, TOUR, type Tab } from "./harness";
 
@@ -21,6 +21,14 @@ function scenario(name: string, body: (tab: Tab) => Promise<void>, options?: Bro
   });
 }
 
+async function checkAccessibility({ page, problems }: Tab) {
+  const { violations } = await page.evaluate<axe.AxeResults>(
+    `${axe.source}; axe.run({ preload: false, resultTypes: ["violations"] })`,
+  );
+  const serious = violations.filter(({ impact }) => impact === "serious" || impact === "critical");
+  problems.push(...serious.map(({ id, nodes }) => `${page.url()}: ${id}: ${nodes[0]!.html.slice(0, 150)}`));
+}
+
 for (const [colorScheme, width] of [
   ["light", 1360],
   ["dark", 390],
@@ -31,11 +39,7 @@ for (const [colorScheme, width] of [
       for (const [address, prepare] of Object.entries(TOUR)) {
         await tab.visit(address);
         await prepare(tab);
-        const { violations } = await tab.page.evaluate<axe.AxeResults>(
-          `${axe.source}; axe.run({ preload: false, resultTypes: ["violations"] })`,
-        );
-        const serious = violations.filter(({ impact }) => impact === "serious" || impact === "critical");
-        tab.problems.push(...serious.map(({ id, nodes }) => `${address}: ${id}: ${nodes[0]!.html.slice(0, 150)}`));
+        await checkAccessibility(tab);
       }
     },
     { colorScheme, viewport: { width, height: 860 } },
@@ -43,14 +47,16 @@ for (const [colorScheme, width] of [
 }
 
 scenario("the first page loads at most 500 KB, compressed", async ({ page, visit, see }) => {
-  const bodies: Promise<Buffer>[] = [];
-  page.on("response", (response) => bodies.push(response.body()));
   await visit("");
   await see("A chart");
   await page.waitForLoadState("networkidle");
-  const size = (await Promise.all(bodies)).reduce((total, body) => total + gzipSync(body).length, 0);
+  const size = await page.evaluate(() =>
+    performance
+      .getEntries()
+      .reduce((total, entry) => total + ((entry as PerformanceResourceTiming).transferSize ?? 0), 0),
+  );
   console.log(`first page: ${size} bytes`);
-  assert.ok(size <= 500_000);
+  assert.ok(size > 0 && size <= 500_000);
 });
 
 scenario("100,000 rows scroll with few in the DOM and without long tasks", async ({ page, visit, run, see }) => {
@@ -62,7 +68,7 @@ scenario("100,000 rows scroll with few in the DOM and without long tasks", async
   await session.send("Performance.enable", { timeDomain: "threadTicks" });
   const cpuMs = async () =>
     (await session.send("Performance.getMetrics")).metrics.find(({ name }) => name === "TaskDuration")!.value * 1000;
-  let longest = 0;
+  let [longest, most] = [0, 0];
   for (let step = 1; step <= 20; step++) {
     const before = await cpuMs();
     const rows = await page.getByRole("grid").evaluate(async (grid, step) => {
@@ -71,11 +77,11 @@ scenario("100,000 rows scroll with few in the DOM and without long tasks", async
       return grid.querySelectorAll("[role=row]").length;
     }, step);
     longest = Math.max(longest, (await cpuMs()) - before);
-    assert.ok(rows <= 200);
+    most = Math.max(most, rows);
   }
   await see("row 100000");
-  console.log(`longest scroll step: ${longest.toFixed(0)} ms`);
-  assert.ok(longest <= 100);
+  console.log(`longest scroll step: ${longest.toFixed(0)} ms; most rows in the DOM: ${most}`);
+  assert.ok(longest <= 100 && most <= 200);
 });
 
 scenario("a dropped CSV file becomes a chart", async ({ page, visit, click, see }) => {
@@ -111,7 +117,7 @@ scenario("rows are edited, changes are previewed, and hits are explained", async
 
 scenario(
   "the editor completes names, takes parameters, marks errors and cancels",
-  async ({ page, problems, visit, run, click, see }) => {
+  async ({ page, expectStatus, visit, run, click, see }) => {
     await visit("query");
     await see("A chart");
     await page.getByRole("textbox", { name: "SQL" }).fill("SELECT * FROM packages WHERE ");
@@ -131,10 +137,61 @@ scenario(
     await see("57014");
     await other.see("No statement is running.");
     await other.page.close();
-    // Chromium logs each reply with an error status.
-    problems.splice(0, Infinity, ...problems.filter((text) => !/status of 400/.test(text)));
+    expectStatus(400);
   },
 );
+
+scenario("rows are inserted, filtered and deleted", async ({ page, visit, click, see }) => {
+  await node.sql("CREATE TABLE pets (id INT GENERATED ALWAYS AS IDENTITY PRIMARY KEY, name TEXT)");
+  await visit("data?table=public.pets");
+  for (const [at, name] of ["O'Malley", "Rex"].entries()) {
+    await click("New row");
+    await page.getByRole("textbox", { name: "name" }).fill(name);
+    await click("Save");
+    await see(`Rows 1 to ${at + 1} of`);
+  }
+  await page.getByLabel("Column", { exact: true }).selectOption("name");
+  await page.getByLabel("Value").fill("o'm");
+  await click("Filter");
+  await see("Rows 1 to 1 of 1");
+  await page.getByRole("gridcell", { name: "O'Malley" }).click();
+  await page.keyboard.press("Enter");
+  await click("Delete");
+  await click("Really delete");
+  await see("No row passes the filters");
+  assert.deepEqual(await node.sql("TABLE pets"), [[2, "Rex"]]);
+});
+
+scenario("a result is exported, and the history keeps no secret", async ({ page, visit, run, click, see }) => {
+  await visit("query");
+  await run(`SELECT 9007199254740993 AS id, 'a,"b' AS said, NULL AS nothing`);
+  for (const [format, expected] of [
+    ["CSV", 'id,said,nothing\n9007199254740993,"a,""b",\n'],
+    ["JSON", '[\n{"id":9007199254740993,"said":"a,\\"b","nothing":null}\n]\n'],
+  ]) {
+    const [download] = await Promise.all([page.waitForEvent("download"), click(`Export as ${format}`)]);
+    assert.equal(readFileSync(await download.path(), "utf8"), expected);
+  }
+  await run("CREATE ROLE grace PASSWORD 'Hopper'");
+  await see("Done in");
+  assert.doesNotMatch(await page.evaluate(() => JSON.stringify(localStorage)), /Hopper/);
+  await page.reload();
+  await click("History");
+  await page.getByRole("dialog").getByText("nothing").click();
+  await click("Run");
+  await page.getByRole("gridcell", { name: "9007199254740993" }).waitFor();
+});
+
+scenario("the Server page cancels a statement, and the browser does not send it again", async (tab) => {
+  await tab.visit("query");
+  await tab.run("SELECT pg_sleep(600)");
+  await tab.visit("server");
+  await tab.click("Cancel");
+  await tab.see("No statement is running.");
+  await tab.visit("query");
+  await tab.see("canceling statement due to user request");
+  tab.expectStatus(400);
+});
 
 scenario("events appear as they happen, and a dead letter is retried", async ({ page, visit, click, see }) => {
   await node.sql(
@@ -231,4 +288,30 @@ scenario("a user under a row policy sees only their rows", async (tab) => {
   await showEverywhere(tab, "letters", "mail", "ada", async () =>
     assert.doesNotMatch(await tab.page.content(), /classified|\b2 (rows|matches|vertices)|of 2\b/),
   );
+});
+
+// This is the last one, because the server asks for passwords from here on.
+scenario("a server with passwords shows the login form", async (tab) => {
+  const { page, visit, run, click, see } = tab;
+  const [[token]] = await node.sql("CREATE USER bob", "CREATE TOKEN console FOR bob VALID FOR '1 hour'");
+  await node.sql("ALTER ROLE nodedb PASSWORD 'open sesame'");
+  await visit("query");
+  await page.getByLabel("User", { exact: true }).fill("nodedb");
+  await page.getByLabel("Password", { exact: true }).fill("wrong");
+  await page.keyboard.press("Enter");
+  await see("password authentication failed");
+  await checkAccessibility(tab);
+  await page.getByLabel("Password", { exact: true }).fill("open sesame");
+  await page.keyboard.press("Enter");
+  await run("ALTER ROLE nodedb PASSWORD 'changed'");
+  // That has ended the session.
+  await see("Log in to NodeDB");
+  await click("Token");
+  await page.getByLabel("Access token").fill(token);
+  await click("Log in");
+  await page.getByTitle("User and database").getByText("bob").click();
+  assert.equal(await page.evaluate(() => document.cookie), "");
+  await click("Log out");
+  await see("Log in to NodeDB");
+  tab.expectStatus(401);
 });

@@ -27,7 +27,9 @@ export async function start() {
   const executablePath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"]).toString().trim();
   const browser = await chromium.launch({ executablePath });
 
+  /** Returns the rows of the last statement. */
   async function sql(...statements: string[]) {
+    let rows;
     for (const body of statements) {
       const reply = await fetch(`${url}/v1/query`, {
         method: "POST",
@@ -35,7 +37,9 @@ export async function start() {
         body,
       });
       if (!reply.ok) throw new Error(`${body}: ${await reply.text()}`);
+      ({ rows } = await reply.json());
     }
+    return rows;
   }
 
   /** A new tab. `problems` collects console errors, dialogs of scripts, and requests to other hosts. */
@@ -67,7 +71,10 @@ export async function start() {
       await page.getByRole("textbox", { name: "SQL" }).fill(text),
       await click("Run")
     );
-    return { page, problems, click, see, visit, run };
+    /** Chromium logs each reply with an error status. This accepts those so far. */
+    const expectStatus = (status: number) =>
+      problems.splice(0, Infinity, ...problems.filter((text) => !text.includes(`status of ${status}`)));
+    return { page, problems, expectStatus, click, see, visit, run };
   }
 
   async function stop() {

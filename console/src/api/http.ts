@@ -26,10 +26,7 @@ export const UNREACHABLE: Problem = {
   hint: "Check that the server is running, and try again.",
 };
 
-/**
- * A statement is cancelled by aborting its request. `DELETE /v1/queries/{id}` would end it with status 408,
- * and Chromium sends a request again if it gets that status on a connection that it has used before.
- */
+/** A statement is cancelled by aborting its request, which also stops rows that are under way. */
 export const CANCELLED: Problem = {
   code: "57014",
   message: "the statement was cancelled",
@@ -55,6 +52,7 @@ export function switchDatabase(name: string | null) {
   location.reload();
 }
 
+export const hasToken = token !== null;
 export const hasOtherDatabase = database !== null;
 
 // The cookie is shared by all tabs, so they follow a login or logout in one of them.

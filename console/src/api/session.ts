@@ -1,7 +1,7 @@
 // Who is logged in.
 
 import { createContext, use } from "react";
-import { Failure, request, requestJson, restartWith } from "./http";
+import { hasToken, request, requestJson, restartWith } from "./http";
 
 export interface Session {
   user: string;
@@ -17,12 +17,11 @@ export const useSession = () => use(SessionContext)!;
 
 /** The present session, or `null` if the server asks for a login. */
 export async function fetchSession(): Promise<Session | null> {
-  try {
-    return await requestJson<Session>("/v1/session");
-  } catch (error) {
-    if (error instanceof Failure && error.problem.code === "28000") return null;
-    throw error;
-  }
+  const reply = await requestJson<Session | { user: null }>("/v1/session");
+  if (reply.user !== null) return reply;
+  // The token is stale. Without it, a server that has no passwords lets the user in.
+  if (hasToken) restartWith(null);
+  return null;
 }
 
 export type Credentials = { user: string; password?: string } | { token: string };

@@ -163,7 +163,7 @@ fn a_build_that_is_stopped_leaves_nothing() {
         // HTTP's own deadline.
         let body = format!("{{\"sql\": \"{CREATE}\", \"timeout_ms\": 20}}");
         let reply = http(&server, "POST", "/v1/query", &body).await;
-        assert!(reply.starts_with("HTTP/1.1 408") && reply.contains("57014"), "{reply}");
+        assert!(reply.starts_with("HTTP/1.1 400") && reply.contains("57014"), "{reply}");
         nothing_is_left(&server, &watcher, bytes).await;
 
         // The SDK cancels what nobody waits for any more. Another change that waits its turn

@@ -180,8 +180,8 @@ async fn what_would_be_ignored_is_refused() {
     reply.refused(415, "0A000");
     let reply = request(&server, "POST /v1/query?timeout_ms=1", SQL, b"SELECT 1").await;
     reply.refused(400, "22023");
-    let csv = format!("{SQL}Accept: text/csv\r\n");
-    let reply = request(&server, "POST /v1/query", &csv, b"SELECT 1").await;
+    let xml = format!("{SQL}Accept: application/xml\r\n");
+    let reply = request(&server, "POST /v1/query", &xml, b"SELECT 1").await;
     reply.refused(406, "0A000");
 }
 

@@ -57,5 +57,6 @@ mod transfer;
 mod triggers;
 mod users;
 mod versions;
+mod web;
 #[path = "../../../nodedb-server/tests/workload/mod.rs"]
 mod workload;

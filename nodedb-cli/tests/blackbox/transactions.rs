@@ -265,7 +265,7 @@ async fn a_list_of_statements_is_one_transaction() {
         {"sql": spend, "params": [1, 1]},
         {"sql": "SELECT count(*) FROM generate_series(1, 10000000000)"},
     ]});
-    query(&server, "", &slow).await.refused(408, "57014");
+    query(&server, "", &slow).await.refused(400, "57014");
     let ends = json!({"statements": [{"sql": spend, "params": [1, 1]}, {"sql": "COMMIT"}]});
     query(&server, "", &ends).await.refused(501, "0A000");
     assert_eq!(balances(&client).await, values(&[69, 100, 100]));

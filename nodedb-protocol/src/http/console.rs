@@ -1,9 +1,13 @@
 //! The files of the console, which `build.rs` compiles in. They hold no data, so they need no login.
 //!
-//! Files under `/assets/` have a hash in their names and are cached for good. The others are validated at each use.
+//! Files under `/assets/` have a hash in their names and are cached for good. The others are validated at each use, except
+//! the page itself: each copy of it has a new nonce, with which the editor adds its style sheet.
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use nodedb_control::random::random;
+
+use super::{failed, hex};
 
 pub(super) struct File {
     pub path: &'static str,
@@ -18,8 +22,16 @@ pub(super) static FILES: &[File] = include!(concat!(env!("OUT_DIR"), "/console.r
 pub(super) const INDEX: &str = "/index.html";
 
 /// Nothing inline, nothing from other hosts, and no frames around it.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: blob:; \
-                      font-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+const POLICY: &str = "default-src 'none'; script-src 'self'; img-src 'self' data: blob:; font-src 'self'; \
+                      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; style-src 'self'";
+/// Stands for the nonce in the page.
+const NONCE: &str = "__CSP_NONCE__";
+
+const ISOLATION: [(&str, &str); 3] = [
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "same-origin"),
+];
 
 fn content_type(path: &str) -> &'static str {
     match path.rsplit('.').next().unwrap_or_default() {
@@ -55,6 +67,32 @@ fn accepts_gzip(headers: &HeaderMap) -> bool {
 
 impl File {
     pub(super) fn response(&self, request: &HeaderMap) -> Response {
+        match self.path {
+            INDEX => (ISOLATION, self.page()).into_response(),
+            _ => (ISOLATION, self.constant(request)).into_response(),
+        }
+    }
+
+    fn page(&self) -> Response {
+        let nonce = match random::<16>() {
+            Ok(bytes) => hex(&bytes),
+            Err(failure) => return failed(&failure),
+        };
+        let headers = [
+            ("content-type", content_type(self.path)),
+            (
+                "content-security-policy",
+                &format!("{POLICY} 'nonce-{nonce}'"),
+            ),
+        ];
+        (
+            headers,
+            String::from_utf8_lossy(self.plain).replace(NONCE, &nonce),
+        )
+            .into_response()
+    }
+
+    fn constant(&self, request: &HeaderMap) -> Response {
         let is_gzip = !self.gzip.is_empty() && accepts_gzip(request);
         let tag = format!(
             "\"{:016x}{}\"",
@@ -73,9 +111,6 @@ impl File {
             ("etag", &tag),
             ("vary", "accept-encoding"),
             ("content-security-policy", POLICY),
-            ("cross-origin-opener-policy", "same-origin"),
-            ("cross-origin-resource-policy", "same-origin"),
-            ("referrer-policy", "same-origin"),
         ];
         if is_cached {
             return (StatusCode::NOT_MODIFIED, headers).into_response();

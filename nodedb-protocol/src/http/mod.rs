@@ -456,7 +456,8 @@ fn status_of(code: SqlState) -> StatusCode {
         | SqlState::InFailedTransaction
         | SqlState::SerializationFailure => StatusCode::CONFLICT,
         SqlState::FeatureNotSupported => StatusCode::NOT_IMPLEMENTED,
-        SqlState::QueryCanceled => StatusCode::REQUEST_TIMEOUT,
+        // Not 408: browsers and proxies send the request again after that, and the statement would run twice.
+        SqlState::QueryCanceled => StatusCode::BAD_REQUEST,
         SqlState::ProgramLimitExceeded | SqlState::StatementTooComplex => {
             StatusCode::PAYLOAD_TOO_LARGE
         }
