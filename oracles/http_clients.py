@@ -35,6 +35,12 @@ from server import Server
 
 ARROW = "application/vnd.apache.arrow.stream"
 WAIT_S = 60
+# Its command line, which has learned that SQL is text.
+SCHEMATHESIS = """
+import schemathesis, schemathesis.cli
+schemathesis.serializer.alias("application/sql", "text/plain")
+schemathesis.cli.schemathesis()
+"""
 
 
 def post(server, path, body, headers):
@@ -65,7 +71,7 @@ def formats(start, _):
         "9007199254740993": 9007199254740993,
         "1.5::float4": 1.5,
         "1.50::numeric(9, 2)": decimal.Decimal("1.50"),
-        "1.50": "1.50",
+        "1.50::numeric": "1.50",
         "E'a,\"é\\n'": 'a,"é\n',
         "'x'::char(2)": "x ",
         "'\\x00ff'::bytea": b"\x00\xff",
@@ -206,15 +212,15 @@ def traces(start, arguments):
     request = "/POST /v1/query"
     rows(server, "INSERT INTO orders VALUES (1, 'private')", traceparent=parent(1))
     wait_for(1, f"{request}/INSERT/core write")
-    wait_for(1, f"{request}/INSERT/trigger seeing/webhook telling")
-    assert any(path.startswith(f"{request}/INSERT/trigger seeing/core ") for path in paths(1)), paths(1)
+    wait_for(1, f"{request}/INSERT/trigger orders.seeing/webhook telling")
+    assert any(path.startswith(f"{request}/INSERT/trigger orders.seeing/core ") for path in paths(1)), paths(1)
     same(collector.hooks[0][:35], parent(1)[:35])
     # Two-phase commit.
     rows(server, "INSERT INTO orders SELECT n, 'private' FROM generate_series(10, 30) n", traceparent=parent(2))
-    wait_for(2, f"{request}/INSERT/trigger seeing")
+    wait_for(2, f"{request}/INSERT/trigger orders.seeing")
     with psycopg.connect(f"postgresql://nodedb@{server.pg}/nodedb") as connection:
         connection.execute(f"INSERT INTO orders VALUES (2, 'private') /*traceparent='{parent(3)}'*/")
-    wait_for(3, "/COMMIT/trigger seeing")
+    wait_for(3, "/COMMIT/trigger orders.seeing")
     rows(server, "SELECT count(*) FROM orders WHERE note <> 'private'", traceparent=parent(4))
     ask(server, "INSERT INTO orders VALUES (1, 'private')", traceparent=parent(5)).read()
     rows(server, "SELECT 1", traceparent=parent(6, "00"))
@@ -248,8 +254,8 @@ def openapi(start, arguments):
     server = start()
     [[token]] = rows(server, "CREATE TOKEN fuzz VALID FOR '1 hour'")
     rows(server, "ALTER ROLE nodedb PASSWORD 'secret'")
-    here, program = os.path.dirname(os.path.abspath(__file__)), os.path.join(os.path.dirname(sys.executable), "schemathesis")
-    command = [program, "--config-file", f"{here}/schemathesis.toml", "--no-color", "run", f"http://{server.http}/openapi.json"]
+    settings = os.path.join(os.path.dirname(os.path.abspath(__file__)), "schemathesis.toml")
+    command = [sys.executable, "-c", SCHEMATHESIS, "--config-file", settings, "--no-color", "run", f"http://{server.http}/openapi.json"]
     command += ["--header", f"Authorization: Bearer {token}", "--max-examples", str(arguments.examples)]
     done = subprocess.run(command, cwd=arguments.folder, capture_output=True, text=True)
     print(done.stdout if done.returncode else done.stdout[done.stdout.rfind("Test cases:") :], done.stderr)

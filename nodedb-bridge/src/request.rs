@@ -211,6 +211,9 @@ pub struct CoreReport {
     pub turns_cpu: [u64; 6],
     /// The same by wall time.
     pub turns_wall: [u64; 6],
+    /// CPU time and wall time of all turns, nanoseconds.
+    pub turns_cpu_ns: u64,
+    pub turns_wall_ns: u64,
     /// Bytes of log that exist: what a restart reads, what streams keep, and what is prepared.
     pub wal_bytes: u64,
     /// Commits in one shard that found the event ring full: streams read them from the log.

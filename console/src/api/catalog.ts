@@ -4,7 +4,7 @@ import { useQuery } from "@tanstack/react-query";
 import { parseGraph, type Graph } from "../sql/graph";
 import { quoteName } from "../sql/text";
 import { requestJson } from "./http";
-import { OWN_MARK, records, type Column, type Result } from "./query";
+import { marked, records, type Column, type Result } from "./query";
 
 export interface TableColumn extends Column {
   number: number;
@@ -126,7 +126,7 @@ function tableOf(row: RelationRow, columns: TableColumn[], indexRows: IndexRow[]
 }
 
 async function fetchCatalog(): Promise<Catalog> {
-  const statements = STATEMENTS.map((sql) => ({ sql: `${OWN_MARK} ${sql}` }));
+  const statements = STATEMENTS.map((sql) => ({ sql: marked(sql) }));
   const reply = await requestJson<{ results: [Result, Result, Result, Result, Result] }>("/v1/query", {
     json: { statements },
   });

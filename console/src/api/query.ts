@@ -24,11 +24,14 @@ export interface Statement {
   params?: Value[];
 }
 
-/** Begins the console's own statements, so that the Server page can leave them out. */
+/** Marks the console's own statements, so that the Server page can leave them out. */
 export const OWN_MARK = "/* console */";
 
+/** The mark follows the first word, because the server drops a comment before that. */
+export const marked = (sql: string) => sql.replace(/^\s*\w+/, `$& ${OWN_MARK}`);
+
 export const query = ({ sql, params }: Statement, signal?: AbortSignal) =>
-  requestJson<Result>("/v1/query", { json: { sql: `${OWN_MARK} ${sql}`, params }, signal });
+  requestJson<Result>("/v1/query", { json: { sql: marked(sql), params }, signal });
 
 /** Rows as objects, by the names of their columns. */
 export const records = <T>({ columns, rows }: Rows) =>

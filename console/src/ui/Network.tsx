@@ -34,16 +34,18 @@ interface Position {
 }
 
 const RADIUS = 7;
+/** Of a label, on average. */
+const CHARACTER_WIDTH = 6.6;
 
 function layOut(vertices: Vertex[], edges: Edge[], positions: Map<string, Position>) {
-  const nodes = vertices.map(({ id }, at) => {
+  const nodes = vertices.map(({ id, label }, at) => {
     const edge = edges.find(
       ({ source, target }) => (source === id && positions.has(target)) || (target === id && positions.has(source)),
     );
     const neighbour = edge && positions.get(edge.source === id ? edge.target : edge.source);
     // Multiples of the golden angle spread new vertices evenly around their neighbour.
     const near = neighbour && { x: neighbour.x + 40 * Math.cos(at * 2.4), y: neighbour.y + 40 * Math.sin(at * 2.4) };
-    return { id, x: NaN, y: NaN, ...(positions.get(id) ?? near) };
+    return { id, reach: (cut(label, 20).length * CHARACTER_WIDTH) / 2, x: NaN, y: NaN, ...(positions.get(id) ?? near) };
   });
   const links = edges.map(({ source, target }) => ({ source, target }));
   forceSimulation(nodes)
@@ -54,7 +56,12 @@ function layOut(vertices: Vertex[], edges: Edge[], positions: Map<string, Positi
         .distance(90),
     )
     .force("charge", forceManyBody().strength(-320))
-    .force("collide", forceCollide(vertices.length > 100 ? 30 : 52))
+    .force(
+      "collide",
+      forceCollide<(typeof nodes)[number]>(({ reach }) =>
+        vertices.length > 100 ? 30 : Math.max(34, reach),
+      ).iterations(3),
+    )
     .force("x", forceX().strength(0.03))
     .force("y", forceY().strength(0.07))
     .stop()
@@ -63,10 +70,10 @@ function layOut(vertices: Vertex[], edges: Edge[], positions: Map<string, Positi
   nodes.forEach(({ id, x, y }) => positions.set(id, { x, y }));
   return boxAround(
     nodes.flatMap(
-      ({ x, y }) =>
+      ({ x, y, reach }) =>
         [
-          [x - 40, y - 10],
-          [x + 40, y + 24],
+          [x - reach, y - 10],
+          [x + reach, y + 24],
         ] as const,
     ),
   );

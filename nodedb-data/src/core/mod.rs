@@ -560,6 +560,8 @@ fn report(state: &State, turns: Turns) -> CoreReport {
         rows: tables.filter(|t| !t.id.is_system()).map(|t| t.rows()).sum(),
         turns_cpu: turns.cpu,
         turns_wall: turns.wall,
+        turns_cpu_ns: turns.cpu_ns,
+        turns_wall_ns: turns.wall_ns,
         wal_bytes: state.wal().bytes_live(),
         memory: memory(state),
         pages: page_report(&state.buffer_pool),

@@ -9,17 +9,21 @@ const UNTOLD_NS: u64 = 200_000;
 /// What giving the processor away or a sleep between two turns takes, nanoseconds: a guess, usually ample.
 const BETWEEN_NS: u64 = 5_000;
 
-/// Counts of turns by length.
+/// Counts of turns by length, and the sums of their lengths.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Turns {
     pub cpu: [u64; 6],
     pub wall: [u64; 6],
+    pub cpu_ns: u64,
+    pub wall_ns: u64,
 }
 
 impl Turns {
     pub fn record(&mut self, cpu_ns: u64, wall_ns: u64) {
         self.cpu[class(cpu_ns)] += 1;
         self.wall[class(wall_ns)] += 1;
+        self.cpu_ns += cpu_ns;
+        self.wall_ns += wall_ns;
     }
 }
 

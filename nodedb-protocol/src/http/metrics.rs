@@ -360,17 +360,22 @@ fn cores(out: &mut String, reports: &[CoreReport]) {
         (
             "ndb_turn_seconds",
             "CPU time of a core's turns.",
-            (|r| &r.turns_cpu) as fn(&CoreReport) -> &[u64; 6],
+            (|r| (r.turns_cpu, r.turns_cpu_ns)) as fn(&CoreReport) -> ([u64; 6], u64),
         ),
         (
             "ndb_turn_wall_seconds",
             "Wall time of a core's turns.",
-            |r| &r.turns_wall,
+            |r| (r.turns_wall, r.turns_wall_ns),
         ),
     ] {
         head(out, name, "histogram", help);
         for (core, report) in reports.iter().enumerate() {
-            histogram(out, name, &format!("core=\"{core}\""), turns(report));
+            let (label, (counts, sum_ns)) = (format!("core=\"{core}\""), turns(report));
+            histogram(out, name, &label, &counts);
+            line(
+                out,
+                &format!("{name}_sum{{{label}}} {}", sum_ns as f64 / 1e9),
+            );
         }
     }
 }

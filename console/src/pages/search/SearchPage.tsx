@@ -149,6 +149,7 @@ function TableSearch({ table }: { table: Table }) {
         )}
         {fields.vector && (
           <input
+            className="search-near"
             aria-label="Vector"
             placeholder="Similar to [0.1, 0.7, …]"
             onKeyDown={onEnter((text) => change({ vector: { label: "the given vector", text } }))}
@@ -156,6 +157,7 @@ function TableSearch({ table }: { table: Table }) {
         )}
         {fields.place && (
           <input
+            className="search-near"
             aria-label="Longitude and latitude"
             placeholder="Near longitude, latitude"
             onKeyDown={onEnter((text) => {

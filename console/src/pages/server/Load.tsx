@@ -31,17 +31,6 @@ const select = ({ samples }: Reading, name: string, labels: Record<string, strin
   );
 const total = (...selection: Parameters<typeof select>) => sum(select(...selection).map(({ value }) => value));
 
-/** The CPU time of a core. The histogram of its turns has no sum, so each turn counts as the middle of its bucket. */
-function busySeconds(reading: Reading, core: string): number {
-  const buckets = select(reading, "turn_seconds_bucket", { core });
-  return sum(
-    buckets.map(({ labels, value }, at) => {
-      const lower = Number(buckets[at - 1]?.labels.le ?? 0);
-      return ((value - (buckets[at - 1]?.value ?? 0)) * (lower + (Number(labels.le) || lower))) / 2;
-    }),
-  );
-}
-
 const rates = (readings: Reading[], of: (reading: Reading) => number) =>
   readings
     .slice(1)
@@ -52,7 +41,8 @@ export function Load() {
     queryKey: ["metrics"],
     queryFn: async ({ client, queryKey }): Promise<Reading[]> =>
       [...(client.getQueryData<Reading[]>(queryKey) ?? []), await read()].slice(-READINGS_KEPT),
-    refetchInterval: EVERY_MS,
+    // The first rates need a second reading.
+    refetchInterval: ({ state }) => (state.data?.length === 1 ? EVERY_MS / 3 : EVERY_MS),
     structuralSharing: false,
   });
   return (
@@ -64,7 +54,9 @@ export function Load() {
         const cores = select(now, "rows").map(({ labels: { core = "" }, value }) => ({
           core,
           rows: value,
-          loads: rates(readings, (reading) => busySeconds(reading, core)).map((load) => Math.min(1, load)),
+          loads: rates(readings, (reading) => total(reading, "turn_seconds_sum", { core })).map((load) =>
+            Math.min(1, load),
+          ),
         }));
         const owners = [...new Set(select(now, "memory_bytes").map(({ labels }) => labels.owner!))].map(
           (owner, at) => ({ owner, hue: hueAt(at), size: total(now, "memory_bytes", { owner }) }),
@@ -85,7 +77,7 @@ export function Load() {
               }}
             />
             <div className="columns">
-              <Card title="Cores" aside={<small>Load is estimated from the cores' turns</small>}>
+              <Card title="Cores">
                 <List
                   label="Cores"
                   rows={cores}

@@ -13,7 +13,7 @@ import { Load } from "./Load";
 import "./server.css";
 
 const EVERY_MS = 2000;
-const OWN = [`${OWN_MARK}%`];
+const OWN = [`%${OWN_MARK}%`];
 
 function Watched<T>({
   title,
