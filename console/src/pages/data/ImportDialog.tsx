@@ -206,7 +206,7 @@ function Preview({ upload, onClose }: { upload: Upload; onClose(): void }) {
                     upload.rows
                       .slice(0, 4)
                       .map((row) => row[c.source] ?? "NULL")
-                      .join(", "),
+                      .join(" · "),
                     90,
                   )}
                 </code>

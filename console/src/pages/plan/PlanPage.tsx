@@ -206,14 +206,14 @@ function CoreTable({ cores, stages }: { cores: Core[]; stages: Stage[] }) {
       title: `${title}: ${duration(ms)}`,
     }));
   };
-  const stageColumn = ({ title, hue, onCore }: Stage): ListColumn<Core> => ({
+  const stageColumn = ({ title, hue, isBound, onCore }: Stage): ListColumn<Core> => ({
     title: title.endsWith("rank") || title === "Limit" ? "Fetched" : title,
     style: "number",
     cell(core) {
       const { rows, ms } = onCore(core);
       return (
         <span className="core-cell" data-hue={hue}>
-          <b>{rows === undefined ? "–" : count(rows)}</b>
+          <b>{rows === undefined ? "–" : `${isBound ? "≤ " : ""}${count(rows)}`}</b>
           <small>{ms > 0 && duration(ms)}</small>
         </span>
       );

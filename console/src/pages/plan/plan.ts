@@ -136,6 +136,16 @@ function describe(set: SetTree, sources: Source[], isNested = false): string {
   return isNested ? `(${text})` : text;
 }
 
+/** At most so many of `before` rows pass. Sources count their own rows, so an overlap in an OR and NULLs under a NOT are unknown. */
+function boundOf(set: SetTree, work: SourceWork[], before: number): number {
+  const kept = (n: number) => work.find(({ Source }) => Source === n)?.["Rows Kept"];
+  if (typeof set === "number") return Math.min(before, kept(set) ?? before);
+  if (typeof set === "string") return set === "All" ? before : 0;
+  if (typeof set.Not === "number") return Math.max(0, before - (kept(set.Not) ?? 0));
+  const bounds = operands(set).map((part) => boundOf(part, work, before));
+  return set.Or ? Math.min(before, sum(bounds)) : set.And ? Math.min(...bounds) : before;
+}
+
 /** The whole table, each term of the condition in the order of evaluation, and the ranking or limit. */
 export function stagesOf(scan: PlanNode, root: PlanNode): Stage[] {
   const sources = scan.Sources ?? [];
@@ -156,9 +166,12 @@ export function stagesOf(scan: PlanNode, root: PlanNode): Stage[] {
   for (const term of terms) {
     const own = numbersIn(term).map((n) => sources[n - 1]!);
     const isLast = term === terms.at(-1);
+    const previous = stages.at(-1)!;
     const kept = (work: SourceWork[], setRows?: number) =>
       (isLast ? setRows : undefined) ??
       (typeof term === "number" && !isReused ? work.find(({ Source }) => Source === term)?.["Rows Kept"] : undefined);
+    const bound = (work: SourceWork[], before?: number, setRows = 0) =>
+      before === undefined || isReused ? before : Math.max(setRows, boundOf(term, work, before));
     const timeOf = (work: SourceWork[]) =>
       sum(work.filter(({ Source }) => numbersIn(term).includes(Source)).map((part) => part["CPU Time"] ?? 0));
     const rows = kept(sources, scan["Set Rows"]);
@@ -169,9 +182,12 @@ export function stagesOf(scan: PlanNode, root: PlanNode): Stage[] {
       ...(own.length === 1 ? lookOf(engineOf(own[0]!, scan, root)) : { title: "Combined", hue: "indigo", icon: Split }),
       text: describe(term, sources),
       facts: [...new Set(facts)],
-      rows: rows ?? stages.at(-1)!.rows,
+      rows: rows ?? bound(sources, previous.rows, scan["Set Rows"]),
       isBound: rows === undefined,
-      onCore: (core) => ({ rows: kept(core.Sources, core["Set Rows"]), ms: timeOf(core.Sources) }),
+      onCore: (core) => ({
+        rows: kept(core.Sources, core["Set Rows"]) ?? bound(core.Sources, previous.onCore(core).rows, core["Set Rows"]),
+        ms: timeOf(core.Sources),
+      }),
     });
   }
   const { Ranking: ranking, Limit: limit } = scan;

@@ -46,7 +46,8 @@ interface Settings {
 
 function suggest({ columns }: Rows): Settings {
   const of = (kind: string) => columns.flatMap(({ type }, at) => (kindOf(type) === kind ? [at] : []));
-  const isId = (at: number) => Number(/(^|_)id$/i.test(columns[at]!.name));
+  const isId = (at: number) =>
+    Number(/(^|[\W_])(id|Id|ID)$|[a-z](Id|ID)$|^(lat|lon|lng|latitude|longitude)$/.test(columns[at]!.name));
   const numbers = of("number").sort((a, b) => isId(a) - isId(b));
   const x = of("time")[0] ?? of("text")[0] ?? of("boolean")[0] ?? of("number")[0] ?? 0;
   const y = numbers.find((at) => at !== x) ?? -1;
@@ -139,7 +140,12 @@ export default function Chart({ columns, rows }: Rows) {
             type: isContinuous ? "linear" : "category",
             bounds: isTime ? "data" : "ticks",
             grid: { display: false },
-            ticks: { color: ink, callback: (value) => xText(Number(value)) },
+            ticks: {
+              color: ink,
+              includeBounds: false,
+              autoSkipPadding: isContinuous ? 16 : 3,
+              callback: (value) => xText(Number(value)),
+            },
           },
           y: { ...axis(nameOf(settings.y)), grid: { color: line }, ticks: { color: ink } },
         },

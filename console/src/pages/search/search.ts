@@ -66,7 +66,7 @@ export function searchStatement(
   const marked = (column: string) =>
     text && fields.texts.includes(column)
       ? `text_search_highlight(${quoteName(column)}, ${text}, '${MARK_START}', '${MARK_END}', 32)`
-      : `left(${quoteName(column)}::text, 220)`;
+      : `left(${quoteName(column)}::text, 220) || CASE WHEN length(${quoteName(column)}::text) > 220 THEN '…' ELSE '' END`;
   const list = !facets
     ? [...new Set([...table.key, fields.title, ...fields.texts])].map(quoteName)
     : [
