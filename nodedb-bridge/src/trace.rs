@@ -6,7 +6,7 @@
 //! A finished span goes into a bounded queue that the exporter polls. No thread ever waits on that queue, so sending takes
 //! no lock and a core may do it (P2). A span that finds the queue full is dropped and counted.
 //!
-//! Write events carry no trace. Whoever assigns the timestamp of a traced commit notes it here, before the commit is
+//! Write events carry no trace. The thread that assigns the timestamp of a traced commit notes it here, before the commit is
 //! visible, and consumers look it up. Only the last [`COMMITS_MAX`] are known, and none after a restart.
 
 use std::collections::BTreeMap;

@@ -51,10 +51,10 @@ const NAME_BYTES_MAX: usize = 1024;
 const IMPORT_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Default)]
-pub(super) struct Uploads(Mutex<Places>);
+pub(super) struct Uploads(Mutex<Slots>);
 
 #[derive(Default)]
-struct Places {
+struct Slots {
     ready: HashMap<String, Arc<Upload>>,
     /// Those that are ready, are being received, or are deleted and still in use.
     taken: Vec<Weak<RoleId>>,
@@ -63,7 +63,7 @@ struct Places {
 struct Upload {
     id: String,
     name: String,
-    /// Its place, with the role that has sent it.
+    /// Its slot, with the role that has sent it.
     role: Arc<RoleId>,
     file: File,
     preview: Preview,
@@ -73,34 +73,34 @@ struct Upload {
 }
 
 impl Uploads {
-    fn lock(&self) -> MutexGuard<'_, Places> {
+    fn lock(&self) -> MutexGuard<'_, Slots> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn reserve(&self, role: RoleId) -> Result<Arc<RoleId>> {
-        let mut places = self.lock();
-        let of_role = |places: &Places| {
-            let all = places.taken.iter().filter_map(Weak::upgrade);
+        let mut slots = self.lock();
+        let of_role = |slots: &Slots| {
+            let all = slots.taken.iter().filter_map(Weak::upgrade);
             all.filter(|by| **by == role).count()
         };
-        let idle = places
+        let idle = slots
             .ready
             .values()
             .filter(|own| *own.role == role && Arc::strong_count(own) == 1);
         let oldest = idle.min_by_key(|own| own.until).map(|own| own.id.clone());
-        if let Some(id) = oldest.filter(|_| of_role(&places) >= OF_ROLE_MAX) {
-            places.ready.remove(&id);
+        if let Some(id) = oldest.filter(|_| of_role(&slots) >= OF_ROLE_MAX) {
+            slots.ready.remove(&id);
         }
-        places.taken.retain(|place| place.strong_count() > 0);
-        if places.taken.len() >= UPLOADS_MAX || of_role(&places) >= OF_ROLE_MAX {
+        slots.taken.retain(|slot| slot.strong_count() > 0);
+        if slots.taken.len() >= UPLOADS_MAX || of_role(&slots) >= OF_ROLE_MAX {
             return Err(
                 Failure::new(SqlState::TooManyConnections, "too many uploads")
                     .with_hint("Wait for an import to end, or delete an upload."),
             );
         }
-        let place = Arc::new(role);
-        places.taken.push(Arc::downgrade(&place));
-        Ok(place)
+        let slot = Arc::new(role);
+        slots.taken.push(Arc::downgrade(&slot));
+        Ok(slot)
     }
 
     fn find(&self, id: &str, role: &Role) -> Option<Arc<Upload>> {
@@ -281,10 +281,10 @@ async fn receive(
             .and_then(|bytes| bytes.to_str().ok()?.parse().ok())
             .unwrap_or(0),
     )?;
-    let place = server.uploads.reserve(role.id)?;
+    let slot = server.uploads.reserve(role.id)?;
     let (mut file, mut chunks) = (File::create(&server.node, format)?, body.into_data_stream());
     loop {
-        // reason: a client that sends nothing holds one of few places.
+        // reason: a client that sends nothing holds one of few slots.
         match tokio::time::timeout(SILENCE_MAX, chunks.next()).await {
             Ok(Some(Ok(chunk))) => {
                 check_size(file.bytes + chunk.len() as u64)?;
@@ -297,7 +297,7 @@ async fn receive(
     Ok(Upload {
         id: hex(&random::<16>()?),
         name,
-        role: place,
+        role: slot,
         preview: file.preview().await?,
         file,
         until: Instant::now() + KEPT,
