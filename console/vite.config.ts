@@ -16,7 +16,7 @@ const libraries = {
 
 export default defineConfig({
   plugins: [licenses()],
-  server: { proxy: { "/v1": proxy, "/metrics": proxy } },
+  server: { proxy: { "/v1": proxy } },
   build: {
     target: ["chrome123", "firefox135", "safari18.4"],
     assetsInlineLimit: 0,

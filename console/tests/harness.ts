@@ -54,7 +54,7 @@ export async function start() {
     // `CONSOLE_FROM_DISK=1` tests `dist/` without building the server again.
     if (process.env.CONSOLE_FROM_DISK) {
       await page.route(
-        ({ pathname }) => !/^\/(v1|metrics)/.test(pathname),
+        ({ pathname }) => !pathname.startsWith("/v1/"),
         (route) => {
           const { pathname } = new URL(route.request().url());
           return route.fulfill({

@@ -14,6 +14,7 @@ use crate::http::{JSON, request};
 use crate::load::rows;
 use crate::resp;
 use crate::server::{Folder, Server, Start, address, serving};
+use crate::web::log_in;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -117,6 +118,11 @@ async fn every_protocol_goes_on_after_the_leader_is_killed() {
     assert_eq!(redis.ask("SET greeting hello").await, resp::text("OK"));
 
     let leader = leader_of(&nodes).await;
+    // The console works through a follower, although only the leader knows its session.
+    let follower = &nodes[leader % 3];
+    let session = log_in(follower, "nodedb", "").await.concat();
+    let metrics = request(follower, "GET /v1/metrics", &session, b"").await;
+    assert!(metrics.body.contains("\nndb_leader 1\n"), "{metrics:?}");
     nodes.remove(leader - 1).kill();
     assert!(
         sdk.ping().await.is_err(),

@@ -48,7 +48,7 @@ async fn query(server: &Server, headers: &str, sql: &str) -> Reply {
 }
 
 /// The two header lines of a new session: the cookie and the token.
-async fn log_in(server: &Server, user: &str, password: &str) -> [String; 2] {
+pub async fn log_in(server: &Server, user: &str, password: &str) -> [String; 2] {
     let reply = post(
         server,
         "/v1/session",

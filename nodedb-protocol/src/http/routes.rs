@@ -68,6 +68,8 @@ fn all() -> Vec<Route> {
         route(GET, "/healthz", super::healthz),
         route(GET, "/readyz", super::readyz),
         route(GET, "/metrics", super::metrics),
+        // A follower relays this one, so it reaches the node that has the login sessions.
+        route(GET, "/v1/metrics", super::metrics),
         route(GET, DOCUMENT_PATH, document),
     ]
 }

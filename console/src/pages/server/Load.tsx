@@ -1,4 +1,4 @@
-// Load and memory, from `/metrics`. Rates are differences between two readings.
+// Load and memory, from `/v1/metrics`. Rates are differences between two readings.
 
 import { useQuery } from "@tanstack/react-query";
 import { request } from "../../api/http";
@@ -16,7 +16,7 @@ interface Reading {
 }
 
 async function read(): Promise<Reading> {
-  const text = await (await request("/metrics")).text();
+  const text = await (await request("/v1/metrics")).text();
   const samples = [...text.matchAll(/^ndb_(\w+)(?:\{(.*)\})? (\S+)$/gm)].map(([, name, labels = "", value]) => ({
     name: name!,
     labels: Object.fromEntries([...labels.matchAll(/(\w+)="([^"]*)"/g)].map(([, key, text]) => [key, text])),
