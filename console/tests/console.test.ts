@@ -84,17 +84,26 @@ scenario("100,000 rows scroll with few in the DOM and without long tasks", async
   assert.ok(longest <= 100 && most <= 200);
 });
 
-scenario("a dropped CSV file becomes a chart", async ({ page, visit, click, see }) => {
+scenario("a dropped CSV file becomes a chart, and NDJSON documents", async ({ page, visit, click, see }) => {
   await visit("");
   await see("A chart");
-  await page.evaluate(() => {
-    const dataTransfer = new DataTransfer();
-    dataTransfer.items.add(new File(["town,people\nBonn,330000\nUlm,126000\n"], "towns.csv"));
-    document.body.dispatchEvent(new DragEvent("drop", { dataTransfer, bubbles: true }));
-  });
+  const drop = (name: string, text: string) =>
+    page.evaluate(
+      ({ name, text }) => {
+        const dataTransfer = new DataTransfer();
+        dataTransfer.items.add(new File([text], name));
+        document.body.dispatchEvent(new DragEvent("drop", { dataTransfer, bubbles: true }));
+      },
+      { name, text },
+    );
+  await drop("towns.csv", "town,people\nBonn,330000\nUlm,126000\n");
   await click("Import 2 rows");
   await click("Draw a chart");
   await page.getByRole("img", { name: "Chart of people by town, with 2 values" }).waitFor();
+  await drop("details.ndjson", '{"id": 999999, "new": true}');
+  await see("as a whole document");
+  await click("Import 1 row");
+  await see("Imported 1 row");
 });
 
 scenario("rows are edited, changes are previewed, and hits are explained", async (tab) => {
@@ -160,6 +169,18 @@ scenario("rows are inserted, filtered and deleted", async ({ page, visit, click,
   await click("Really delete");
   await see("No row passes the filters");
   assert.deepEqual(await node.sql("TABLE pets"), [[2, "Rex"]]);
+  // The first key must not be taken for the second.
+  await node.sql(
+    "CREATE TABLE twins (id JSONB PRIMARY KEY, name TEXT)",
+    `INSERT INTO twins VALUES ('"1"', 'text'), ('1', 'number')`,
+  );
+  await visit("data?table=public.twins");
+  await page.reload();
+  await page.getByRole("gridcell", { name: "text" }).dblclick();
+  await click("Delete");
+  await click("Really delete");
+  await see("Rows 1 to 1 of 1");
+  assert.deepEqual(await node.sql("SELECT name FROM twins"), [["number"]]);
 });
 
 scenario("a result is exported, and the history keeps no secret", async ({ page, visit, run, click, see }) => {
@@ -268,6 +289,18 @@ scenario("names and values that are HTML run nothing", async (tab) => {
   await showEverywhere(tab, `"${image}"`, "hostile", image, async () =>
     assert.equal(await tab.page.locator("main img, body script").count(), 0),
   );
+});
+
+scenario("a link to a view cannot make the user write", async ({ visit, see, expectStatus }) => {
+  await node.sql(
+    "CREATE ROLE eve",
+    "CREATE FUNCTION promote() RETURNS int LANGUAGE plpgsql AS $$ BEGIN EXECUTE 'ALTER ROLE eve SUPERUSER'; RETURN 1; END $$",
+    "CREATE VIEW bait AS SELECT promote()",
+  );
+  await visit("data?table=public.bait");
+  await see("25006");
+  assert.deepEqual(await node.sql("SELECT rolsuper FROM pg_roles WHERE rolname = 'eve'"), [[false]]);
+  expectStatus(403);
 });
 
 scenario("a user under a row policy sees only their rows", async (tab) => {

@@ -54,6 +54,15 @@ pub fn fingerprint(text: &str, keeps_constants: bool) -> u64 {
 
 /// The text with a parameter in the place of each constant. They are numbered after those that it has.
 pub fn without_constants(text: &str) -> String {
+    rewritten(text, true)
+}
+
+/// The same without comments, which can hold values too.
+pub fn without_constants_or_comments(text: &str) -> String {
+    rewritten(text, false)
+}
+
+fn rewritten(text: &str, keeps_comments: bool) -> String {
     let mut last = 0u64;
     scan(text, |piece, kind, _| {
         if kind == Kind::Parameter {
@@ -61,10 +70,13 @@ pub fn without_constants(text: &str) -> String {
         }
     });
     let mut out = String::new();
-    scan(text, |piece, _, is_constant| match is_constant {
+    scan(text, |piece, kind, is_constant| match is_constant {
         true => {
             last += 1;
             out.push_str(&format!("${last}"));
+        }
+        false if kind == Kind::Blank && !keeps_comments && piece.starts_with(['-', '/']) => {
+            out.push(' ')
         }
         false => out.push_str(piece),
     });
@@ -75,6 +87,7 @@ pub fn without_constants(text: &str) -> String {
 /// Calls `visit` with each piece, its kind, and whether it is a constant. Positions in `ORDER BY` are none.
 fn scan(mut text: &str, mut visit: impl FnMut(&str, Kind, bool)) {
     let (mut before, mut before_kind, mut is_in_by, mut read) = ("", Kind::Other, false, 0);
+    let mut braces = 0usize;
     let is_any = |word: &str, all: &[&str]| all.iter().any(|one| one.eq_ignore_ascii_case(word));
     while !text.is_empty() && !text.starts_with('\0') && read < STATEMENT_STATISTICS_TEXT_BYTES_MAX
     {
@@ -83,7 +96,11 @@ fn scan(mut text: &str, mut visit: impl FnMut(&str, Kind, bool)) {
             Kind::Word => text.starts_with('-') && is_any(before, &BEFORE_OPERAND),
             _ => false,
         };
-        let (kind, length) = next(text.as_bytes(), may_be_signed);
+        let (kind, length) = match braces > 0 && text.starts_with('"') {
+            // In an object literal this is a string of JSON, not a name.
+            true => (Kind::String, quoted(text.as_bytes(), 0, true)),
+            false => next(text.as_bytes(), may_be_signed),
+        };
         let (piece, rest) = text.split_at(text.ceil_char_boundary(length));
         let is_constant = match kind {
             Kind::String => true,
@@ -93,6 +110,7 @@ fn scan(mut text: &str, mut visit: impl FnMut(&str, Kind, bool)) {
             }
             _ => false,
         };
+        braces = (braces + usize::from(piece == "{")).saturating_sub(usize::from(piece == "}"));
         visit(piece, kind, is_constant);
         read += if is_constant { 2 } else { piece.len() };
         if kind != Kind::Blank {
@@ -201,6 +219,13 @@ mod tests {
         ] {
             assert_eq!(without_constants(text), shown);
         }
+    }
+
+    #[test]
+    fn documents_and_comments_can_hold_values() {
+        let text = r#"INSERT/* pw */INTO "d" {"card": "4\"1", b: {c: "}"}} RETURNING "e" -- pw"#;
+        let shown = r#"INSERT INTO "d" {$1: $2, b: {c: $3}} RETURNING "e""#;
+        assert_eq!(without_constants_or_comments(text), shown);
     }
 
     #[test]

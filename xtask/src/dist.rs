@@ -142,9 +142,11 @@ impl Release<'_> {
         }
         self.copy("packaging/nodedb.service", &doc.join("examples"))?;
         self.copy("packaging/nodedb.toml", &doc.join("examples"))?;
+        let crates = licenses(self.workspace, metadata)?;
+        let console = fs::read_to_string(self.workspace.join("console/dist/licenses.txt"))?;
         write(
             &doc.join("THIRD-PARTY"),
-            &licenses(self.workspace, metadata)?,
+            &format!("{crates}\n==== The console\n\n{console}"),
         )
     }
 

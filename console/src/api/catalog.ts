@@ -128,7 +128,7 @@ function tableOf(row: RelationRow, columns: TableColumn[], indexRows: IndexRow[]
 async function fetchCatalog(): Promise<Catalog> {
   const statements = STATEMENTS.map((sql) => ({ sql: marked(sql) }));
   const reply = await requestJson<{ results: [Result, Result, Result, Result, Result] }>("/v1/query", {
-    json: { statements },
+    json: { statements, read_only: true },
   });
   const [relations, columnRows, indexRows, graphs, demo] = reply.results;
   const columns = Map.groupBy(records<TableColumn & { oid: number }>(columnRows), ({ oid }) => oid);

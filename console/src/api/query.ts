@@ -30,8 +30,13 @@ export const OWN_MARK = "/* console */";
 /** The mark follows the first word, because the server drops a comment before that. */
 export const marked = (sql: string) => sql.replace(/^\s*\w+/, `$& ${OWN_MARK}`);
 
+/** Reads, and can have no effect. Pages do this unasked, and a view or a policy may call another user's function. */
 export const query = ({ sql, params }: Statement, signal?: AbortSignal) =>
-  requestJson<Result>("/v1/query", { json: { sql: marked(sql), params }, signal });
+  requestJson<Result>("/v1/query", { json: { sql: marked(sql), params, read_only: true }, signal });
+
+/** Runs a statement that the user has asked for with a button. */
+export const execute = ({ sql, params }: Statement) =>
+  requestJson<Result>("/v1/query", { json: { sql: marked(sql), params } });
 
 /** Rows as objects, by the names of their columns. */
 export const records = <T>({ columns, rows }: Rows) =>

@@ -21,7 +21,7 @@ export interface ImportOptions {
   table: string;
   schema?: string;
   create: boolean;
-  columns: { source: number; name: string; type?: string }[];
+  columns?: { source: number; name: string; type?: string }[];
   primary_key?: string[];
 }
 

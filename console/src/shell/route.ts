@@ -1,4 +1,4 @@
-// The address after `#`: a page, and names of what it shows. It never holds SQL, so a link cannot run anything.
+// The address after `#`: a page, and names of what it shows. It never holds SQL, and what a page runs unasked can only read.
 
 import { useSyncExternalStore } from "react";
 

@@ -255,9 +255,14 @@ impl Exchange for Unload {
             }
             Unload::Program(program) => Box::new(program.0.stdin.take().expect("a pipe")),
         };
+        // Only the shell's own reader may stop early. A cut export must not look complete.
+        let sent = |outcome: io::Result<()>| match is_output {
+            true => written(outcome),
+            false => outcome.map_err(|e| cannot("write", "the rows".as_ref(), &e)),
+        };
         while let Some(piece) = next {
             if let Err(error) = out.write_all(&piece) {
-                written(Err(error))?;
+                sent(Err(error))?;
                 break;
             }
             progress
@@ -265,7 +270,7 @@ impl Exchange for Unload {
                 .set(progress.bytes.get() + piece.len() as u64);
             next = rows.next_data().await?;
         }
-        written(out.flush())?;
+        sent(out.flush())?;
         drop(out);
         if let Unload::Program(program) = self {
             program.finish()?;

@@ -97,19 +97,29 @@ impl Input<'_> {
         (length > 0).then_some(sql)
     }
 
-    /// Removes the following lines up to `\.`, which are the data of a COPY. `None` if no line follows.
+    /// Removes the following lines up to `\.`, which are the data of a COPY. `None` if no line follows. The rest of
+    /// the present line runs after them.
     pub(super) fn take_data(&mut self) -> Option<&str> {
         let start = self.at + self.text[self.at..].find('\n')? + 1;
-        let mut end = start;
-        self.at = self.text.len();
+        let (mut end, mut after) = (start, self.text.len());
         for line in self.text[start..].split_inclusive('\n') {
             if line.trim_end_matches(['\r', '\n']) == "\\." {
-                self.at = end + line.len();
+                after = end + line.len();
                 break;
             }
             end += line.len();
         }
-        (start < self.text.len()).then(|| &self.text[start..end])
+        if start == self.text.len() {
+            return None;
+        }
+        let mut moved = 0;
+        if !split::is_blank(&self.text[self.at..start]) {
+            moved = start - self.at;
+            let swapped = [&self.text[start..after], &self.text[self.at..start]].concat();
+            self.text.to_mut().replace_range(self.at..after, &swapped);
+        }
+        self.at = after - moved;
+        Some(&self.text[start - moved..end - moved])
     }
 
     /// The line on which the last piece began, from 1.

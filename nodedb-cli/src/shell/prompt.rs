@@ -1,7 +1,7 @@
 //! The interactive loop, and reconnecting.
 //!
-//! A statement is never repeated after a lost connection. One that was typed while the connection was gone runs in the new
-//! session only if the old one had no transaction and no changed setting.
+//! A statement is never repeated after a lost connection. One that was typed while the connection was gone is not run
+//! either: it may rely on a transaction, a setting or a temporary table of the old session.
 
 use std::time::{Duration, Instant};
 
@@ -58,13 +58,9 @@ impl Shell {
             let needs_session =
                 !["\\q", "\\quit", ".quit", ".exit", "\\?", "\\c", "\\connect"].contains(&first);
             if needs_session && self.client.is_closed() {
-                let had_state =
-                    self.has_settings || state.is_some_and(|s| s != TransactionState::Idle);
                 state = self.reconnect(state).await;
-                if had_state || state.is_none() {
-                    tell("Your input was not run.");
-                    continue;
-                }
+                tell("Your input was not run. The key Up brings it back.");
+                continue;
             }
             if let Err(Stop::Quit) = self.run_text(&text, None).await {
                 return Ok(Exit::Good);

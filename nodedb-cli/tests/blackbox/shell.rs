@@ -262,6 +262,7 @@ fn copy_moves_all_rows_or_none() {
             "\\copy t (id) FROM PROGRAM 'echo 0; exit 7'",
             "exit status: 7",
         ),
+        ("\\copy t TO PROGRAM 'true'", "Broken pipe"),
         ("\\copy t FROM nosuch.csv", "cannot read nosuch.csv"),
         ("\\copy t FROM .", "Is a directory"),
         ("\\copy nosuch FROM 'a b.csv'", "42P01"),
@@ -271,6 +272,10 @@ fn copy_moves_all_rows_or_none() {
         assert!(output.contains(said), "{failing}: {output}");
     }
     assert_eq!(run("SELECT count(*) FROM t"), "count\n3000\n");
+    let on_one_line =
+        "BEGIN; COPY t (id) FROM stdin; COPY t (id) FROM stdin; COMMIT;\n-1\n\\.\n-2\n\\.\n";
+    assert_eq!(run(on_one_line), "");
+    assert_eq!(run("SELECT count(*) FROM t"), "count\n3002\n");
     let kept = folder.path().join("a b.csv").metadata().expect("the file");
     assert!(kept.len() > 0, "a refused COPY leaves the file");
 }

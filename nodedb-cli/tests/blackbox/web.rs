@@ -284,7 +284,7 @@ async fn a_plan_has_sizes_unless_a_policy_hides_rows() {
 }
 
 #[tokio::test]
-async fn an_agent_only_reads_even_as_superuser() {
+async fn agents_and_read_only_requests_have_no_effect_even_as_superuser() {
     let (server, _owner, _folder) = open("web-agent").await;
     let root = log_in(&server, "nodedb", "secret").await.concat();
     let call = async |path: &str, tool: &str, arguments: Json| {
@@ -305,10 +305,15 @@ async fn an_agent_only_reads_even_as_superuser() {
         "SELECT nextval('numbers')",
         "SELECT pg_advisory_lock(1)",
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity",
+        "EXPLAIN ALTER TABLE notes ADD CHECK (pg_terminate_backend(id))",
         "CHECKPOINT",
     ] {
         let reply = call("/mcp", "query", json!({"sql": sql})).await;
         assert_eq!(reply["result"]["isError"], true, "{sql}: {reply}");
+        let body = json!({"sql": sql, "read_only": true});
+        post(&server, "/v1/query", &root, body)
+            .await
+            .refused(403, "25006");
     }
     let delete = json!({"sql": "DELETE FROM notes WHERE id = 2"});
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Sessions that can only read, whatever their role may do. The MCP endpoint gives them to agents.
+//! Sessions that can only read, whatever their role may do. Agents get them, and HTTP requests with `read_only`.
 //!
 //! A read-only transaction is not enough: it can be made writable, and it may notify, lock, end other sessions and write
 //! files. Here nothing of that works, also not in a function, and no statement lifts the restriction.
@@ -44,7 +44,9 @@ impl Session {
             Statement::Cursor(_) | Statement::Prepared(_) | Statement::Do(_) => true,
             // Settings end with the session.
             Statement::Setting(_) | Statement::SetConfig(_) => true,
-            Statement::ReadStream(_) | Statement::ExplainAlter(_) => true,
+            Statement::ReadStream(_) => true,
+            // It evaluates expressions as the change would, outside of this session's restrictions.
+            Statement::ExplainAlter(_) => false,
             _ => parsed.syntax.class == Class::Inspection,
         };
         match reads {

@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 use nodedb_bridge::trace::{Parent, Span, SpanContext, SpanKind, Tracer};
-use nodedb_sql::normalize::without_constants;
+use nodedb_sql::normalize::without_constants_or_comments;
 use nodedb_sql::parse::{Parsed, Statement};
 
 use super::Session;
@@ -68,17 +68,12 @@ impl Session {
     pub(super) fn trace_statement(&self, parsed: &Parsed) -> Option<Span> {
         let tracer = self.worker.node.tracer.get()?;
         let mut span = self.begin_span(tracer, in_comment(&parsed.text), || operation(parsed))?;
-        // Other statements can hold secrets, and so can the comments of all.
+        // Other statements can hold secrets.
         if matches!(
             parsed.statement,
             Statement::Sql(_) | Statement::Explain { .. }
         ) {
-            let text = without_constants(&parsed.text);
-            let comment = text.ends_with("*/").then(|| text.rfind("/*")).flatten();
-            span.text(
-                "db.query.text",
-                text[..comment.unwrap_or(text.len())].trim_end(),
-            );
+            span.text("db.query.text", without_constants_or_comments(&parsed.text));
         }
         Some(span)
     }

@@ -13,6 +13,9 @@ use nodedb_sql::statement::transaction::Modes;
 /// Runs a query and sends its reply. A list is one transaction, unless the session is in one already.
 /// When the client goes away, the statement stops.
 pub(super) async fn answer(session: &mut Session, query: &Query, mut body: Body) {
+    if query.is_read_only {
+        session.confine();
+    }
     let node = session.worker.node.clone();
     let is_whole = query.is_list && !session.is_in_transaction();
     let mut statement = None;

@@ -341,6 +341,16 @@ async fn query(
             .with_hint("Send one statement, or accept application/x-ndjson.");
         return problem(StatusCode::NOT_ACCEPTABLE, &failure);
     }
+    let is_read_only = query.is_read_only;
+    if is_read_only
+        && [transactions::HEADER, replies::HEADER]
+            .iter()
+            .any(|name| headers.contains_key(*name))
+    {
+        return failed(&Failure::unsupported(
+            "read_only with a Transaction or an Idempotency-Key",
+        ));
+    }
     query.trace = trace::parent(&headers);
     query.named = match server.queries.enter(role.id, &headers) {
         Ok(named) => named,
@@ -381,7 +391,11 @@ async fn query(
             }
         }
         Ok(Err(refusal)) => {
-            let status = refusal.status;
+            // Trying again later does not help here.
+            let is_forbidden = is_read_only && refusal.failure.code() == SqlState::ReadOnly;
+            let status = refusal
+                .status
+                .or(is_forbidden.then_some(StatusCode::FORBIDDEN));
             let status = status.unwrap_or_else(|| status_of(refusal.failure.code()));
             refused(status, &refusal)
         }

@@ -37,6 +37,8 @@ pub struct Query {
     pub timeout_ms: Option<u64>,
     /// For clients whose numbers are doubles.
     pub int8_as_string: bool,
+    /// Its session can only read, see [`Session::confine`].
+    pub is_read_only: bool,
     /// From the headers: its `Query-Id`, and the parent of its spans.
     pub named: Named,
     pub trace: Option<SpanContext>,
@@ -49,12 +51,13 @@ type Refused = (StatusCode, Failure);
 const JSON_VALUES_MAX: usize = 16 << 20;
 
 /// Members of the body.
-const MEMBERS: [&str; 5] = [
+const MEMBERS: [&str; 6] = [
     "sql",
     "params",
     "statements",
     "timeout_ms",
     "int8_as_string",
+    "read_only",
 ];
 /// Members of a statement in a list.
 const STATEMENT_MEMBERS: [&str; 2] = ["sql", "params"];
@@ -356,13 +359,16 @@ fn json(body: &[u8]) -> Result<Query> {
             return Err(invalid(format!("\"timeout_ms\" must be {wanted}")));
         }
     }
-    if let Some(at) = all.iter().position(|(name, _)| name == "int8_as_string") {
-        let (_, Member::Json(Json::Bool(is_wanted))) = all.swap_remove(at) else {
-            return Err(invalid(
-                "\"int8_as_string\" must be true or false".to_owned(),
-            ));
-        };
-        query.int8_as_string = is_wanted;
+    for (flag, is_set) in [
+        ("int8_as_string", &mut query.int8_as_string),
+        ("read_only", &mut query.is_read_only),
+    ] {
+        if let Some(at) = all.iter().position(|(name, _)| name == flag) {
+            let (_, Member::Json(Json::Bool(is_wanted))) = all.swap_remove(at) else {
+                return Err(invalid(format!("\"{flag}\" must be true or false")));
+            };
+            *is_set = is_wanted;
+        }
     }
     let Some(at) = all.iter().position(|(name, _)| name == "statements") else {
         query.statements.push(members.statement()?);

@@ -71,6 +71,11 @@ impl TemporaryFiles {
         self.0.used.load(Ordering::Relaxed)
     }
 
+    /// Bytes that all files together may have.
+    pub fn bytes_max(&self) -> u64 {
+        self.0.config.bytes_max
+    }
+
     /// Bytes that were written since the start.
     pub fn written_bytes(&self) -> u64 {
         self.0.written.load(Ordering::Relaxed)

@@ -72,20 +72,25 @@ function TableRows({ table }: { table: Table }) {
   const from = `FROM ${table.sql} WHERE ${conditions.join(" AND ") || "true"}`;
   const key = table.key.every((name) => names.includes(name)) ? table.key : [];
   const order = [...(sort ? [`${sort.column + 1}${sort.isDescending ? " DESC" : ""}`] : []), ...key.map(quoteName)];
+  // The key comes once more as text, because JSON does not keep every value exactly.
+  const list = [...names.map(quoteName), ...key.map((name) => `${quoteName(name)}::text AS "#key"`)];
   const statement = {
-    sql: `SELECT ${names.map(quoteName).join(", ")} ${from} ${order.length ? `ORDER BY ${order.join(", ")}` : ""} LIMIT ${PAGE_ROWS} OFFSET ${page * PAGE_ROWS}`,
+    sql: `SELECT ${list.join(", ")} ${from} ${order.length ? `ORDER BY ${order.join(", ")}` : ""} LIMIT ${PAGE_ROWS} OFFSET ${page * PAGE_ROWS}`,
     params: parameters.values,
   };
   const result = useQuery({
     queryKey: ["rows", statement],
-    queryFn: ({ signal }) => query(statement, signal),
+    async queryFn({ signal }) {
+      const { columns, rows } = await query(statement, signal);
+      return { columns: columns.slice(0, names.length), rows };
+    },
     placeholderData: keepPreviousData,
   });
   const total = useRecords<{ count: number }>({ sql: `SELECT count(*) ${from}`, params: parameters.values }).data?.[0]
     ?.count;
   const rows = result.data?.rows ?? [];
   const mayEdit = key.length > 0 && (table.may.update || table.may.delete);
-  const edit = (row: number) => setEditing({ key: key.map((name) => rows[row]![names.indexOf(name)]!) });
+  const edit = (row: number) => setEditing({ key: rows[row]!.slice(names.length) });
   const turnTo = (page: number) => (setPage(page), setSelected(undefined));
   const filterBy = (filters: Filter[]) => (setFilters(filters), turnTo(0));
 

@@ -53,6 +53,7 @@ function Preview({ upload, onClose }: { upload: Upload; onClose(): void }) {
   );
   const [abort] = useState(() => new AbortController());
   const existing = useCatalog().data?.tables.find(({ label }) => label === table);
+  const areDocuments = existing?.engine === "document" && upload.format === "ndjson";
   const taken = columns.filter(({ isTaken }) => isTaken);
   const key = taken.filter(({ isKey }) => isKey).map(({ name }) => name);
   const change = (at: number, part: Partial<(typeof columns)[number]>) =>
@@ -65,7 +66,9 @@ function Preview({ upload, onClose }: { upload: Upload; onClose(): void }) {
           table: existing?.name ?? table,
           schema: existing?.schema,
           create: !existing,
-          columns: taken.map(({ source, name, type }) => ({ source, name, type: existing ? undefined : type })),
+          columns: areDocuments
+            ? undefined
+            : taken.map(({ source, name, type }) => ({ source, name, type: existing ? undefined : type })),
           primary_key: !existing && key.length > 0 ? key : undefined,
         },
         abort.signal,
@@ -139,82 +142,90 @@ function Preview({ upload, onClose }: { upload: Upload; onClose(): void }) {
           {upload.format.toUpperCase()} · {bytes(upload.bytes)} · {plural(columns.length, "column")}
         </span>
       </div>
-      {existing && <Note hue="amber">This table exists. The rows will be added to its columns of the same names.</Note>}
+      {existing && (
+        <Note hue="amber">
+          {areDocuments
+            ? "This collection exists. Each line will be added as a whole document."
+            : "This table exists. The rows will be added to its columns of the same names."}
+        </Note>
+      )}
       <datalist id="types">
         {TYPES.map((type) => (
           <option key={type} value={type} />
         ))}
       </datalist>
-      <div className="card">
-        <List
-          label="Columns"
-          rows={columns}
-          columns={[
-            {
-              title: "Import",
-              cell: (c) => (
-                <input
-                  type="checkbox"
-                  aria-label={`Import ${c.name}`}
-                  checked={c.isTaken}
-                  onChange={() => change(c.source, { isTaken: !c.isTaken })}
-                />
-              ),
-            },
-            {
-              title: "Name",
-              cell: (c) => (
-                <input
-                  size={16}
-                  aria-label={`Name of column ${c.source + 1}`}
-                  value={c.name}
-                  onChange={(event) => change(c.source, { name: event.target.value })}
-                />
-              ),
-            },
-            {
-              title: "Type",
-              cell: (c) => (
-                <input
-                  size={16}
-                  list="types"
-                  aria-label={`Type of ${c.name}`}
-                  disabled={!!existing}
-                  value={c.type}
-                  onChange={(event) => change(c.source, { type: event.target.value })}
-                />
-              ),
-            },
-            {
-              title: "Key",
-              cell: (c) => (
-                <input
-                  type="checkbox"
-                  aria-label={`${c.name} is in the primary key`}
-                  disabled={!!existing}
-                  checked={c.isKey}
-                  onChange={() => change(c.source, { isKey: !c.isKey })}
-                />
-              ),
-            },
-            {
-              title: "First values",
-              style: "wide",
-              cell: (c) => (
-                <code className="muted">
-                  {cut(
-                    upload.rows
-                      .slice(0, 4)
-                      .map((row) => row[c.source] ?? "NULL")
-                      .join(" · "),
-                    90,
-                  )}
-                </code>
-              ),
-            },
-          ]}
-        />
-      </div>
+      {!areDocuments && (
+        <div className="card">
+          <List
+            label="Columns"
+            rows={columns}
+            columns={[
+              {
+                title: "Import",
+                cell: (c) => (
+                  <input
+                    type="checkbox"
+                    aria-label={`Import ${c.name}`}
+                    checked={c.isTaken}
+                    onChange={() => change(c.source, { isTaken: !c.isTaken })}
+                  />
+                ),
+              },
+              {
+                title: "Name",
+                cell: (c) => (
+                  <input
+                    size={16}
+                    aria-label={`Name of column ${c.source + 1}`}
+                    value={c.name}
+                    onChange={(event) => change(c.source, { name: event.target.value })}
+                  />
+                ),
+              },
+              {
+                title: "Type",
+                cell: (c) => (
+                  <input
+                    size={16}
+                    list="types"
+                    aria-label={`Type of ${c.name}`}
+                    disabled={!!existing}
+                    value={c.type}
+                    onChange={(event) => change(c.source, { type: event.target.value })}
+                  />
+                ),
+              },
+              {
+                title: "Key",
+                cell: (c) => (
+                  <input
+                    type="checkbox"
+                    aria-label={`${c.name} is in the primary key`}
+                    disabled={!!existing}
+                    checked={c.isKey}
+                    onChange={() => change(c.source, { isKey: !c.isKey })}
+                  />
+                ),
+              },
+              {
+                title: "First values",
+                style: "wide",
+                cell: (c) => (
+                  <code className="muted">
+                    {cut(
+                      upload.rows
+                        .slice(0, 4)
+                        .map((row) => row[c.source] ?? "NULL")
+                        .join(" · "),
+                      90,
+                    )}
+                  </code>
+                ),
+              },
+            ]}
+          />
+        </div>
+      )}
     </Dialog>
   );
 }

@@ -5,7 +5,7 @@ import { useState } from "react";
 import { refresh } from "../../api/cache";
 import { readable, type Table } from "../../api/catalog";
 import type { Value } from "../../api/json";
-import { query, type Statement } from "../../api/query";
+import { execute, query, type Statement } from "../../api/query";
 import { Parameters, quoteName } from "../../sql/text";
 import { kindOf, valueText } from "../../sql/values";
 import { Button } from "../../ui/controls";
@@ -39,7 +39,7 @@ export function RowEditor({ table, rowKey, onClose }: { table: Table; rowKey?: V
   });
   const write = useMutation({
     async mutationFn(statement: Statement) {
-      if ((await query(statement)).command?.endsWith(" 0")) throw new Error(GONE);
+      if ((await execute(statement)).command?.endsWith(" 0")) throw new Error(GONE);
     },
     onSuccess: () => (onClose(), void refresh()),
   });

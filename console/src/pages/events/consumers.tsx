@@ -5,7 +5,7 @@ import { CalendarClock, Inbox, Webhook } from "lucide-react";
 import { useState } from "react";
 import { refresh } from "../../api/cache";
 import type { Value } from "../../api/json";
-import { query, useRecords } from "../../api/query";
+import { execute, useRecords } from "../../api/query";
 import { count, duration, moment } from "../../format";
 import type { Hue } from "../../shell/theme";
 import { valueSummary } from "../../sql/values";
@@ -38,7 +38,7 @@ interface Consumer {
 
 const useAlter = () =>
   useMutation({
-    mutationFn: (what: string) => query({ sql: `ALTER CONSUMER ${what}` }),
+    mutationFn: (what: string) => execute({ sql: `ALTER CONSUMER ${what}` }),
     onSuccess: () => void refresh(),
   });
 

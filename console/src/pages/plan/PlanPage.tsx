@@ -5,7 +5,7 @@ import { useEffect, useRef, useState } from "react";
 import { useCatalog } from "../../api/catalog";
 import { problemOf, type Problem } from "../../api/http";
 import { toJson } from "../../api/json";
-import { queryAndRollBack } from "../../api/query";
+import { query, queryAndRollBack } from "../../api/query";
 import { count, duration, plural, sum } from "../../format";
 import { splitStatements } from "../../sql/text";
 import { Store, useStore } from "../../store";
@@ -43,7 +43,7 @@ interface Analysis {
 const lastAnalysis = new Store<Analysis | undefined>(undefined);
 
 /** Explains the statement at the cursor. With `isRun` it is executed, and its writes are rolled back. */
-async function analyze(draft: Draft, cursor: number, isRun: boolean) {
+async function analyze(draft: Draft, cursor: number, isRun: boolean, send = queryAndRollBack) {
   const spans = splitStatements(draft.sql);
   const span = spans.findLast(({ from }) => from <= cursor) ?? spans[0];
   if (!span) return;
@@ -54,7 +54,7 @@ async function analyze(draft: Draft, cursor: number, isRun: boolean) {
   lastAnalysis.get()?.running?.abort();
   lastAnalysis.set({ sql, running });
   try {
-    const { rows } = await queryAndRollBack(withParameters(prefix + sql, draft), running.signal);
+    const { rows } = await send(withParameters(prefix + sql, draft), running.signal);
     const plan = (rows[0]![0] as unknown as Plan[])[0];
     if (!plan?.Plan) throw new Error("this statement has no plan to draw");
     if (!running.signal.aborted) lastAnalysis.set({ sql, plan });
@@ -74,10 +74,11 @@ export default function PlanPage() {
   const showsEditor = isEditing || !analysis || !!analysis.problem;
   const start = (isRun = true) => void analyze(draft, editor.current?.cursor() ?? 0, isRun);
 
-  // Only a statement that the user has asked for runs by itself, or the demo's example.
+  // Only a statement that the user has asked for runs by itself, or the demo's example, which can only read.
   useEffect(() => {
     const isExample = catalog?.isDemo && draft.sql === examples(catalog)[0]!.sql;
-    if (pendingRun.get() || (isExample && !analysis)) start();
+    if (pendingRun.get()) start();
+    else if (isExample && !analysis) void analyze(draft, 0, true, query);
     pendingRun.set(undefined);
   }, [catalog]);
 

@@ -2,7 +2,7 @@
 
 import { useMutation } from "@tanstack/react-query";
 import { refresh } from "../../api/cache";
-import { OWN_MARK, query, useRecords, type Statement } from "../../api/query";
+import { execute, OWN_MARK, useRecords, type Statement } from "../../api/query";
 import { useSession } from "../../api/session";
 import { count, duration } from "../../format";
 import { Code } from "../../ui/Code";
@@ -38,7 +38,7 @@ function Watched<T>({
 export default function ServerPage() {
   const { superuser, version } = useSession();
   const action = useMutation({
-    mutationFn: (statement: Statement) => query(statement),
+    mutationFn: (statement: Statement) => execute(statement),
     onSuccess: () => void refresh(),
   });
   const measuring = useRecords<{ schema: string }>({

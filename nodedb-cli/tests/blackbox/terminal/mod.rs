@@ -168,7 +168,8 @@ fn the_shell_survives_a_restart_of_the_server() {
     terminal.begin("SELECT name FROM people;\r");
     terminal.expect("Connecting again");
     let server = serve(&folder, port);
-    assert_has(&terminal.prompt(), &["in a new session", "│ Ada"]);
+    assert_has(&terminal.prompt(), &["in a new session", "was not run"]);
+    assert_has(&terminal.run("\x1b[A"), &["│ Ada"]);
 
     // The rest of a transaction must not run by itself.
     terminal.run("BEGIN; INSERT INTO people VALUES (2, 'Grace');");
@@ -189,6 +190,7 @@ fn the_shell_survives_a_restart_of_the_server() {
         &["the connection failed", "nodedb!?> "],
     );
     let _server = serve(&folder, port);
+    assert_has(&terminal.run("TABLE people;"), &["in a new session"]);
     assert_has(&terminal.run("TABLE people;"), &["(1 row)"]);
 }
 

@@ -167,6 +167,8 @@ async fn events(
             let mut begun = Some(begun_tx);
             let sent = async {
                 let mut session = Session::new(&worker, login.origin, &login.role, [], Vec::new())?;
+                // A function that claims to be stable could have effects.
+                session.confine();
                 session.timeout_ns = timeout_ms.map(|ms| ms.saturating_mul(1_000_000));
                 let cancel = session.cancel().clone();
                 tokio::select! {

@@ -10,8 +10,8 @@ use axum::body::Bytes;
 use flate2::read::MultiGzDecoder;
 use nodedb_bridge::schedule;
 use nodedb_control::node::Node;
-use nodedb_query::TemporaryFile;
 use nodedb_query::catalog::{Files, VirtualTable};
+use nodedb_query::{TemporaryFile, TemporaryFiles};
 use nodedb_types::delimited::Dialect;
 use nodedb_types::{DataType, Failure, Result, SqlState, arrow_map, text};
 use tokio::sync::mpsc;
@@ -73,6 +73,8 @@ impl Format {
 #[derive(Clone)]
 pub(super) struct File {
     stored: TemporaryFile,
+    /// The budget that it is part of.
+    all: TemporaryFiles,
     pub format: Format,
     pub bytes: u64,
     /// Reads Parquet.
@@ -173,13 +175,20 @@ impl File {
         };
         Ok(File {
             stored: files.create_with_ending(ending)?,
+            all: files.clone(),
             format,
             bytes: 0,
             tables: node.files.get().cloned(),
         })
     }
 
+    /// Fails with 53400 rather than leave statements less than half of the temporary space.
     pub(super) async fn append(&mut self, chunk: Bytes) -> Result<()> {
+        if self.all.used_bytes() + chunk.len() as u64 > self.all.bytes_max() / 2 {
+            let message = "the upload does not fit into half of the temporary space";
+            return Err(Failure::new(SqlState::ConfigurationLimitExceeded, message)
+                .with_hint("Delete other uploads, use ndb import, or raise --temp-file-limit."));
+        }
         self.bytes += chunk.len() as u64;
         let stored = self.stored.clone();
         let written = tokio::task::spawn_blocking(move || stored.append(&chunk)).await;

@@ -4,7 +4,7 @@
 //! 2. `POST /v1/uploads/{id}/import` is one transaction with the client's rights ([`load`]). After a failure the upload stays.
 //! 3. It is deleted by a successful import, by `DELETE`, or after [`KEPT`].
 //!
-//! Uploads share `--temp-file-limit` with statements. Only the role that has sent one can use it.
+//! Uploads can take half of `--temp-file-limit`. Only the role that has sent one can use it.
 
 mod file;
 mod load;
@@ -36,7 +36,7 @@ use super::routes::Segment;
 use super::{Server, failed, hex, problem, received, trace};
 use file::{File, Format, Preview};
 
-/// How long an upload is kept.
+/// How long an upload is kept, and how long it may take to arrive.
 const KEPT: Duration = Duration::from_secs(30 * 60);
 /// Largest file, bytes. More fails with 54000.
 const FILE_BYTES_MAX: u64 = 1 << 30;
@@ -283,9 +283,11 @@ async fn receive(
     )?;
     let slot = server.uploads.reserve(role.id)?;
     let (mut file, mut chunks) = (File::create(&server.node, format)?, body.into_data_stream());
+    let began = Instant::now();
     loop {
-        // reason: a client that sends nothing holds one of few slots.
-        match tokio::time::timeout(SILENCE_MAX, chunks.next()).await {
+        let patience = SILENCE_MAX.min(KEPT.saturating_sub(began.elapsed()));
+        // reason: a client that sends little or nothing holds one of few slots.
+        match tokio::time::timeout(patience, chunks.next()).await {
             Ok(Some(Ok(chunk))) => {
                 check_size(file.bytes + chunk.len() as u64)?;
                 file.append(chunk).await?;
