@@ -183,12 +183,45 @@ scenario("rows are inserted, filtered and deleted", async ({ page, visit, click,
   assert.deepEqual(await node.sql("SELECT name FROM twins"), [["number"]]);
 });
 
+scenario(
+  "pages of a table without a key miss no row, and an edit overwrites nobody's",
+  async ({ page, visit, click, see }) => {
+    await node.sql(
+      "CREATE TABLE heap AS SELECT 0 AS zero, n FROM generate_series(1, 401) n",
+      "CREATE TABLE memos AS SELECT 1 AS id, 'old' AS body",
+      "ALTER TABLE memos ADD PRIMARY KEY (id)",
+    );
+    const seen = new Set<number>();
+    page.on("response", async (response) => {
+      if (response.request().postData()?.includes("OFFSET"))
+        for (const row of (await response.json()).rows) seen.add(row[1]);
+    });
+    await visit("data?table=public.heap");
+    await see("Rows 1 to 200");
+    for (const offset of ["OFFSET 200", "OFFSET 400"])
+      await Promise.all([
+        page
+          .waitForResponse((response) => !!response.request().postData()?.includes(offset))
+          .then((response) => response.finished()),
+        click("Next page"),
+      ]);
+    await see("Rows 401 to 401");
+    await visit("data?table=public.memos");
+    await page.getByRole("gridcell", { name: "old" }).dblclick();
+    await page.getByRole("textbox", { name: "body" }).fill("mine");
+    assert.equal([...seen].filter(Number.isInteger).length, 401);
+    await node.sql("UPDATE memos SET body = 'theirs'");
+    await click("Save");
+    await see("changed meanwhile");
+  },
+);
+
 scenario("a result is exported, and the history keeps no secret", async ({ page, visit, run, click, see }) => {
   await visit("query");
-  await run(`SELECT 9007199254740993 AS id, 'a,"b' AS said, NULL AS nothing`);
+  await run(`BEGIN; SELECT 9007199254740993 AS id, 'a,"b' AS said, NULL AS nothing, ARRAY['a', NULL] AS list; COMMIT;`);
   for (const [format, expected] of [
-    ["CSV", 'id,said,nothing\n9007199254740993,"a,""b",\n'],
-    ["JSON", '[\n{"id":9007199254740993,"said":"a,\\"b","nothing":null}\n]\n'],
+    ["CSV", 'id,said,nothing,list\n9007199254740993,"a,""b",,"{""a"",NULL}"\n'],
+    ["JSON", '[\n{"id":9007199254740993,"said":"a,\\"b","nothing":null,"list":["a",null]}\n]\n'],
   ]) {
     const [download] = await Promise.all([page.waitForEvent("download"), click(`Export as ${format}`)]);
     assert.equal(readFileSync(await download.path(), "utf8"), expected);

@@ -35,7 +35,7 @@ export interface Table {
   /** A storage engine, or `view`, `materialized view` or `topic`. */
   engine: string;
   hasRowSecurity: boolean;
-  may: { insert: boolean; update: boolean; delete: boolean; alter: boolean };
+  may: { select: boolean; insert: boolean; update: boolean; delete: boolean; alter: boolean };
   columns: TableColumn[];
   /** The columns of the primary key; empty without one. */
   key: string[];
@@ -53,7 +53,8 @@ const USER_RELATIONS = `c.relkind IN ('r', 'p', 'v', 'm') AND n.nspname NOT IN (
 
 const STATEMENTS = [
   `SELECT c.oid, n.nspname AS schema, c.relname AS name, c.relkind AS kind, c.reloptions AS options,
-     c.relrowsecurity AS secured, has_table_privilege(c.oid, 'INSERT') AS insert,
+     c.relrowsecurity AS secured, has_table_privilege(c.oid, 'SELECT') AS select,
+     has_table_privilege(c.oid, 'INSERT') AS insert,
      has_any_column_privilege(c.oid, 'UPDATE') AS update, has_table_privilege(c.oid, 'DELETE') AS delete,
      pg_has_role(c.relowner, 'USAGE') AS alter
    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
@@ -115,6 +116,7 @@ function tableOf(row: RelationRow, columns: TableColumn[], indexRows: IndexRow[]
     sql: `${quoteName(schema)}.${quoteName(name)}`,
     hasRowSecurity: row.secured,
     may: {
+      select: row.select,
       insert: isTable && row.insert,
       update: isTable && row.update,
       delete: isTable && row.delete,

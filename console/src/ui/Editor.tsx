@@ -3,6 +3,7 @@
 import {
   acceptCompletion,
   autocompletion,
+  closeCompletion,
   closeBrackets,
   closeBracketsKeymap,
   insertBracket,
@@ -173,8 +174,8 @@ export function Editor({ label, value, onChange, onRun, onExplain, hint = "", ma
         EditorState.tabSize.of(2),
         // Tab accepts a completion, and otherwise moves the focus.
         keymap.of([
-          { key: "Mod-Enter", run: () => run() },
-          { key: "Mod-Shift-Enter", run: () => explain() },
+          { key: "Mod-Enter", run: (view) => (closeCompletion(view), run()) },
+          { key: "Mod-Shift-Enter", run: (view) => (closeCompletion(view), explain()) },
           { key: "Tab", run: acceptCompletion },
           ...closeBracketsKeymap,
           ...defaultKeymap,

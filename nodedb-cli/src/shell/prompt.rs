@@ -149,14 +149,17 @@ impl Shell {
     /// `\c`. If it fails, the old session stays.
     pub(super) async fn connect(&mut self, target: Option<&str>) -> Outcome {
         let connecting = async {
-            match target {
+            let client = match target {
                 Some(url) if url.contains("://") => login::connect(url).await,
                 name => {
                     self.client
                         .connect_again(name.map(|n| n.trim_matches('"')))
                         .await
                 }
-            }
+            }?;
+            // The server refuses an unknown database only at the first request.
+            client.execute("SELECT 1", &[]).await?;
+            Ok::<_, Failure>(client)
         };
         let client = tokio::select! {
             client = connecting => client?,

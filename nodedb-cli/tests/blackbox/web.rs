@@ -320,6 +320,8 @@ async fn agents_and_read_only_requests_have_no_effect_even_as_superuser() {
         call("/mcp", "execute", delete.clone()).await["error"]["code"],
         -32602
     );
+    let long = json!({"sql": "SELECT repeat('x', 300000)::int"});
+    assert!(call("/mcp", "query", long).await.to_string().len() < 10_000);
     let endless = json!({"sql": "SELECT * FROM generate_series(1, 10000000000)", "max_rows": 2});
     let cut = &call("/mcp", "query", endless).await["result"]["structuredContent"];
     assert_eq!(

@@ -89,8 +89,10 @@ impl<R: BufRead> Lines<R> {
 
 /// A line or a field as text.
 pub fn utf8(bytes: &[u8]) -> Result<&str> {
-    std::str::from_utf8(bytes)
-        .map_err(|error| malformed(format!("invalid UTF-8 after {} bytes", error.valid_up_to())))
+    std::str::from_utf8(bytes).map_err(|error| {
+        malformed(format!("invalid UTF-8 after {} bytes", error.valid_up_to()))
+            .with_hint("Save the file as UTF-8, or convert it: iconv -f WINDOWS-1252 -t UTF-8")
+    })
 }
 
 #[cfg(test)]

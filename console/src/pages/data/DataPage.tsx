@@ -10,6 +10,7 @@ import { count } from "../../format";
 import { chooseFile } from "../../shell/FileDrop";
 import { useRoute } from "../../shell/route";
 import { containing, Parameters, quoteName } from "../../sql/text";
+import { kindOf } from "../../sql/values";
 import { Button, Chip, PageHead } from "../../ui/controls";
 import { Grid, type Sort } from "../../ui/Grid";
 import { Empty, Loaded } from "../../ui/states";
@@ -38,6 +39,8 @@ export default function DataPage() {
       <Loaded query={useCatalog()}>
         {({ tables }) => {
           const table = chooseTable(tables, name);
+          if (table && name !== null && table.sql !== name)
+            return <Empty icon={Table2} title={`There is no table ${name} that you can read`} />;
           if (!table)
             return (
               <Empty icon={Table2} title="There are no tables that you can read">
@@ -56,6 +59,14 @@ export default function DataPage() {
   );
 }
 
+/** An order for a table without a key. Without one, pages would repeat some rows and miss others. */
+function stableOrder(table: Table): string[] {
+  const columns = readable(table).map(
+    ({ name, type }) => quoteName(name) + (["number", "time"].includes(kindOf(type)) ? "" : "::text"),
+  );
+  return table.engine === "view" || !table.may.select ? columns : [...columns.slice(0, 1), "tableoid", "ctid"];
+}
+
 function TableRows({ table }: { table: Table }) {
   const [filters, setFilters] = useState<Filter[]>([]);
   const [sort, setSort] = useState<Sort>();
@@ -71,7 +82,10 @@ function TableRows({ table }: { table: Table }) {
   );
   const from = `FROM ${table.sql} WHERE ${conditions.join(" AND ") || "true"}`;
   const key = table.key.every((name) => names.includes(name)) ? table.key : [];
-  const order = [...(sort ? [`${sort.column + 1}${sort.isDescending ? " DESC" : ""}`] : []), ...key.map(quoteName)];
+  const order = [
+    ...(sort ? [`${sort.column + 1}${sort.isDescending ? " DESC" : ""}`] : []),
+    ...(key.length ? key.map(quoteName) : stableOrder(table)),
+  ];
   // The key comes once more as text, because JSON does not keep every value exactly.
   const list = [...names.map(quoteName), ...key.map((name) => `${quoteName(name)}::text AS "#key"`)];
   const statement = {

@@ -5,14 +5,17 @@ import { useState } from "react";
 import { refresh } from "../../api/cache";
 import { readable, type Table } from "../../api/catalog";
 import type { Value } from "../../api/json";
-import { execute, query, type Statement } from "../../api/query";
+import { execute, query, type Column, type Statement } from "../../api/query";
 import { Parameters, quoteName } from "../../sql/text";
 import { kindOf, valueText } from "../../sql/values";
 import { Button } from "../../ui/controls";
 import { Dialog } from "../../ui/Dialog";
 import { ErrorNote, Loading } from "../../ui/states";
 
-const GONE = "the row no longer exists, or a policy does not let you change it";
+const GONE = "the row was deleted or changed meanwhile, or a policy does not let you change it";
+
+const asText = ({ name, type }: Column) =>
+  kindOf(type) === "geometry" ? `ST_AsEWKT(${quoteName(name)})` : `${quoteName(name)}::text`;
 
 /** Without `rowKey` the row is new. */
 export function RowEditor({ table, rowKey, onClose }: { table: Table; rowKey?: Value[]; onClose(): void }) {
@@ -29,9 +32,7 @@ export function RowEditor({ table, rowKey, onClose }: { table: Table; rowKey?: V
     gcTime: 0,
     staleTime: "static",
     async queryFn() {
-      const texts = columns.map(({ name, type }) =>
-        kindOf(type) === "geometry" ? `ST_AsEWKT(${quoteName(name)})` : `${quoteName(name)}::text`,
-      );
+      const texts = columns.map(asText);
       const [row] = (await query(build((_, where) => `SELECT ${texts.join(", ")} FROM ${table.sql} ${where()}`))).rows;
       if (!row) throw new Error(GONE);
       return row as (string | null)[];
@@ -44,12 +45,22 @@ export function RowEditor({ table, rowKey, onClose }: { table: Table; rowKey?: V
     onSuccess: () => (onClose(), void refresh()),
   });
 
-  const [names, values] = [[...changes.keys()].map(quoteName), [...changes.values()]];
+  const changed = columns.flatMap((column, at) =>
+    changes.has(column.name) ? [{ column, old: stored.data?.[at] ?? null }] : [],
+  );
+  const names = changed.map(({ column }) => quoteName(column.name));
+  // A text area turns CR LF into LF.
+  const values = changed.map(
+    ({ column, old }) => changes.get(column.name)?.replace(/\r?\n/g, old?.includes("\r\n") ? "\r\n" : "\n") ?? null,
+  );
   const save = () =>
     write.mutate(
       build(({ add }, where) => {
+        // What somebody else has written since the dialog opened is not overwritten.
+        const unchanged = () =>
+          changed.map(({ column, old }) => `AND ${asText(column)} IS NOT DISTINCT FROM ${add(old)}::text`).join(" ");
         if (rowKey)
-          return `UPDATE ${table.sql} SET ${names.map((name, at) => `${name} = ${add(values[at]!)}`).join(", ")} ${where()}`;
+          return `UPDATE ${table.sql} SET ${names.map((name, at) => `${name} = ${add(values[at]!)}`).join(", ")} ${where()} ${unchanged()}`;
         return `INSERT INTO ${table.sql} ${names.length ? `(${names.join(", ")}) VALUES (${values.map((value) => add(value)).join(", ")})` : "DEFAULT VALUES"}`;
       }),
     );

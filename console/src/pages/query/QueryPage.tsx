@@ -42,6 +42,9 @@ const lastRun = new Store<Run | undefined>(undefined);
 
 async function execute(session: Session, draft: Draft, selection: Span, view?: "Chart") {
   const spans = splitStatements(selection.sql).map(({ sql, from }) => ({ sql, from: from + selection.from }));
+  // The statements are one transaction anyway.
+  if (/^begin\W*$/i.test(spans[0]?.sql ?? "") && /^(commit|end)\W*$/i.test(spans.at(-1)!.sql))
+    (spans.shift(), spans.pop());
   if (spans.length === 0 || lastRun.get()?.state === "running") return;
   if (spans.length === 1 && /^live\b/i.test(spans[0]!.sql)) {
     liveQuery.set(spans[0]!.sql);
@@ -60,6 +63,8 @@ async function execute(session: Session, draft: Draft, selection: Span, view?: "
     if (streamed.results.some(({ command }) => !command?.startsWith("SELECT"))) void refresh();
   } catch (error) {
     const problem = abort.signal.aborted ? CANCELLED : problemOf(error);
+    if (problem.hint?.includes("/v1/transactions"))
+      problem.hint = "Each run is one transaction, which commits unless a statement fails.";
     lastRun.set({ state: "failed", problem, mark: markOf(problem, draft.sql, spans[(problem.statement ?? 1) - 1]) });
     remember(session, entry, problem.message);
   }

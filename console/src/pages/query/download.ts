@@ -1,14 +1,36 @@
 // Exports the rows that were received, so the statement does not run again.
 
-import { toJson } from "../../api/json";
+import { toJson, type Value } from "../../api/json";
 import { records, type Rows } from "../../api/query";
-import { kindOf, valueText } from "../../sql/values";
+import { kindOf, valueText, type Kind } from "../../sql/values";
+
+/** An array as SQL reads it. In an array of documents, an array is an element and not a further dimension. */
+function arrayText(items: Value[], element: Kind): string {
+  const isNested = element !== "json" && element !== "vector";
+  const text = (item: Value) =>
+    item === null
+      ? "NULL"
+      : Array.isArray(item) && isNested
+        ? arrayText(item, element)
+        : `"${valueText(item, element).replace(/["\\]/g, "\\$&")}"`;
+  return `{${items.map(text).join(",")}}`;
+}
 
 /** As `COPY` writes it: NULL is an empty field, and an empty text is quoted. */
 function toCsv({ columns, rows }: Rows): string[] {
   const kinds = columns.map(({ type }) => kindOf(type));
   const field = (text: string) => (/[",\r\n]|^$/.test(text) ? `"${text.replaceAll('"', '""')}"` : text);
-  const lines = rows.map((row) => row.map((value, at) => (value === null ? "" : field(valueText(value, kinds[at])))));
+  const lines = rows.map((row) =>
+    row.map((value, at) =>
+      value === null
+        ? ""
+        : field(
+            kinds[at] === "array" && Array.isArray(value)
+              ? arrayText(value, kindOf(columns[at]!.type.slice(0, -2)))
+              : valueText(value, kinds[at]),
+          ),
+    ),
+  );
   return [columns.map(({ name }) => field(name)), ...lines].map((fields) => `${fields.join(",")}\n`);
 }
 

@@ -202,6 +202,8 @@ fn statements_are_edited_and_remembered_without_secrets() {
     terminal.press("\r");
     assert_has(&terminal.prompt(), &["142 │"]);
     terminal.run("CREATE ROLE ada PASSWORD 'Lovelace';");
+    terminal.run("BEGIN;");
+    assert_has(&terminal.run("\\c nosuch"), &["3D000", "\nnodedb=*> "]);
     assert_has(&terminal.run("\\c postgres"), &["\npostgres=> "]);
     assert!(terminal.quit().success());
     let path = folder.path().join(".ndb_history");

@@ -14,6 +14,8 @@ const ROWS_DEFAULT: usize = 100;
 const ROWS_MAX: usize = 10_000;
 /// A result ends before the row that would make it longer, bytes.
 const RESULT_BYTES_MAX: usize = 256 << 10;
+/// Each text of an error is cut here, because it can quote a value.
+const ERROR_TEXT_BYTES_MAX: usize = 4 << 10;
 const TIMEOUT_MS_DEFAULT: u64 = 30_000;
 const TIMEOUT_MS_MAX: u64 = 600_000;
 
@@ -102,7 +104,19 @@ pub(super) fn result(called: Result<Json>) -> Json {
     let content = |json: &Json| json!([{"type": "text", "text": json.to_string()}]);
     match called {
         Ok(json) => json!({"content": content(&json), "structuredContent": json, "isError": false}),
-        Err(failure) => json!({"content": content(&failure_json(&failure)), "isError": true}),
+        Err(failure) => {
+            let mut json = failure_json(&failure);
+            for member in json
+                .as_object_mut()
+                .into_iter()
+                .flat_map(|all| all.values_mut())
+            {
+                if let Json::String(text) = member {
+                    text.truncate(text.floor_char_boundary(ERROR_TEXT_BYTES_MAX));
+                }
+            }
+            json!({"content": content(&json), "isError": true})
+        }
     }
 }
 
