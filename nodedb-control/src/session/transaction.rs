@@ -76,6 +76,11 @@ impl Session {
         }
     }
 
+    /// Lets a native client that does not share its session begin and end transactions by statements.
+    pub fn set_exclusive(&mut self, is_exclusive: bool) {
+        self.login.is_exclusive = is_exclusive;
+    }
+
     /// How long the session may be idle now.
     pub fn idle_limit(&self) -> Option<Duration> {
         if !self.is_in_transaction() {
@@ -107,6 +112,7 @@ impl Session {
     /// Begins a transaction that ends with the message, unless there is one.
     pub fn begin_implicit(&mut self) {
         if !self.is_in_transaction() {
+            self.trace_transaction();
             self.begin(Modes::default());
             self.block.is_implicit = true;
         }
@@ -120,6 +126,7 @@ impl Session {
                 "there is already a transaction in progress",
             ));
         }
+        self.trace_transaction();
         self.begin(modes);
         Ok(())
     }
@@ -137,8 +144,18 @@ impl Session {
                 "the transaction was rolled back because one of its statements failed",
             ));
         }
+        self.commit_traced().await
+    }
+
+    /// A commit that is no statement.
+    async fn commit_traced(&mut self) -> Result<()> {
+        let span = self.trace_command("COMMIT");
         let limits = self.limits();
-        self.commit(&limits).await
+        let committed = self.commit(&limits).await;
+        if let (Some(mut span), Err(failure)) = (span, &committed) {
+            span.fail(failure);
+        }
+        committed
     }
 
     /// Writes rows of a system collection as a statement of the transaction; gives the number of those
@@ -159,10 +176,7 @@ impl Session {
     /// Commits what [`Session::begin_implicit`] has begun.
     pub async fn end_implicit(&mut self) -> Result<()> {
         match self.block.is_implicit {
-            true => {
-                let limits = self.limits();
-                self.commit(&limits).await
-            }
+            true => self.commit_traced().await,
             false => Ok(()),
         }
     }
@@ -553,7 +567,7 @@ impl Session {
         ended
     }
 
-    /// By statements transactions begin and end over PostgreSQL's protocol only: elsewhere other
+    /// By statements transactions begin and end only in a session with one user: elsewhere other
     /// requests may come between them.
     fn check_protocol(&self, control: &Control) -> Result<()> {
         let protocol = self.activity().origin.protocol;
@@ -562,7 +576,9 @@ impl Session {
             Control::Begin { .. } | Control::Commit { .. } | Control::Rollback { .. }
         );
         let (over, hint) = match protocol {
-            Protocol::Native if is_end => ("the native protocol", NATIVE_HINT),
+            Protocol::Native if is_end && !self.login.is_exclusive => {
+                ("the native protocol", NATIVE_HINT)
+            }
             Protocol::Http if is_end => ("HTTP", HTTP_HINT),
             Protocol::Http if matches!(control, Control::SetSession(_)) => {
                 return Err(Failure::unsupported("SET SESSION over HTTP"));

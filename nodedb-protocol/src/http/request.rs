@@ -15,6 +15,8 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value as Json;
 
+use super::cancel::Named;
+use nodedb_bridge::trace::SpanContext;
 use nodedb_control::node::plans::Prepared;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
@@ -28,11 +30,18 @@ pub struct Text {
 }
 
 /// A request: a statement, or a list of them that takes effect as a whole.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default)]
 pub struct Query {
     pub statements: Vec<Text>,
     pub is_list: bool,
     pub timeout_ms: Option<u64>,
+    /// For clients whose numbers are doubles.
+    pub int8_as_string: bool,
+    /// Its session can only read, see [`Session::confine`].
+    pub is_read_only: bool,
+    /// From the headers: its `Query-Id`, and the parent of its spans.
+    pub named: Named,
+    pub trace: Option<SpanContext>,
 }
 
 /// A refusal with its status.
@@ -42,7 +51,14 @@ type Refused = (StatusCode, Failure);
 const JSON_VALUES_MAX: usize = 16 << 20;
 
 /// Members of the body.
-const MEMBERS: [&str; 4] = ["sql", "params", "statements", "timeout_ms"];
+const MEMBERS: [&str; 6] = [
+    "sql",
+    "params",
+    "statements",
+    "timeout_ms",
+    "int8_as_string",
+    "read_only",
+];
 /// Members of a statement in a list.
 const STATEMENT_MEMBERS: [&str; 2] = ["sql", "params"];
 
@@ -341,6 +357,17 @@ fn json(body: &[u8]) -> Result<Query> {
         if query.timeout_ms.is_none() {
             let wanted = "a whole number of milliseconds, at least 1";
             return Err(invalid(format!("\"timeout_ms\" must be {wanted}")));
+        }
+    }
+    for (flag, is_set) in [
+        ("int8_as_string", &mut query.int8_as_string),
+        ("read_only", &mut query.is_read_only),
+    ] {
+        if let Some(at) = all.iter().position(|(name, _)| name == flag) {
+            let (_, Member::Json(Json::Bool(is_wanted))) = all.swap_remove(at) else {
+                return Err(invalid(format!("\"{flag}\" must be true or false")));
+            };
+            *is_set = is_wanted;
         }
     }
     let Some(at) = all.iter().position(|(name, _)| name == "statements") else {

@@ -1,0 +1,383 @@
+// Drives the console in Chromium against the demo. Every test also fails on a console error or a request to another host.
+
+import axe from "axe-core";
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { after, test } from "node:test";
+import type { BrowserContextOptions } from "playwright-core";
+import { start, TOUR, type Tab } from "./harness";
+
+const node = await start();
+after(node.stop);
+
+function scenario(name: string, body: (tab: Tab) => Promise<void>, options?: BrowserContextOptions) {
+  test(name, async (context) => {
+    const tab = await node.open(options);
+    context.after(() => tab.page.close());
+    await body(tab).catch(async (error) =>
+      assert.fail(`${error}\n${tab.problems}\n${await tab.page.getByRole("alert").allInnerTexts()}`),
+    );
+    assert.deepEqual(tab.problems, []);
+  });
+}
+
+async function checkAccessibility({ page, problems }: Tab) {
+  const { violations } = await page.evaluate<axe.AxeResults>(
+    `${axe.source}; axe.run({ preload: false, resultTypes: ["violations"] })`,
+  );
+  const serious = violations.filter(({ impact }) => impact === "serious" || impact === "critical");
+  problems.push(...serious.map(({ id, nodes }) => `${page.url()}: ${id}: ${nodes[0]!.html.slice(0, 150)}`));
+}
+
+for (const [colorScheme, width] of [
+  ["light", 1360],
+  ["dark", 390],
+] as const) {
+  scenario(
+    `every page is accessible, ${colorScheme} and ${width} pixels wide`,
+    async (tab) => {
+      for (const [address, prepare] of Object.entries(TOUR)) {
+        await tab.visit(address);
+        await prepare(tab);
+        await checkAccessibility(tab);
+      }
+    },
+    { colorScheme, viewport: { width, height: 860 } },
+  );
+}
+
+scenario("the first page loads at most 500 KB, compressed", async ({ page, visit, see }) => {
+  await visit("");
+  await see("A chart");
+  await page.waitForLoadState("networkidle");
+  const size = await page.evaluate(() =>
+    performance
+      .getEntries()
+      .reduce((total, entry) => total + ((entry as PerformanceResourceTiming).transferSize ?? 0), 0),
+  );
+  console.log(`first page: ${size} bytes`);
+  assert.ok(size > 0 && size <= 500_000);
+});
+
+scenario("100,000 rows scroll with few in the DOM and without long tasks", async ({ page, visit, run, see }) => {
+  await visit("query");
+  await run("SELECT n, 'row ' || n AS name, n * 0.5 AS half FROM generate_series(1, 100000) n ORDER BY n");
+  await see(/^100,000 rows ·/);
+  // The thread's CPU time does not grow on a busy machine. All tasks of one scroll step together must stay below the limit.
+  const session = await page.context().newCDPSession(page);
+  await session.send("Performance.enable", { timeDomain: "threadTicks" });
+  const cpuMs = async () =>
+    (await session.send("Performance.getMetrics")).metrics.find(({ name }) => name === "TaskDuration")!.value * 1000;
+  let [longest, most] = [0, 0];
+  for (let step = 1; step <= 20; step++) {
+    const before = await cpuMs();
+    const rows = await page.getByRole("grid").evaluate(async (grid, step) => {
+      grid.scrollTop = (grid.scrollHeight * step) / 20;
+      for (let frame = 0; frame < 3; frame++) await new Promise(requestAnimationFrame);
+      return grid.querySelectorAll("[role=row]").length;
+    }, step);
+    longest = Math.max(longest, (await cpuMs()) - before);
+    most = Math.max(most, rows);
+  }
+  await see("row 100000");
+  console.log(`longest scroll step: ${longest.toFixed(0)} ms; most rows in the DOM: ${most}`);
+  assert.ok(longest <= 100 && most <= 200);
+});
+
+scenario("a dropped CSV file becomes a chart, and NDJSON documents", async ({ page, visit, click, see }) => {
+  await visit("");
+  await see("A chart");
+  const drop = (name: string, text: string) =>
+    page.evaluate(
+      ({ name, text }) => {
+        const dataTransfer = new DataTransfer();
+        dataTransfer.items.add(new File([text], name));
+        document.body.dispatchEvent(new DragEvent("drop", { dataTransfer, bubbles: true }));
+      },
+      { name, text },
+    );
+  await drop("towns.csv", "town,people\nBonn,330000\nUlm,126000\n");
+  await click("Import 2 rows");
+  await click("Draw a chart");
+  await page.getByRole("img", { name: "Chart of people by town, with 2 values" }).waitFor();
+  await drop("details.ndjson", '{"id": 999999, "new": true}');
+  await see("as a whole document");
+  await click("Import 1 row");
+  await see("Imported 1 row");
+});
+
+scenario("rows are edited, changes are previewed, and hits are explained", async (tab) => {
+  const { page, visit, click, see } = tab;
+  await visit("data?table=public.details");
+  await page.getByRole("gridcell").first().dblclick();
+  await page.getByRole("textbox", { name: "document" }).fill('{"edited": 9007199254740993}');
+  await click("Save");
+  await see('{"edited":9007199254740993}');
+  await visit("schema");
+  await click("Change the table");
+  await click("Preview");
+  await see("Rows: untouched");
+  await visit("search");
+  await TOUR.search!(tab);
+  await click("Similar");
+  await click("Why?");
+  await see("ranking 2");
+});
+
+scenario(
+  "the editor completes names, takes parameters, marks errors and cancels",
+  async ({ page, expectStatus, visit, run, click, see }) => {
+    await visit("query");
+    await see("A chart");
+    await page.getByRole("textbox", { name: "SQL" }).fill("SELECT * FROM packages WHERE ");
+    await page.keyboard.type("instal");
+    await page.getByRole("option", { name: "installed_kib" }).waitFor();
+    await page.getByRole("textbox", { name: "SQL" }).fill("SELECT 1; SELECT $1::int * 2");
+    await page.getByLabel("Parameter 1").fill("21");
+    await click("Run");
+    await page.getByRole("gridcell", { name: "42" }).waitFor();
+    await run("SELECT '😀', nmae FROM packages");
+    assert.equal(await page.locator(".cm-lintRange-error").innerText(), "nmae");
+    const other = await node.open();
+    await other.visit("server");
+    await run("SELECT pg_sleep(600)");
+    await other.see("pg_sleep");
+    await click("Cancel");
+    await see("57014");
+    await other.see("No statement is running.");
+    await other.page.close();
+    expectStatus(400);
+  },
+);
+
+scenario("rows are inserted, filtered and deleted", async ({ page, visit, click, see }) => {
+  await node.sql("CREATE TABLE pets (id INT GENERATED ALWAYS AS IDENTITY PRIMARY KEY, name TEXT)");
+  await visit("data?table=public.pets");
+  for (const [at, name] of ["O'Malley", "Rex"].entries()) {
+    await click("New row");
+    await page.getByRole("textbox", { name: "name" }).fill(name);
+    await click("Save");
+    await see(`Rows 1 to ${at + 1} of`);
+  }
+  await page.getByLabel("Column", { exact: true }).selectOption("name");
+  await page.getByLabel("Value").fill("o'm");
+  await click("Filter");
+  await see("Rows 1 to 1 of 1");
+  await page.getByRole("gridcell", { name: "O'Malley" }).click();
+  await page.keyboard.press("Enter");
+  await click("Delete");
+  await click("Really delete");
+  await see("No row passes the filters");
+  assert.deepEqual(await node.sql("TABLE pets"), [[2, "Rex"]]);
+  // The first key must not be taken for the second.
+  await node.sql(
+    "CREATE TABLE twins (id JSONB PRIMARY KEY, name TEXT)",
+    `INSERT INTO twins VALUES ('"1"', 'text'), ('1', 'number')`,
+  );
+  await visit("data?table=public.twins");
+  await page.reload();
+  await page.getByRole("gridcell", { name: "text" }).dblclick();
+  await click("Delete");
+  await click("Really delete");
+  await see("Rows 1 to 1 of 1");
+  assert.deepEqual(await node.sql("SELECT name FROM twins"), [["number"]]);
+});
+
+scenario(
+  "pages of a table without a key miss no row, and an edit overwrites nobody's",
+  async ({ page, visit, click, see }) => {
+    await node.sql(
+      "CREATE TABLE heap AS SELECT 0 AS zero, n FROM generate_series(1, 401) n",
+      "CREATE TABLE memos AS SELECT 1 AS id, 'old' AS body",
+      "ALTER TABLE memos ADD PRIMARY KEY (id)",
+    );
+    const seen = new Set<number>();
+    page.on("response", async (response) => {
+      if (response.request().postData()?.includes("OFFSET"))
+        for (const row of (await response.json()).rows) seen.add(row[1]);
+    });
+    await visit("data?table=public.heap");
+    await see("Rows 1 to 200");
+    for (const offset of ["OFFSET 200", "OFFSET 400"])
+      await Promise.all([
+        page
+          .waitForResponse((response) => !!response.request().postData()?.includes(offset))
+          .then((response) => response.finished()),
+        click("Next page"),
+      ]);
+    await see("Rows 401 to 401");
+    await visit("data?table=public.memos");
+    await page.getByRole("gridcell", { name: "old" }).dblclick();
+    await page.getByRole("textbox", { name: "body" }).fill("mine");
+    assert.equal([...seen].filter(Number.isInteger).length, 401);
+    await node.sql("UPDATE memos SET body = 'theirs'");
+    await click("Save");
+    await see("changed meanwhile");
+  },
+);
+
+scenario("a result is exported, and the history keeps no secret", async ({ page, visit, run, click, see }) => {
+  await visit("query");
+  await run(`BEGIN; SELECT 9007199254740993 AS id, 'a,"b' AS said, NULL AS nothing, ARRAY['a', NULL] AS list; COMMIT;`);
+  for (const [format, expected] of [
+    ["CSV", 'id,said,nothing,list\n9007199254740993,"a,""b",,"{""a"",NULL}"\n'],
+    ["JSON", '[\n{"id":9007199254740993,"said":"a,\\"b","nothing":null,"list":["a",null]}\n]\n'],
+  ]) {
+    const [download] = await Promise.all([page.waitForEvent("download"), click(`Export as ${format}`)]);
+    assert.equal(readFileSync(await download.path(), "utf8"), expected);
+  }
+  await run("CREATE ROLE grace PASSWORD 'Hopper'");
+  await see("Done in");
+  assert.doesNotMatch(await page.evaluate(() => JSON.stringify(localStorage)), /Hopper/);
+  await page.reload();
+  await click("History");
+  await page.getByRole("dialog").getByText("nothing").click();
+  await click("Run");
+  await page.getByRole("gridcell", { name: "9007199254740993" }).waitFor();
+});
+
+scenario("the Server page cancels a statement, and the browser does not send it again", async (tab) => {
+  await tab.visit("query");
+  await tab.run("SELECT pg_sleep(600)");
+  await tab.visit("server");
+  await tab.click("Cancel");
+  await tab.see("No statement is running.");
+  await tab.visit("query");
+  await tab.see("canceling statement due to user request");
+  tab.expectStatus(400);
+});
+
+scenario("events appear as they happen, and a dead letter is retried", async ({ page, visit, click, see }) => {
+  await node.sql(
+    "CREATE TOPIC sales",
+    "CREATE SCHEDULE nightly CRON '30 2 * * *' AS SELECT 1",
+    "CREATE EXTENSION pg_stat_statements",
+    "CREATE TABLE orders (id INT PRIMARY KEY)",
+    "CREATE TABLE totals (id INT CONSTRAINT small CHECK (id < 5))",
+    "CREATE FUNCTION add_up() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO totals VALUES (NEW.id); RETURN NULL; END $$",
+    "CREATE TRIGGER adding AFTER INSERT ON orders FOR EACH ROW ASYNC EXECUTE FUNCTION add_up()",
+    "INSERT INTO orders VALUES (7)",
+  );
+  await visit("events?tab=Topics");
+  await see("0 entered");
+  await node.sql("PUBLISH TO sales KEY 'first sale' VALUE '{}'");
+  await see("first sale");
+  await click("Live query");
+  await page.getByRole("textbox", { name: "Live query" }).fill("SELECT * FROM totals");
+  await click("Follow");
+  await see("0 rows");
+  await click("Schedules");
+  await see("nightly");
+  await click("Webhooks");
+  await see("You own no webhooks");
+  await click("Consumers");
+  await see("Dead letters of orders.adding");
+  await node.sql("ALTER TABLE totals DROP CONSTRAINT small");
+  await click("Retry");
+  await page.getByText("Dead letters of").waitFor({ state: "detached" });
+  await visit("server");
+  await see("Longest");
+});
+
+/** Shows a table on every page, and calls `check` on each. `text` is a value of its first row. */
+async function showEverywhere(
+  { page, visit, run, click, see }: Tab,
+  table: string,
+  graph: string,
+  text: string,
+  check: () => Promise<void>,
+) {
+  const address = new URLSearchParams({ table: `public.${table}` });
+  const steps = [
+    async () => (
+      await visit("query"),
+      await run(`SELECT * FROM ${table}`),
+      await page.getByRole("gridcell", { name: text }).first().waitFor()
+    ),
+    async () => (await click("Map"), await page.getByRole("img", { name: /points/ }).waitFor()),
+    async () => (await click("Explain"), await see("The whole statement")),
+    async () => (await visit(`data?${address}`), await see(/^Rows 1 to \d+ of/)),
+    async () => (await visit(`schema?${address}`), await see("No triggers.")),
+    async () => (await click("Diagram"), await page.locator(".diagram").waitFor()),
+    async () => (await visit(`search?${address}`), await see(/^\d+ match/)),
+    async () => (await visit(`graph?graph=${graph}`), await click(text), await see("All neighbours are shown")),
+    async () => (await visit("events"), await see(`name: ${text}`)),
+    async () => (await visit("server"), await see("not part of a cluster")),
+  ];
+  for (const step of steps) await step().then(check);
+}
+
+const createEverything = (table: string, graph: string, extra: string, names: string[]) =>
+  node.sql(
+    `CREATE TABLE ${table} (id INT PRIMARY KEY, name TEXT, next INT, at GEOGRAPHY(POINT), ${extra} TEXT)`,
+    `CREATE INDEX ON ${table} USING fulltext (name)`,
+    `CREATE CHANGE STREAM ${graph}_changes ON ${table}`,
+    `INSERT INTO ${table} VALUES ${names.map((name, at) => `(${at}, '${name}', ${(at + 1) % names.length}, 'POINT(${at} 50)', '${name}')`)}`,
+    `CREATE PROPERTY GRAPH ${graph} VERTEX TABLES (${table} AS v) EDGE TABLES (${table} AS e SOURCE KEY (id) REFERENCES v (id) DESTINATION KEY (next) REFERENCES v (id))`,
+  );
+
+scenario("names and values that are HTML run nothing", async (tab) => {
+  const [image, script] = ["<img src=x onerror=alert(1)>", "<script>alert(2)</script>"];
+  await createEverything(`"${image}"`, "hostile", `"""${script}"`, [image, script]);
+  await showEverywhere(tab, `"${image}"`, "hostile", image, async () =>
+    assert.equal(await tab.page.locator("main img, body script").count(), 0),
+  );
+});
+
+scenario("a link to a view cannot make the user write", async ({ visit, see, expectStatus }) => {
+  await node.sql(
+    "CREATE ROLE eve",
+    "CREATE FUNCTION promote() RETURNS int LANGUAGE plpgsql AS $$ BEGIN EXECUTE 'ALTER ROLE eve SUPERUSER'; RETURN 1; END $$",
+    "CREATE VIEW bait AS SELECT promote()",
+  );
+  await visit("data?table=public.bait");
+  await see("25006");
+  assert.deepEqual(await node.sql("SELECT rolsuper FROM pg_roles WHERE rolname = 'eve'"), [[false]]);
+  expectStatus(403);
+});
+
+scenario("a user under a row policy sees only their rows", async (tab) => {
+  await createEverything("letters", "mail", "body", ["ada", "classified"]);
+  await node.sql(
+    "CREATE ROLE ada LOGIN PASSWORD 'correct horse'",
+    "GRANT SELECT ON letters TO ada",
+    "ALTER TABLE letters ENABLE ROW LEVEL SECURITY",
+    "CREATE POLICY own ON letters USING (name = current_user)",
+  );
+  await tab.visit("query");
+  await tab.page.getByTitle("User and database").click();
+  await tab.page.getByText("Log in as another user").click();
+  await tab.page.getByLabel("User", { exact: true }).fill("ada");
+  await tab.page.getByLabel("Password", { exact: true }).fill("correct horse");
+  await tab.click("Log in");
+  await tab.page.getByTitle("User and database").getByText("ada").waitFor();
+  await showEverywhere(tab, "letters", "mail", "ada", async () =>
+    assert.doesNotMatch(await tab.page.content(), /classified|\b2 (rows|matches|vertices)|of 2\b/),
+  );
+});
+
+// This is the last one, because the server asks for passwords from here on.
+scenario("a server with passwords shows the login form", async (tab) => {
+  const { page, visit, run, click, see } = tab;
+  const [[token]] = await node.sql("CREATE USER bob", "CREATE TOKEN console FOR bob VALID FOR '1 hour'");
+  await node.sql("ALTER ROLE nodedb PASSWORD 'open sesame'");
+  await visit("query");
+  await page.getByLabel("User", { exact: true }).fill("nodedb");
+  await page.getByLabel("Password", { exact: true }).fill("wrong");
+  await page.keyboard.press("Enter");
+  await see("password authentication failed");
+  await checkAccessibility(tab);
+  await page.getByLabel("Password", { exact: true }).fill("open sesame");
+  await page.keyboard.press("Enter");
+  await run("ALTER ROLE nodedb PASSWORD 'changed'");
+  // That has ended the session.
+  await see("Log in to NodeDB");
+  await click("Token");
+  await page.getByLabel("Access token").fill(token);
+  await click("Log in");
+  await page.getByTitle("User and database").getByText("bob").click();
+  assert.equal(await page.evaluate(() => document.cookie), "");
+  await click("Log out");
+  await see("Log in to NodeDB");
+  tab.expectStatus(401);
+});
