@@ -10,6 +10,7 @@
 mod access;
 mod events;
 mod extension;
+mod models;
 mod routines;
 mod schema;
 mod triggers;
@@ -140,9 +141,11 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()>
     )
     .await?;
     let schema = Schema::read(client, dump).await?;
+    let models = models::read(client, dump).await?;
     writeln!(out, "-- NodeDB dump\n\nSET client_encoding = 'UTF8';")?;
     // Stored definitions name tables of `public` without a schema. A schema with the loader's name must not capture them.
     writeln!(out, "SET search_path = public;\n")?;
+    out.write_all(models.definitions.as_bytes())?;
     out.write_all(schema.before.as_bytes())?;
     ask(client, "BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
     for table in &schema.tables {
@@ -165,6 +168,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()>
         )?;
     }
     out.write_all(schema.after.as_bytes())?;
+    out.write_all(models.embeddings.as_bytes())?;
     out.write_all(events.consumers.as_bytes())?;
     if Schema::read(client, dump).await? != schema {
         bail!("the schema has changed while it was dumped\n  run it again");

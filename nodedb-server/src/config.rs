@@ -92,7 +92,7 @@ pub struct Config {
 pub struct ConsumerConfig {
     /// Tasks that run each consumer at the same time.
     pub runners: u16,
-    /// What webhooks may connect to beside public addresses.
+    /// What webhooks and models may connect to beside public addresses.
     pub outbound_allow: AllowList,
 }
 
@@ -328,7 +328,7 @@ pub static SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "outbound_allow",
-        help: "private hosts that webhooks may reach, such as localhost,10.1.0.0/16",
+        help: "private hosts that webhooks and models may reach, such as localhost,10.1.0.0/16",
         default: "only public addresses",
         set: |c, v| AllowList::parse(v).map(|list| c.consumers.outbound_allow = list),
     },

@@ -6,6 +6,8 @@ pub mod cluster;
 pub mod config;
 pub mod data_dir;
 pub mod jobs;
+#[cfg(feature = "local-embeddings")]
+mod local_models;
 pub mod log;
 pub mod memory;
 pub mod node;

@@ -134,6 +134,12 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
                 {
                     without_secrets(own).into()
                 }
+                Statement::Schema(change) if matches!(**change, SchemaStatement::Model(_)) => {
+                    match own.split_once('(') {
+                        Some((start, _)) => format!("{start}( …").into(),
+                        None => own.into(),
+                    }
+                }
                 Statement::Do(_) => without_secrets(own).into(),
                 _ => own.into(),
             },
@@ -294,7 +300,7 @@ fn check_numbers(text: &str, tokens: &[TokenWithSpan]) -> Result<()> {
 }
 
 /// A statement as others may see it: what stands behind the word `password` is left out where the statement may
-/// be about a role, and so are the URL and the secret of a webhook.
+/// be about a role, and so are the URL and the secret of a webhook, and the options of a model.
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let find = |from: usize, word: &str| {
         let mut places = text.as_bytes()[from..].windows(word.len());
@@ -318,7 +324,20 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let of_webhook = webhook
         .into_iter()
         .flat_map(|about| [find(about, "url"), find(about, "secret"), find(about, "'")]);
+    // Columns and tables are often called "model", so only the words of these statements count.
+    let model = std::iter::successors(find(0, "model"), |end| find(*end, "model")).find(|end| {
+        let before = text[..end - "model".len()].trim_end().as_bytes();
+        let ends_with = |word: &[u8]| {
+            before[before.len().saturating_sub(word.len())..].eq_ignore_ascii_case(word)
+        };
+        let is_statement = ends_with(b"create") || ends_with(b"alter") || ends_with(b"*/");
+        is_statement && !is_in_word(text.as_bytes().get(*end))
+    });
+    let of_model = model
+        .into_iter()
+        .flat_map(|about| [find(about, "("), find(about, "'")]);
     match of_webhook
+        .chain(of_model)
         .chain([password, find(0, "whsec_")])
         .flatten()
         .min()

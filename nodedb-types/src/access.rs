@@ -170,6 +170,8 @@ pub enum ObjectKind {
     Stream,
     /// A function or a procedure.
     Routine,
+    /// An embedding model.
+    Model,
 }
 
 impl ObjectKind {
@@ -192,6 +194,7 @@ impl ObjectKind {
             ObjectKind::Database => &[P::Create, P::Temporary, P::Connect],
             ObjectKind::Stream => &[P::Select],
             ObjectKind::Routine => &[P::Execute],
+            ObjectKind::Model => &[P::Usage],
         };
         let one = |all: Privileges, privilege: &Privilege| all.with(*privilege);
         list.iter().fold(Privileges::NONE, one)

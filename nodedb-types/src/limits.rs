@@ -340,6 +340,16 @@ pub const DEAD_LETTER_SHOWN_BYTES_MAX: usize = 16 << 10;
 pub const WEBHOOKS_MAX: usize = 128;
 /// The longest pause that a receiver can ask for with `Retry-After`, seconds.
 pub const WEBHOOK_RETRY_AFTER_SECONDS_MAX: u64 = 3_600;
+/// The longest text that is given to an embedding model, bytes. A longer one fails with 54000.
+pub const EMBEDDING_TEXT_BYTES_MAX: usize = 1 << 20;
+/// No further text is added to a request to a model that has so many bytes.
+pub const EMBEDDING_REQUEST_BYTES: usize = 512 << 10;
+/// The elements of all vectors that one request asks for. It bounds the size of the answer.
+pub const EMBEDDING_REQUEST_ELEMENTS_MAX: usize = 512 << 10;
+/// Keys of rows without a vector that one step of a table scan finds.
+pub const EMBEDDING_SCAN_ROWS: usize = 8_192;
+/// Requests that one call of `embed()` makes to an endpoint that is not available.
+pub const EMBED_ATTEMPTS: u32 = 4;
 
 /// Live queries of a node; one counts once for each table that it reads. More fail with 53300.
 pub const LIVE_QUERIES_MAX: usize = 1_000_000;

@@ -19,6 +19,20 @@ pub struct TableProperties {
     pub storage: StorageParameters,
     pub partitioning: Option<Partitioning>,
     pub partition: Option<Partition>,
+    pub embeddings: Vec<Embedding>,
+}
+
+/// `EMBED (source) USING model` on a vector column. An update that changes the text makes the vector NULL, and a consumer
+/// computes the vectors that are NULL.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Embedding {
+    /// The id of its consumer.
+    pub id: CollectionId,
+    /// The position of the vector.
+    pub column: usize,
+    /// The position of the text.
+    pub source: usize,
+    pub model: CollectionId,
 }
 
 /// `REPLICA IDENTITY`. It has no effect: change streams always have the whole old row.

@@ -8,7 +8,7 @@ import subprocess
 from dataclasses import dataclass
 from typing import Callable
 
-from . import attacks, consumers, escalations, firings, graphs, queries, topics, writes
+from . import attacks, consumers, embeddings, escalations, firings, graphs, queries, topics, writes
 from .connection import GUEST, OWNER, SUPERUSER, Difference
 from .draw import Statement
 from .live import Subscriber
@@ -43,6 +43,7 @@ CATALOG = [
     "SELECT name, collection, retention_bytes FROM ndb_streams",
     *topics.CATALOG,
     *graphs.CATALOG,
+    *embeddings.CATALOG,
 ]
 
 
@@ -238,12 +239,14 @@ CHECKS = [
     Check(topics.same_from_topic),
     Check(topics.same_from_snapshot),
     Check(graphs.same_from_graph),
+    Check(embeddings.create),
     Check(attacks.attack),
     Check(escalations.escalate),
     Check(same_after_dump, is_slow=True),
         Check(same_after_pg_dump, is_slow=True),
     Check(same_after_restore, is_slow=True),
     Check(same_after_kill, is_slow=True),
-    # Last, because PostgreSQL does not get its writes.
+    # Last, because PostgreSQL does not get their writes.
     Check(same_live, is_slow=True),
+    Check(embeddings.check),
 ]

@@ -14,7 +14,7 @@ from .escalations import VAULT_ROUTINES
 from .schema import SECRET
 
 PASSWORD = "combinations"
-SETTINGS = ["--memory", "1GB"]
+SETTINGS = ["--memory", "1GB", "--outbound-allow", "127.0.0.1"]
 ELECTION_MAX_S = 60
 ROLES = f"CREATE ROLE {quote(OWNER)}; CREATE ROLE {quote(GUEST)} LOGIN"
 

@@ -145,6 +145,24 @@ fn write_routine(routine: &Row, dump: &Dump, out: &mut String) -> Result<()> {
     On::whole(kind, object.to_owned()).write(&known, owner, routine.field(3), out)
 }
 
+/// `object`: `MODEL` and its name.
+pub fn write_model(
+    object: String,
+    owner: &str,
+    acl: Option<&str>,
+    dump: &Dump,
+    out: &mut String,
+) -> Result<()> {
+    if !dump.no_owner && owner != OWNER {
+        writeln!(out, "\nALTER {object} OWNER TO {};", quoted(owner))?;
+    }
+    if dump.no_privileges {
+        return Ok(());
+    }
+    let known = named(&Access::default().whole(ObjectKind::Model), owner);
+    On::whole(ObjectKind::Model, object).write(&known, owner, acl, out)
+}
+
 /// A condition that `is_foreign` becomes `false`. Leaving out a restrictive policy would show more rows.
 pub async fn write_policies(
     client: &Client,

@@ -42,6 +42,7 @@ pub enum Kind {
     Webhook,
     Schedule,
     Group,
+    Embedding,
 }
 
 impl Kind {
@@ -52,13 +53,14 @@ impl Kind {
             Kind::Webhook => "webhook",
             Kind::Schedule => "schedule",
             Kind::Group => "group",
+            Kind::Embedding => "embedding",
         }
     }
 
     /// Whether a task of `session::consumer` runs it. Only then can a statement wait for it.
     pub fn has_task(self) -> bool {
         match self {
-            Kind::Trigger | Kind::View | Kind::Webhook => true,
+            Kind::Trigger | Kind::View | Kind::Webhook | Kind::Embedding => true,
             Kind::Schedule | Kind::Group => false,
         }
     }
@@ -116,6 +118,10 @@ fn selected(catalog: &Snapshot, is_wanted: impl Fn(CollectionId) -> bool) -> Vec
         for trigger in table.triggers.iter().filter(|trigger| trigger.is_async) {
             let name = || format!("{}.{}", shown(&table.name), trigger.name);
             add(trigger.id, Kind::Trigger, owner, &name);
+        }
+        for own in &table.properties.embeddings {
+            let name = || format!("{}.{}", shown(&table.name), table.columns[own.column].name);
+            add(own.id, Kind::Embedding, owner, &name);
         }
         if let Some(id) = table.consumer() {
             add(id, Kind::View, owner, &|| shown(&table.name));

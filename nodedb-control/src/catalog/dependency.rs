@@ -31,6 +31,8 @@ pub enum Part {
     /// The default of the column of that name.
     Default,
     Constraint,
+    /// The clause `EMBED` of the column of that name.
+    Embedding,
     Index,
     Policy,
     Stream,
@@ -95,6 +97,7 @@ impl fmt::Display for Address {
                     Part::Default => write!(f, "default value for column {name} of table {table}"),
                     Part::Constraint => write!(f, "constraint {name} on table {table}"),
                     Part::Index => write!(f, "index {name}"),
+                    Part::Embedding => write!(f, "embedding for column {name} of table {table}"),
                     Part::Trigger => write!(f, "trigger {name} on table {table}"),
                     Part::Policy => write!(f, "policy {name} on table {table}"),
                     Part::Stream => write!(f, "change stream {name}"),

@@ -26,6 +26,7 @@ pub mod dependency;
 pub mod group;
 pub mod key_value;
 mod materialized;
+pub mod model;
 pub mod namespace;
 pub mod object;
 pub mod pending;

@@ -2,7 +2,9 @@
 
 use nodedb_types::CollectionId;
 use nodedb_types::partition::{Bound, Limit, Partition, Partitioning, Strategy};
-use nodedb_types::properties::{Exclusion, IndexProperties, ReplicaIdentity, TableProperties};
+use nodedb_types::properties::{
+    Embedding, Exclusion, IndexProperties, ReplicaIdentity, TableProperties,
+};
 use nodedb_types::schema::ReferenceTiming;
 use serde_json::{Map, Value as Json, json};
 
@@ -27,6 +29,7 @@ pub(super) fn put_of_table(definition: &mut Map<String, Json>, own: &TableProper
         "partitioning": own.partitioning.as_ref().map(|own| json!([own.strategy.name(), own.key])),
         "partition": own.partition.as_ref().map(|own| json!([own.parent.0, bound_json(&own.bound)])),
         "storage": own.storage,
+        "embeddings": Vec::from_iter(own.embeddings.iter().map(|own| json!([own.id.0, own.column, own.source, own.model.0]))),
     });
     definition.insert(MEMBER.to_owned(), json);
 }
@@ -60,6 +63,20 @@ pub(super) fn of_table(definition: &Json) -> Option<TableProperties> {
             })
         })?,
         storage: pairs(&own["storage"])?,
+        embeddings: optional(&own["embeddings"], |all| {
+            all.as_array()?.iter().map(read_embedding).collect()
+        })?
+        .unwrap_or_default(),
+    })
+}
+
+fn read_embedding(own: &Json) -> Option<Embedding> {
+    let (id, column, source, model) = serde_json::from_value(own.clone()).ok()?;
+    Some(Embedding {
+        id: CollectionId(id),
+        column,
+        source,
+        model: CollectionId(model),
     })
 }
 

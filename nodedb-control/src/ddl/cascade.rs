@@ -10,7 +10,7 @@ use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 
 use super::change::{self, DdlContext};
 use super::stop::Stop;
-use super::table::columns;
+use super::table::{columns, embedding};
 use super::{comment, namespace, object, sequence, trigger};
 use crate::catalog::Snapshot;
 use crate::catalog::dependency::{Address, Edge, Part, closure, edges_to};
@@ -152,9 +152,11 @@ async fn lock(ddl: &DdlContext, address: &Address, stop: &mut Stop) -> Result<()
         Address::Table(name) => change::lock_to_drop(ddl, name, stop).await.map(drop),
         Address::Sequence(name) => sequence::lock_named(ddl, name, stop).await.map(drop),
         Address::Object(kind, name) => object::lock(ddl, *kind, name, stop).await.map(drop),
-        Address::Part(table, Part::Column | Part::Constraint | Part::Index | Part::Policy, _) => {
-            ddl.table(table, |_| Ok(()), stop).await.map(drop)
-        }
+        Address::Part(
+            table,
+            Part::Column | Part::Constraint | Part::Embedding | Part::Index | Part::Policy,
+            _,
+        ) => ddl.table(table, |_| Ok(()), stop).await.map(drop),
         // Writers of the table are not blocked.
         Address::Part(table, Part::Default, _) => {
             comment::held(ddl, table, "table", stop).await.map(drop)
@@ -228,6 +230,7 @@ async fn delete_part(
         Part::Column => columns::drop(ddl, &found, name, true, true, stop)
             .await
             .map(drop),
+        Part::Embedding => embedding::remove(ddl, &found, name, true).await.map(drop),
         Part::Default => sequence::delete_default(ddl, found.id, name).await,
         Part::Constraint => {
             let mut changed = Collection::clone(&found);

@@ -13,6 +13,7 @@ use super::stop::Stop;
 use super::{cascade, namespace, object, sequence};
 use crate::catalog::dependency::Address;
 use crate::catalog::group::Group;
+use crate::catalog::model::Model;
 use crate::catalog::object::Kind;
 use crate::catalog::webhook::Webhook;
 
@@ -72,6 +73,10 @@ async fn target(
             let name = Webhook::key(&name::relation(name)?.1);
             return owned(ddl, Kind::Webhook, name, if_exists, stop).await;
         }
+        DropKind::Model => {
+            let name = Model::key(&name::relation(name)?.1);
+            return owned(ddl, Kind::Model, name, if_exists, stop).await;
+        }
         DropKind::ConsumerGroup => {
             let name = Group::key(&name::relation(name)?.1);
             return owned(ddl, Kind::Group, name, if_exists, stop).await;
@@ -121,7 +126,7 @@ async fn target(
     }
 }
 
-/// A schedule, a consumer group or a webhook.
+/// A schedule, a consumer group, a webhook or a model.
 async fn owned(
     ddl: &DdlContext,
     kind: Kind,

@@ -15,7 +15,7 @@ use nodedb_types::{DatabaseId, NamespaceId};
 use sqlparser::ast::Ident;
 
 use super::change::{DdlContext, Outcome};
-use super::object::{routine, user_type, view};
+use super::object::{model, routine, user_type, view};
 use super::stop::Stop;
 use super::{comment, namespace, owner, role, sequence};
 
@@ -33,6 +33,7 @@ pub(super) enum Object {
     Routine(Arc<Routine>),
     Schema(String),
     Database(String),
+    Model(String),
 }
 
 impl Object {
@@ -43,6 +44,7 @@ impl Object {
             Object::Routine(_) => ObjectKind::Routine,
             Object::Schema(_) => ObjectKind::Schema,
             Object::Database(_) => ObjectKind::Database,
+            Object::Model(_) => ObjectKind::Model,
         }
     }
 
@@ -56,6 +58,7 @@ impl Object {
             Object::Routine(routine) => (routine.kind.name(), &routine.name),
             Object::Schema(name) => ("schema", name),
             Object::Database(name) => ("database", name),
+            Object::Model(name) => ("model", name),
         }
     }
 }
@@ -282,6 +285,12 @@ pub(super) async fn change<T>(
             routine::replace(ddl, changed).await?;
             Ok(done)
         }
+        Object::Model(name) => {
+            let mut changed = model::lock(ddl, name, stop).await?;
+            let done = change(&mut changed.access)?;
+            model::replace(ddl, changed).await?;
+            Ok(done)
+        }
         Object::Schema(name) => {
             namespace::redefine(ddl, name, |schema| change(&mut schema.access), stop).await
         }
@@ -301,6 +310,7 @@ pub(super) fn access_of(catalog: &crate::catalog::Snapshot, object: &Object) -> 
         Object::Routine(routine) => catalog.routine(&routine.key())?.access.clone(),
         Object::Schema(name) => catalog.schema(name)?.access.clone(),
         Object::Database(name) => catalog.database_named(name).ok()?.access.clone(),
+        Object::Model(name) => catalog.model(name).ok()?.access.clone(),
     })
 }
 
@@ -386,6 +396,10 @@ async fn on_objects(
         Objects::Schemas(names) => names.iter().map(schema).collect::<Result<_>>()?,
         Objects::Databases(names) => names.iter().map(database).collect::<Result<_>>()?,
         Objects::AllIn(kind, schemas) => all_in(ddl, *kind, schemas)?,
+        Objects::Models(names) => names
+            .iter()
+            .map(|name| fold(name).map(Object::Model))
+            .collect::<Result<_>>()?,
         Objects::Routines(signatures) => {
             let routines = signatures
                 .iter()

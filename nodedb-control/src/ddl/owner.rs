@@ -15,6 +15,7 @@ use super::stop::Stop;
 use super::{cascade, comment, role};
 
 use crate::catalog::dependency::Address;
+use crate::catalog::model::Model;
 use crate::catalog::object::Kind;
 use nodedb_sql::statement::grant::Owned;
 
@@ -25,7 +26,7 @@ fn may_own(ddl: &DdlContext, object: &Object, who: &Authority, to: RoleId) -> Re
     }
     let (catalog, create) = (ddl.catalog(), Privilege::Create);
     let name = match object {
-        Object::Schema(_) => {
+        Object::Schema(_) | Object::Model(_) => {
             let may = catalog.database().access.allows(ObjectKind::Database, who);
             return match may.has(create) {
                 true => Ok(()),
@@ -144,13 +145,18 @@ fn all_objects(catalog: &crate::catalog::Snapshot) -> Vec<(Object, Access)> {
             .all_databases()
             .map(|d| (Object::Database(d.name.to_string()), d.access.clone())),
     );
+    all.extend(
+        catalog
+            .all_models()
+            .map(|m| (Object::Model(m.name.to_string()), m.access.clone())),
+    );
     let is_temporary = |object: &Object| match object {
         Object::Table(name) | Object::View(name) | Object::Type(name) | Object::Sequence(name) => {
             name.is_temporary()
         }
         Object::Schema(name) => RelationName::new(name, "").is_temporary(),
         Object::Routine(routine) => routine.name.is_temporary(),
-        Object::Database(_) => false,
+        Object::Database(_) | Object::Model(_) => false,
     };
     all.retain(|(object, _)| !is_temporary(object));
     all
@@ -293,6 +299,7 @@ pub(super) async fn drop_owned(
             Object::Sequence(name) => Some(Address::Sequence(name)),
             Object::Schema(name) => Some(Address::Schema(name)),
             Object::Routine(routine) => Some(Address::Object(Kind::Routine, routine.key())),
+            Object::Model(name) => Some(Address::Object(Kind::Model, Model::key(&name))),
             Object::Database(_) => None,
         });
         addresses

@@ -17,12 +17,12 @@ use sqlparser::ast;
 
 use super::change::{self, DdlContext, Outcome};
 use super::index::computed;
-use super::object::{group, property_graph, schedule, user_type, view, webhook};
+use super::object::{group, model, property_graph, schedule, user_type, view, webhook};
 use super::stop::Stop;
 use super::table::definition::free_key_name;
 use super::table::partition;
 use super::table::{array, constraint, create, like, materialized, rename, rewrite, serial, topic};
-use super::table::{exclusion, property};
+use super::table::{embedding, exclusion, property};
 use super::{comment, drop, grant, namespace, policy, role, sequence};
 
 /// The names of temporary relations must have their session's schema already. `CREATE TABLE AS` runs through
@@ -69,6 +69,7 @@ async fn dispatch(
         SchemaStatement::Refresh(view) => Box::pin(materialized::refresh(ddl, &view, stop)).await,
         SchemaStatement::CreateTopic(new) => Box::pin(topic::create(ddl, &new, stop)).await,
         SchemaStatement::Webhook(statement) => Box::pin(webhook::run(ddl, statement, stop)).await,
+        SchemaStatement::Model(statement) => Box::pin(model::run(ddl, statement, stop)).await,
         SchemaStatement::Group(statement) => Box::pin(group::run(ddl, statement, stop)).await,
         SchemaStatement::Schedule(statement) => Box::pin(schedule::run(ddl, statement, stop)).await,
         SchemaStatement::Graph(graph) => Box::pin(property_graph::run(ddl, graph, stop)).await,
@@ -238,6 +239,9 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
         let all = table.columns.iter().flat_map(|column| column.constraints());
         for constraint in all.chain(&table.constraints) {
             exclusion::add(ddl, &name, constraint, stop).await?;
+        }
+        for column in &table.columns {
+            embedding::add_declared(ddl, &name, column, stop).await?;
         }
         partition::inherit::check_unique(&ddl.catalog(), &name)?;
         if let Some(of) = &table.partition_of {

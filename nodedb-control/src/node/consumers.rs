@@ -15,6 +15,7 @@ use nodedb_types::limits::{CONSUMER_LOG_BYTES_MAX, CONSUMER_SAVE_BYTES};
 use nodedb_types::{CollectionId, CommitTs, DataType, Failure, Result, SqlState, Value};
 use tokio::sync::watch;
 
+use super::model::LocalModels;
 use super::outbound::Outbound;
 use super::registry::Registry;
 use crate::catalog::Snapshot;
@@ -205,6 +206,8 @@ pub struct Consumers {
     pub log: OnceLock<LogHold>,
     /// The same.
     pub outbound: OnceLock<Box<dyn Outbound>>,
+    /// The same, if it was built with the local provider of embeddings.
+    pub local_models: OnceLock<Box<dyn LocalModels>>,
     /// The node sets it.
     pub(super) time: OnceLock<Arc<dyn TimeSource>>,
 }
@@ -234,7 +237,18 @@ impl Consumers {
     /// Fails with 0A000 on a node that cannot connect to others.
     pub(crate) fn outbound(&self) -> Result<&dyn Outbound> {
         let outbound = self.outbound.get().map(|outbound| &**outbound);
-        outbound.ok_or_else(|| Failure::unsupported("a webhook on this node"))
+        outbound.ok_or_else(|| Failure::unsupported("a request to another server on this node"))
+    }
+
+    /// Fails with 0A000 on a node without that provider.
+    pub(crate) fn local_models(&self) -> Result<&dyn LocalModels> {
+        self.local_models
+            .get()
+            .map(|models| &**models)
+            .ok_or_else(|| {
+                Failure::unsupported("a local model in this build of the server")
+                    .with_hint("Build it with: cargo build --release --features local-embeddings")
+            })
     }
 
     pub(crate) fn logged_bytes(&self) -> u64 {

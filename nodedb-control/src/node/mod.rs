@@ -13,6 +13,7 @@ pub mod job;
 pub mod listed;
 pub mod live;
 pub mod locks;
+pub mod model;
 pub mod notifications;
 pub mod outbound;
 pub mod plans;

@@ -1,4 +1,4 @@
-//! Requests to other servers, as webhooks need them. `nodedb-protocol` implements these traits.
+//! Requests to other servers, as webhooks and models need them. `nodedb-protocol` implements these traits.
 
 use std::time::Duration;
 
@@ -16,19 +16,25 @@ pub trait Outbound: Send + Sync {
 /// Sends one request at a time, and keeps its connection between them.
 pub trait Client {
     /// It has no timeout. Dropping the future closes the connection.
-    fn post<'a>(&'a mut self, post: &'a Post<'a>) -> LocalBoxFuture<'a, Result<Answer>>;
+    fn send<'a>(&'a mut self, request: &'a Request<'a>) -> LocalBoxFuture<'a, Result<Answer>>;
 }
 
-pub struct Post<'a> {
+pub struct Request<'a> {
     pub url: &'a str,
     pub headers: &'a [(&'static str, String)],
-    /// JSON.
-    pub body: &'a str,
+    /// JSON for a `POST`; `None` for a `GET`.
+    pub body: Option<&'a str>,
+    /// With this, the body of an answer with a status of 2xx is read, and a longer one fails.
+    pub answer_bytes_max: Option<usize>,
 }
 
 pub struct Answer {
     pub status: u16,
     pub retry_after: Option<Duration>,
+    /// The target of a redirect, which the client does not follow.
+    pub location: Option<String>,
+    /// Empty unless the request has asked for it.
+    pub body: Vec<u8>,
 }
 
 /// The failure of a request that the receiver has not accepted.

@@ -153,6 +153,10 @@ impl Session {
                     .all_objects()
                     .any(|object| object.header().kind == Kind::Schedule),
             ),
+            (
+                "models and embeddings",
+                catalog.all_models().next().is_some(),
+            ),
             ("property graphs", catalog.all_graphs().next().is_some()),
             (
                 "undeclared fields of documents",

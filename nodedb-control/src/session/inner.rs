@@ -41,6 +41,7 @@ pub(super) struct Inner {
     pub notices: Rc<Notices>,
     /// The row of a schedule's run, until it is committed.
     pub claim: RefCell<Option<nodedb_bridge::plan::RowWrite>>,
+    pub model_calls: Cell<super::model::Calls>,
 }
 
 struct RoutineLevel {

@@ -52,6 +52,7 @@ pub mod kept;
 pub mod key_operation;
 mod listing;
 pub mod live;
+mod model;
 pub mod notices;
 mod notification;
 mod plpgsql;

@@ -1,4 +1,4 @@
-//! The HTTP client of webhooks: hyper and rustls, with one connection for each webhook.
+//! The HTTP client of webhooks and models: hyper and rustls, with one connection for each client.
 //!
 //! A host name is resolved once for each connection, and the address that was checked is the one that is used. Redirects
 //! are not followed, and no proxy is used. An error never quotes the URL's path or the receiver's answer.
@@ -14,10 +14,10 @@ use std::time::{Duration, SystemTime};
 use futures::future::LocalBoxFuture;
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
-use hyper::header::{CONTENT_TYPE, HOST, RETRY_AFTER, USER_AGENT};
-use hyper::{Request, Uri};
+use hyper::header::{CONTENT_TYPE, HOST, LOCATION, RETRY_AFTER, USER_AGENT};
+use hyper::{Method, Uri};
 use hyper_util::rt::TokioIo;
-use nodedb_control::node::outbound::{Answer, Client, Outbound, Post, undelivered};
+use nodedb_control::node::outbound::{Answer, Client, Outbound, Request, undelivered};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -50,7 +50,7 @@ impl Http {
     }
 }
 
-/// A URL that a webhook can have.
+/// A URL that a webhook or a model can have.
 struct Target {
     uri: Uri,
     /// Without the brackets of an IPv6 address.
@@ -64,7 +64,7 @@ impl Target {
         let invalid = |why: &str| {
             Failure::new(
                 SqlState::InvalidParameterValue,
-                format!("invalid webhook URL: {why}"),
+                format!("invalid URL: {why}"),
             )
         };
         let uri: Uri = url.parse().map_err(|_| invalid("it is malformed"))?;
@@ -140,34 +140,36 @@ impl Drop for Connection {
 }
 
 impl Client for HttpClient {
-    fn post<'a>(&'a mut self, post: &'a Post<'a>) -> LocalBoxFuture<'a, Result<Answer>> {
+    fn send<'a>(&'a mut self, request: &'a Request<'a>) -> LocalBoxFuture<'a, Result<Answer>> {
         Box::pin(async move {
-            let target = Target::parse(post.url)?;
+            let target = Target::parse(request.url)?;
             // The receiver may have closed the old connection, so a failure on it does not count.
-            if let Some(old) = self.connection.take().filter(|old| old.url == post.url)
-                && let Ok(answer) = self.send(old, &target, post).await
+            if let Some(old) = self.connection.take().filter(|old| old.url == request.url)
+                && let Ok(answer) = self.exchange(old, &target, request).await
             {
                 return Ok(answer);
             }
-            let new = self.shared.connect(&target, post.url).await?;
-            self.send(new, &target, post).await
+            let new = self.shared.connect(&target, request.url).await?;
+            self.exchange(new, &target, request).await
         })
     }
 }
 
 impl HttpClient {
-    async fn send(
+    async fn exchange(
         &mut self,
         mut connection: Connection,
         target: &Target,
-        post: &Post<'_>,
+        wanted: &Request<'_>,
     ) -> Result<Answer> {
         let failed = |error: hyper::Error| undelivered(format!("the request has failed: {error}"));
         let path = match target.uri.query() {
             Some(query) => format!("{}?{query}", target.uri.path()),
             None => target.uri.path().to_owned(),
         };
-        let mut request = Request::post(path)
+        let mut request = hyper::Request::builder()
+            .method(wanted.body.map_or(Method::GET, |_| Method::POST))
+            .uri(path)
             .header(
                 HOST,
                 target
@@ -177,10 +179,10 @@ impl HttpClient {
             )
             .header(CONTENT_TYPE, "application/json")
             .header(USER_AGENT, concat!("NodeDB/", env!("CARGO_PKG_VERSION")));
-        for (name, value) in post.headers {
+        for (name, value) in wanted.headers {
             request = request.header(*name, value);
         }
-        let request = request.body(post.body.to_owned());
+        let request = request.body(wanted.body.unwrap_or_default().to_owned());
         let request = request.map_err(|_| undelivered("the request is malformed"))?;
         connection.sender.ready().await.map_err(failed)?;
         let (head, body) = connection
@@ -193,27 +195,45 @@ impl HttpClient {
             .headers
             .get(RETRY_AFTER)
             .and_then(|value| pause(value.to_str().ok()?));
-        // reason: the status is the answer. A body that does not come only costs the connection.
-        let drained = tokio::time::timeout(Duration::from_millis(100), drain(body)).await;
-        self.connection = (drained == Ok(true)).then_some(connection);
+        let location = head
+            .headers
+            .get(LOCATION)
+            .and_then(|value| value.to_str().ok());
+        let (body, has_ended) = match wanted.answer_bytes_max.filter(|_| head.status.is_success()) {
+            Some(bytes_max) => (read(body, bytes_max).await?, true),
+            None => {
+                // reason: the status is the answer. A body that does not come only costs the connection.
+                let drained =
+                    tokio::time::timeout(Duration::from_millis(100), read(body, ANSWER_BYTES_MAX))
+                        .await;
+                (Vec::new(), matches!(drained, Ok(Ok(_))))
+            }
+        };
+        self.connection = has_ended.then_some(connection);
         Ok(Answer {
             status: head.status.as_u16(),
             retry_after,
+            location: location.map(str::to_owned),
+            body,
         })
     }
 }
 
-/// Whether a body has ended within the limit.
-async fn drain(mut body: Incoming) -> bool {
-    let mut bytes = 0;
-    while bytes <= ANSWER_BYTES_MAX {
-        match poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-            Some(Ok(frame)) => bytes += frame.data_ref().map_or(0, |data| data.len()),
-            Some(Err(_)) => return false,
-            None => return true,
+/// A whole body. Fails if it is longer than the limit.
+async fn read(mut body: Incoming, bytes_max: usize) -> Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
+        let frame =
+            frame.map_err(|error| undelivered(format!("the answer is incomplete: {error}")))?;
+        let data = frame.data_ref().map_or(&[][..], |data| data);
+        if bytes.len() + data.len() > bytes_max {
+            return Err(undelivered(format!(
+                "the answer has more than {bytes_max} bytes"
+            )));
         }
+        bytes.extend_from_slice(data);
     }
-    false
+    Ok(bytes)
 }
 
 /// `Retry-After`: seconds, or a date.

@@ -264,6 +264,12 @@ impl Binder<'_> {
         let references = collection.references.iter();
         let referring: BTreeSet<usize> = references.flat_map(|r| r.columns.clone()).collect();
         let referred = catalog.referred(collection.id);
+        let embedded: BTreeSet<usize> = collection
+            .properties
+            .embeddings
+            .iter()
+            .map(|own| own.source)
+            .collect();
         let changes = |columns: &BTreeSet<usize>| assigned.iter().any(|c| columns.contains(c));
         let is_key = |column: &usize| collection.is_key(*column);
         let always = match command {
@@ -275,12 +281,17 @@ impl Binder<'_> {
             || changes(&unique)
             || changes(&referring)
             || changes(&referred)
+            || changes(&embedded)
             // Entries of unique indexes name the key.
             || !unique.is_empty() && assigned.iter().any(is_key);
         if !is_watched {
             return [].into();
         }
-        let all = unique.into_iter().chain(referring).chain(referred);
+        let all = unique
+            .into_iter()
+            .chain(referring)
+            .chain(referred)
+            .chain(embedded);
         all.collect::<BTreeSet<_>>().into_iter().collect()
     }
 

@@ -121,6 +121,32 @@ impl Checks {
 
     /// Computes the generated columns of a row, then checks it.
     pub(crate) fn complete(&self, values: &mut [Value]) -> Result<()> {
+        self.fill(values)?;
+        self.check(values)
+    }
+
+    /// The same for a row that replaces another. It loses the vector of each embedded text that has changed. `old`: the
+    /// value that a column had.
+    pub(crate) fn complete_update(
+        &self,
+        values: &mut [Value],
+        old: impl Fn(usize) -> Result<Value>,
+    ) -> Result<()> {
+        // A text can be generated, and so can a value that is computed from the vector.
+        self.fill(values)?;
+        let mut is_changed = false;
+        for own in &self.collection.properties.embeddings {
+            if !values[own.column].is_null() && old(own.source)? != values[own.source] {
+                (values[own.column], is_changed) = (Value::Null, true);
+            }
+        }
+        if is_changed {
+            self.fill(values)?;
+        }
+        self.check(values)
+    }
+
+    fn fill(&self, values: &mut [Value]) -> Result<()> {
         if let Some(tiling) = &self.tiling {
             tiling.fill(values);
         }
@@ -132,7 +158,7 @@ impl Checks {
                 values[*column] = value_at(&eval::evaluate(e, &input)?, 0, data_type)?;
             }
         }
-        self.check(values)
+        Ok(())
     }
 
     /// Rows with their generated columns. The row's columns begin at `first`.

@@ -175,7 +175,8 @@ impl Change {
                 None => value_at(&eval::evaluate(e, input()?)?, 0, data_type)?,
             };
         }
-        self.checks.complete(&mut values)?;
+        let old = |at: usize| Ok(view.column(at, &self.types[at])?.to_owned());
+        self.checks.complete_update(&mut values, old)?;
         encode(&values, &self.types).map(Rewrite::Replace)
     }
 }

@@ -241,11 +241,11 @@ impl RowSink {
         self.upsert_checks.is_some()
     }
 
-    /// Completes and checks the row that replaces the one with this key.
-    pub fn upserted(&self, key: &[u8], mut new: Vec<Value>) -> Result<RowWrite> {
+    /// Completes and checks the row that replaces `old`, which has this key.
+    pub fn upserted(&self, key: &[u8], old: &[Value], mut new: Vec<Value>) -> Result<RowWrite> {
         let table = &self.sink.collection;
         let checks = self.upsert_checks.as_ref().unwrap_or(&self.sink.checks);
-        budget::scope(|| checks.complete(&mut new))?;
+        budget::scope(|| checks.complete_update(&mut new, |at| Ok(old[at].clone())))?;
         if key_of(table, &new)?.is_some_and(|new| *new != *key) {
             return Err(Failure::unsupported(
                 "changing the primary key in ON CONFLICT DO UPDATE",

@@ -15,7 +15,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::array::types::{Int32Type, Int64Type};
-use arrow::array::{AsArray, RecordBatch};
+use arrow::array::{Array, AsArray, RecordBatch};
 use nodedb_bridge::plan::{
     Expected, LockRow, OnConflict, OutputColumn, RowAction, RowWrite, StagedRow,
 };
@@ -28,6 +28,7 @@ use nodedb_types::{
 use super::stage::{Arbiters, Change, Watched};
 use super::{CheckQueries, Environment, Plan, Projection};
 use crate::expr::checks::Checks;
+use crate::expr::eval::arrow_failure;
 use crate::plan::Cost;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -216,7 +217,7 @@ impl Sink {
                 Ok(Folded::Writes(writes))
             }
             SinkKind::Update => {
-                let batch = self.checks.generate(batch, ROW_IDENTITY.len())?;
+                let batch = self.updated(batch)?;
                 self.update(&batch).map(Folded::Staged)
             }
             SinkKind::Delete => self.delete(batch).map(Folded::Staged),
@@ -243,6 +244,42 @@ impl Sink {
             .enumerate()
             .map(|(c, column)| value_at(batch.column(first + c), row, &column.data_type))
             .collect()
+    }
+
+    /// The new rows of an `UPDATE` or a `MERGE` with their generated columns, and without the vectors of embedded texts that
+    /// have changed. A text that the statement can change is watched.
+    fn updated(&self, batch: &RecordBatch) -> Result<RecordBatch> {
+        let first = ROW_IDENTITY.len();
+        let batch = self.checks.generate(batch, first)?;
+        let mut columns = None;
+        for own in &self.collection.properties.embeddings {
+            let Some(at) = self.watched.iter().position(|column| *column == own.source) else {
+                continue;
+            };
+            let old = batch.column(batch.num_columns() - self.watched.len() + at);
+            let (new, of) = (
+                batch.column(first + own.source),
+                &self.collection.columns[own.source].data_type,
+            );
+            // A row that a MERGE inserts has no identity.
+            let is_changed = |row| {
+                Ok(batch.column(0).is_valid(row)
+                    && value_at(old, row, of)? != value_at(new, row, of)?)
+            };
+            let changed: Vec<bool> = (0..batch.num_rows())
+                .map(is_changed)
+                .collect::<Result<_>>()?;
+            let vectors =
+                &mut columns.get_or_insert_with(|| batch.columns().to_vec())[first + own.column];
+            *vectors =
+                arrow::compute::nullif(&**vectors, &changed.into()).map_err(arrow_failure)?;
+        }
+        let Some(columns) = columns else {
+            return Ok(batch);
+        };
+        let named = columns.into_iter().map(|column| ("", column, true));
+        let batch = RecordBatch::try_from_iter_with_nullable(named).map_err(arrow_failure)?;
+        self.checks.generate(&batch, first)
     }
 
     fn update(&self, batch: &RecordBatch) -> Result<Staged> {
@@ -301,8 +338,8 @@ impl Sink {
         let chosen = batch.column(last).as_primitive::<Int32Type>().clone();
         let rest: Vec<usize> = (0..last).collect();
         let batch = batch.project(&rest);
-        let batch = batch.map_err(crate::expr::eval::arrow_failure)?;
-        let batch = self.checks.generate(&batch, ROW_IDENTITY.len())?;
+        let batch = batch.map_err(arrow_failure)?;
+        let batch = self.updated(&batch)?;
         let identity = Identity::of(&batch)?;
         let (mut rows, mut changes) = (Vec::with_capacity(batch.num_rows()), Vec::new());
         for i in 0..batch.num_rows() {
@@ -407,9 +444,7 @@ impl Sink {
             .iter()
             .map(position)
             .collect::<Result<_>>()?;
-        let input = batch
-            .project(&columns)
-            .map_err(crate::expr::eval::arrow_failure)?;
+        let input = batch.project(&columns).map_err(arrow_failure)?;
         returning.projection.apply(&input).map(Some)
     }
 

@@ -1,4 +1,4 @@
-//! The built-in functions of change streams, topics and schedules. The session runs them, like any routine.
+//! The built-in functions of change streams, topics, schedules and models. The session runs them, like any routine.
 
 use std::sync::{Arc, LazyLock};
 
@@ -22,6 +22,8 @@ pub enum EventFunction {
     ConsumerGroups,
     Schedules,
     ScheduleRuns,
+    Models,
+    Embeddings,
 }
 
 /// Above the ids of the other internal routines, and below those of users' objects.
@@ -31,7 +33,7 @@ const EVENT: &str = "commit_ts int8, op text, key jsonb, before jsonb, after jso
 
 /// The name, the inputs, how many of them are required, and the columns of the result. The others default to NULL.
 #[rustfmt::skip]
-const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 10] = [
+const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 12] = [
     ("ndb_stream", EventFunction::Stream, "stream text, since int8", 1, EVENT),
     ("ndb_stream_json", EventFunction::StreamJson, "stream text, since int8", 1, "commit_ts int8, key jsonb, event jsonb"),
     ("ndb_consume_stream", EventFunction::ConsumeStream, "stream text, group_name text, max_rows int8, wait interval", 2, EVENT),
@@ -51,6 +53,11 @@ const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 10] = [
     ("ndb_schedule_runs", EventFunction::ScheduleRuns, "", 0,
         "schema_name text, schedule text, scheduled_at timestamptz, started_at timestamptz, duration interval, \
          status text, sqlstate text, result text"),
+    ("ndb_models", EventFunction::Models, "", 0,
+        "name text, owner text, provider text, url text, model text, dimensions int4, send_dimensions bool, \
+         batch_size int4, timeout_ms int4, acl text"),
+    ("ndb_embeddings", EventFunction::Embeddings, "", 0,
+        "schema_name text, table_name text, column_name text, source_column text, model text, consumer_id int8"),
 ];
 
 pub(super) fn parameters(list: &str, mode: Mode) -> impl Iterator<Item = Parameter> {

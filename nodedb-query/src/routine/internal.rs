@@ -7,6 +7,7 @@ use nodedb_types::{CollectionId, DataType, RelationName};
 
 use super::{Attributes, Declared, Form, Language, Mode, Parameter, Routine, RoutineKind};
 use crate::catalog_tables::PG_CATALOG;
+use crate::function::Volatility;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Internal {
@@ -14,17 +15,19 @@ pub enum Internal {
     SleepFor,
     SleepUntil,
     SetConfig,
+    Embed,
     Event(super::EventFunction),
 }
 
 const TEXT: DataType = DataType::Text(None);
 
 #[rustfmt::skip]
-const FUNCTIONS: [(&str, Internal, &[DataType], DataType); 4] = [
+const FUNCTIONS: [(&str, Internal, &[DataType], DataType); 5] = [
     ("pg_sleep", Internal::Sleep, &[DataType::Float8], VOID),
     ("pg_sleep_for", Internal::SleepFor, &[DataType::Interval], VOID),
     ("pg_sleep_until", Internal::SleepUntil, &[DataType::TimestampTz], VOID),
     ("set_config", Internal::SetConfig, &[TEXT, TEXT, DataType::Bool], TEXT),
+    ("embed", Internal::Embed, &[TEXT, TEXT], DataType::Vector(None)),
 ];
 
 static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {
@@ -48,6 +51,10 @@ static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {
             returns_set: false,
             attributes: Attributes {
                 is_strict: internal != Internal::SetConfig,
+                volatility: match internal {
+                    Internal::Embed => Volatility::Stable,
+                    _ => Volatility::Volatile,
+                },
                 ..Attributes::default()
             },
             requires: Default::default(),

@@ -3,11 +3,14 @@
 //! In `WHERE tenant = current_tenant()`, a stable function must give its value before the scan, so that an index can be
 //! used. Such a call becomes a scalar subquery, which the executor evaluates first. Only whole terms of a condition and
 //! their operands qualify: below `CASE` or `OR`, an early call could recurse without end.
+//!
+//! `embed()` cannot recurse, so it qualifies anywhere in a condition, an order or a select list. A vector index then gets a constant.
 
 use std::convert::Infallible;
 
 use crate::expr::{ColumnId, Expr};
 use crate::rel::{Rel, Subquery, SubqueryKind};
+use crate::routine::{Internal, Language};
 
 /// The column of such a subquery. It is replaced by its value before it could meet another.
 const VALUE: ColumnId = ColumnId(u32::MAX);
@@ -17,6 +20,12 @@ pub(super) fn compute_once(rel: &mut Rel) {
         compute_once(input);
     }
     let is_condition = matches!(rel, Rel::Filter { .. } | Rel::Join { .. });
+    let has_rows = match &*rel {
+        Rel::Project { input, .. } => {
+            !matches!(&**input, Rel::Values { columns, .. } if columns.is_empty())
+        }
+        other => is_condition || matches!(other, Rel::Sort { .. }),
+    };
     for slot in rel.expressions_mut() {
         if !slot.calls_routine() {
             continue;
@@ -26,7 +35,13 @@ pub(super) fn compute_once(rel: &mut Rel) {
             if let Expr::Subquery(subquery) = &mut part {
                 compute_once(&mut subquery.rel);
             }
-            Ok(part)
+            let is_embed = matches!(&part, Expr::Routine { callee, .. }
+                if callee.routine.language == Language::Internal(Internal::Embed));
+            Ok(if has_rows && is_embed && is_fixed(&part) {
+                subquery(part)
+            } else {
+                part
+            })
         });
         *slot = match e {
             e if is_condition => Expr::all(e.conjuncts().into_iter().map(term).collect()),

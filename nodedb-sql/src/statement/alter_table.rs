@@ -118,6 +118,10 @@ pub enum ColumnChange {
         to: ast::DataType,
         using: Option<Expr>,
     },
+    AddEmbed(super::model::Embed),
+    DropEmbed {
+        if_exists: bool,
+    },
     AddIdentity(Identity, sequence::Options),
     /// `SET GENERATED`, and `SET` or `RESTART` of its sequence.
     AlterIdentity(Option<Identity>, sequence::Options),
@@ -334,6 +338,17 @@ fn property(parser: &mut Parser) -> ParseResult<Option<Operation>> {
     }))
 }
 
+/// `ADD EMBED` or `DROP EMBED`, if one comes next.
+fn embedding_change(parser: &mut Parser) -> ParseResult<Option<ColumnChange>> {
+    if parser.eat("drop embed") {
+        let if_exists = parser.eat("if exists");
+        return Ok(Some(ColumnChange::DropEmbed { if_exists }));
+    }
+    Ok(parser
+        .after("add embed", super::model::embed)?
+        .map(ColumnChange::AddEmbed))
+}
+
 /// A change of an identity column, if one comes next.
 fn identity_change(parser: &mut Parser) -> ParseResult<Option<ColumnChange>> {
     if parser.eat("drop identity") {
@@ -402,6 +417,9 @@ fn tuning(parser: &mut Parser) -> ParseResult<bool> {
 
 fn column_change(parser: &mut Parser) -> ParseResult<ColumnChange> {
     parser.refuse(&["options"], " in ALTER COLUMN")?;
+    if let Some(change) = embedding_change(parser)? {
+        return Ok(change);
+    }
     if let Some(change) = identity_change(parser)? {
         return Ok(change);
     }
@@ -530,6 +548,10 @@ impl Print for ColumnChange {
     fn print(&self, out: &mut Printer<'_>) {
         match self {
             ColumnChange::SetDefault(value) => out.put(("SET DEFAULT ", value)),
+            ColumnChange::AddEmbed(embed) => out.put(("ADD ", embed)),
+            ColumnChange::DropEmbed { if_exists } => {
+                out.put(("DROP EMBED", when(*if_exists, " IF EXISTS")))
+            }
             ColumnChange::DropDefault => out.put("DROP DEFAULT"),
             ColumnChange::AddIdentity(identity, options) => {
                 out.put(("ADD ", &ColumnClause::Identity(*identity, options.clone())))

@@ -11,6 +11,9 @@ use crate::print::{Print, Printer, when};
 #[derive(Debug, Clone, PartialEq)]
 pub enum ConsumerStatement {
     Show,
+    ShowModels {
+        with_secrets: bool,
+    },
     ShowWebhooks {
         with_secrets: bool,
     },
@@ -76,16 +79,27 @@ fn target(parser: &mut Parser) -> ParseResult<Target> {
 }
 
 fn kind(parser: &mut Parser) -> ParseResult<&'static str> {
-    let kinds = ["trigger", "view", "webhook", "schedule", "group"];
+    let kinds = [
+        "trigger",
+        "view",
+        "webhook",
+        "schedule",
+        "group",
+        "embedding",
+    ];
     match kinds.into_iter().find(|kind| parser.eat(kind)) {
         Some(kind) => Ok(kind),
-        None => parser.unexpected("TRIGGER, VIEW, WEBHOOK, SCHEDULE or GROUP"),
+        None => parser.unexpected("TRIGGER, VIEW, WEBHOOK, SCHEDULE, GROUP or EMBEDDING"),
     }
 }
 
 pub(super) fn show(parser: &mut Parser) -> ParseResult<Statement> {
     if parser.eat("show consumers") {
         return Ok(ConsumerStatement::Show.into());
+    }
+    if parser.eat("show models") {
+        let with_secrets = parser.eat("with secrets");
+        return Ok(ConsumerStatement::ShowModels { with_secrets }.into());
     }
     if parser.eat("show webhooks") {
         let with_secrets = parser.eat("with secrets");
@@ -135,6 +149,9 @@ impl Print for ConsumerStatement {
         match self {
             ConsumerStatement::Show => out.put("SHOW CONSUMERS"),
             ConsumerStatement::ShowDeadLetters(of) => out.put(("SHOW DEAD LETTERS FOR ", of)),
+            ConsumerStatement::ShowModels { with_secrets } => {
+                out.put(("SHOW MODELS", when(*with_secrets, " WITH SECRETS")))
+            }
             ConsumerStatement::ShowWebhooks { with_secrets } => {
                 out.put(("SHOW WEBHOOKS", when(*with_secrets, " WITH SECRETS")))
             }

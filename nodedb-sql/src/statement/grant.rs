@@ -77,6 +77,7 @@ pub enum Objects {
     Schemas(Vec<Ident>),
     Databases(Vec<Ident>),
     Streams(Vec<Ident>),
+    Models(Vec<Ident>),
     /// All tables or sequences in these schemas.
     AllIn(ObjectKind, Vec<Ident>),
     Routines(Vec<Signature>),
@@ -205,6 +206,9 @@ fn objects(parser: &mut Parser) -> ParseResult<Objects> {
         let routines = parser.list(|parser| routine::signature(parser, kind))?;
         return Ok(Objects::Routines(routines));
     }
+    if is_named && parser.eat("model") {
+        return Ok(Objects::Models(idents(parser)?));
+    }
     if parser.eat("sequence") {
         return Ok(Objects::Sequences(names(parser)?));
     }
@@ -320,6 +324,7 @@ pub fn privileges(
                 ObjectKind::Database => "database",
                 ObjectKind::Stream => "stream",
                 ObjectKind::Routine => "function",
+                ObjectKind::Model => "model",
             };
             let message = format!("invalid privilege type {word} for {of}");
             return Err(Failure::new(SqlState::InvalidGrantOperation, message));
@@ -421,6 +426,7 @@ impl Print for Objects {
             Objects::Schemas(names) => out.put(("SCHEMA ", names)),
             Objects::Databases(names) => out.put(("DATABASE ", names)),
             Objects::Streams(names) => out.put(("CHANGE STREAM ", names)),
+            Objects::Models(names) => out.put(("MODEL ", names)),
             Objects::AllIn(kind, schemas) => {
                 out.put((
                     "ALL ",

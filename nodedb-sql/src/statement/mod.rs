@@ -18,6 +18,7 @@ pub mod database;
 pub mod grant;
 pub mod index;
 pub mod maintenance;
+pub mod model;
 pub mod notification;
 pub mod partition;
 pub mod policy;

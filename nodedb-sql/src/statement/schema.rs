@@ -37,6 +37,7 @@ pub enum SchemaStatement {
     CreateTopic(super::topic::CreateTopic),
     Group(super::topic::GroupStatement),
     Webhook(super::webhook::WebhookStatement),
+    Model(super::model::ModelStatement),
     Schedule(super::schedule::ScheduleStatement),
     Graph(super::property_graph::GraphStatement),
     CreateSchema {
@@ -105,6 +106,7 @@ pub enum DropKind {
     Topic,
     ConsumerGroup,
     Webhook,
+    Model,
     Schedule,
     PropertyGraph,
     Sequence,
@@ -114,7 +116,7 @@ pub enum DropKind {
     Domain,
 }
 
-const DROP_KINDS: [(&str, DropKind); 16] = [
+const DROP_KINDS: [(&str, DropKind); 17] = [
     ("TABLE", DropKind::Table),
     ("COLLECTION", DropKind::Table),
     ("ARRAY", DropKind::Array),
@@ -123,6 +125,7 @@ const DROP_KINDS: [(&str, DropKind); 16] = [
     ("MATERIALIZED VIEW", DropKind::MaterializedView),
     ("TOPIC", DropKind::Topic),
     ("WEBHOOK", DropKind::Webhook),
+    ("MODEL", DropKind::Model),
     ("CONSUMER GROUP", DropKind::ConsumerGroup),
     ("SCHEDULE", DropKind::Schedule),
     ("PROPERTY GRAPH", DropKind::PropertyGraph),
@@ -264,6 +267,7 @@ impl Print for SchemaStatement {
             SchemaStatement::Refresh(statement) => out.put(statement),
             SchemaStatement::CreateTopic(statement) => out.put(statement),
             SchemaStatement::Webhook(statement) => out.put(statement),
+            SchemaStatement::Model(statement) => out.put(statement),
             SchemaStatement::Group(statement) => out.put(statement),
             SchemaStatement::Schedule(statement) => out.put(statement),
             SchemaStatement::Graph(statement) => out.put(statement),

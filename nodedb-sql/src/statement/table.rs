@@ -81,6 +81,7 @@ pub enum ColumnClause {
     Default(Expr),
     /// `GENERATED ALWAYS AS (…) STORED`.
     Generated(Expr),
+    Embed(super::model::Embed),
     Identity(Identity, sequence::Options),
     /// Its list of columns is this column.
     Constraint(Constraint),
@@ -402,6 +403,8 @@ pub(super) fn clauses(parser: &mut Parser, name: &Ident) -> ParseResult<Vec<Colu
                 return unsupported("a generated column that is not STORED");
             }
             ColumnClause::Generated(value)
+        } else if parser.eat("embed") {
+            ColumnClause::Embed(super::model::embed(parser)?)
         } else if is_any(parser.ahead(0), "check primary unique references") {
             ColumnClause::Constraint(constraint_body(parser, label, Some(name))?)
         } else if label.is_some() {
@@ -670,6 +673,7 @@ impl Print for ColumnClause {
             ColumnClause::NotNull => out.put("NOT NULL"),
             ColumnClause::Default(value) => out.put(("DEFAULT ", value)),
             ColumnClause::Generated(value) => out.put(("GENERATED ALWAYS AS (", value, ") STORED")),
+            ColumnClause::Embed(embed) => out.put(embed),
             ColumnClause::Identity(identity, options) => {
                 let options = (!options.0.is_empty()).then_some((" (", options, " )"));
                 out.put((phrase_of(&IDENTITIES, identity), options));

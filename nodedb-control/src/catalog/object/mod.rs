@@ -14,6 +14,7 @@
 
 mod extension;
 mod group;
+mod model;
 mod property_graph;
 mod routine;
 mod schedule;
@@ -34,6 +35,7 @@ use serde_json::{Map, Value as Json, json};
 
 use super::dependency::Address;
 use super::group::Group;
+use super::model::Model;
 use super::schedule::Schedule;
 use super::system::{corrupt, json_of, jsonb, text};
 use super::webhook::Webhook;
@@ -54,10 +56,12 @@ pub enum Kind {
     Webhook,
     /// A property graph.
     Graph,
+    /// An embedding model.
+    Model,
 }
 
 impl Kind {
-    const ALL: [Kind; 8] = [
+    const ALL: [Kind; 9] = [
         Kind::Extension,
         Kind::Type,
         Kind::View,
@@ -66,6 +70,7 @@ impl Kind {
         Kind::Group,
         Kind::Webhook,
         Kind::Graph,
+        Kind::Model,
     ];
 
     /// The name in stored rows and in messages.
@@ -79,12 +84,16 @@ impl Kind {
             Kind::Webhook => "webhook",
             Kind::Group => "consumer group",
             Kind::Graph => "property graph",
+            Kind::Model => "model",
         }
     }
 
     /// Whether its name is qualified with a schema.
     pub fn has_schema(self) -> bool {
-        !matches!(self, Kind::Extension | Kind::Group | Kind::Webhook)
+        !matches!(
+            self,
+            Kind::Extension | Kind::Group | Kind::Webhook | Kind::Model
+        )
     }
 
     /// What cannot stay when the object of this name is dropped.
@@ -92,6 +101,7 @@ impl Kind {
         match self {
             Kind::Type => super::type_use::dependents(catalog, name),
             Kind::Extension => extension::dependents(catalog, name),
+            Kind::Model => super::model::dependents(catalog, name),
             Kind::Schedule | Kind::Group | Kind::Webhook => Vec::new(),
             Kind::View | Kind::Graph => super::dependency::readers(catalog, name),
             Kind::Routine => {
@@ -106,7 +116,7 @@ impl Kind {
     /// Whether it shares its names with tables, indexes and sequences.
     pub fn is_relation(self) -> bool {
         match self {
-            Kind::Extension => false,
+            Kind::Extension | Kind::Model => false,
             Kind::Type | Kind::View | Kind::Graph => true,
             Kind::Routine | Kind::Schedule | Kind::Group | Kind::Webhook => false,
         }
@@ -124,6 +134,7 @@ pub enum Object {
     Group(Arc<Group>),
     Webhook(Arc<Webhook>),
     Graph(Arc<PropertyGraph>),
+    Model(Arc<Model>),
 }
 
 /// What every kind of object has.
@@ -165,13 +176,14 @@ impl Object {
             Object::Group(own) => group::header(own),
             Object::Webhook(own) => webhook::header(own),
             Object::Graph(own) => property_graph::header(own),
+            Object::Model(own) => model::header(own),
         }
     }
 
     /// Whether its definition names this table or view.
     pub fn requires(&self, relation: &RelationName) -> bool {
         match self {
-            Object::Type(_) => false,
+            Object::Type(_) | Object::Model(_) => false,
             Object::Extension(_) | Object::Schedule(_) | Object::Group(_) | Object::Webhook(_) => {
                 false
             }
@@ -213,6 +225,7 @@ impl Object {
             Object::Group(own) => group::encode(own, &mut definition),
             Object::Webhook(own) => webhook::encode(own, &mut definition),
             Object::Graph(own) => property_graph::encode(own, &mut definition),
+            Object::Model(own) => model::encode(own, &mut definition),
         };
         Ok(vec![
             super::database::key(database, header.id.0),
@@ -256,6 +269,7 @@ impl Object {
             Kind::Group => group::decode(stored),
             Kind::Webhook => webhook::decode(stored),
             Kind::Graph => property_graph::decode(stored),
+            Kind::Model => model::decode(stored),
         };
         database.zip(object).ok_or_else(bad)
     }

@@ -27,8 +27,13 @@ use crate::persist::store;
 
 pub(super) async fn copy(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop) -> Result<()> {
     let has_topic = template.all_collections().any(|table| table.is_topic());
-    if has_topic || template.all_streams().next().is_some() || !consumer::all(template).is_empty() {
-        let what = "copying a database with streams, topics, schedules, async triggers or incremental views";
+    let has_model = template.all_models().next().is_some();
+    if has_topic
+        || has_model
+        || template.all_streams().next().is_some()
+        || !consumer::all(template).is_empty()
+    {
+        let what = "copying a database with streams, topics, schedules, models, async triggers or incremental views";
         return Err(Failure::unsupported(what).with_hint("Use ndb dump."));
     }
     let mut names = Vec::new();

@@ -3,6 +3,7 @@
 mod called;
 pub mod extension;
 pub mod group;
+pub mod model;
 pub(super) mod owned;
 pub mod property_graph;
 pub mod routine;
@@ -36,7 +37,7 @@ async fn reserve(ddl: &DdlContext, name: &RelationName, stop: &mut Stop) -> Resu
     new_id(ddl, stop).await
 }
 
-async fn new_id(ddl: &DdlContext, stop: &mut Stop) -> Result<CollectionId> {
+pub(super) async fn new_id(ddl: &DdlContext, stop: &mut Stop) -> Result<CollectionId> {
     let _lock = stop.unless(ddl.worker().node.changes.lock()).await?;
     let first = CollectionId::FIRST_USER.0;
     Ok(CollectionId(
@@ -88,7 +89,7 @@ pub(super) async fn delete(ddl: &DdlContext, kind: Kind, name: &RelationName) ->
     match kind {
         Kind::Extension => extension::delete(ddl, name).await,
         Kind::Schedule => owned::delete(ddl, kind, name, system::SCHEDULE_RUNS).await,
-        Kind::Webhook => {
+        Kind::Webhook | Kind::Model => {
             ddl.delete(system::NAMES, owned::name_key(ddl, kind, name))
                 .await?;
             delete_row(ddl, kind, name).await

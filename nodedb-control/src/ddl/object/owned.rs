@@ -22,6 +22,23 @@ pub(super) fn name_key(ddl: &DdlContext, kind: Kind, name: &RelationName) -> Val
     ddl.name_key(&format!("{}\0\0{}", name.spelling(), kind.name()))
 }
 
+/// Fails with 42710 if the name is taken.
+pub(super) async fn reserve_name(
+    ddl: &DdlContext,
+    (kind, name): (Kind, &RelationName),
+    stop: &mut Stop,
+) -> Result<()> {
+    let taken = || duplicate(SqlState::DuplicateObject, kind.name(), name);
+    if ddl.catalog().object(kind, name).is_some() {
+        return Err(taken());
+    }
+    let row = store::row_write(system::NAMES, &[name_key(ddl, kind, name), Value::Int8(0)])?;
+    match stop.unless(ddl.write(system::NAMES, vec![row])).await? {
+        Err(failure) if failure.code() == SqlState::UniqueViolation => Err(taken()),
+        written => written.map(drop),
+    }
+}
+
 /// Reserves a name for a new object of this owner, and returns its id. Fails with 42710 if the name is taken.
 pub(super) async fn reserve(
     ddl: &DdlContext,
@@ -29,10 +46,7 @@ pub(super) async fn reserve(
     owner: RoleId,
     stop: &mut Stop,
 ) -> Result<CollectionId> {
-    let taken = || duplicate(SqlState::DuplicateObject, kind.name(), name);
-    if ddl.catalog().object(kind, name).is_some() {
-        return Err(taken());
-    }
+    reserve_name(ddl, (kind, name), stop).await?;
     if of_role(&ddl.catalog(), owner)
         .filter(|(own, _)| *own == kind)
         .count()
@@ -45,11 +59,6 @@ pub(super) async fn reserve(
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
     }
     ddl.keep_role(owner, stop).await?;
-    let row = store::row_write(system::NAMES, &[name_key(ddl, kind, name), Value::Int8(0)])?;
-    match stop.unless(ddl.write(system::NAMES, vec![row])).await? {
-        Err(failure) if failure.code() == SqlState::UniqueViolation => return Err(taken()),
-        written => written?,
-    };
     let id = super::new_id(ddl, stop).await?;
     consumer::create(ddl, id, &[], Start::Now, stop)
         .await

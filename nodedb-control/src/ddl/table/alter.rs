@@ -383,6 +383,7 @@ impl DdlContext {
     /// change has made void, and gives the types in new expressions their schemas.
     pub(super) fn fit_to_engine(&self, changed: &mut Collection) -> Result<()> {
         timeseries::check(changed)?;
+        super::embedding::fit(changed)?;
         key_value::drop_void_ttl(changed);
         let catalog = self.catalog();
         crate::catalog::type_use::qualify_table(&catalog, changed);

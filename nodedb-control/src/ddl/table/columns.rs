@@ -27,7 +27,7 @@ use sqlparser::ast::{DataType as SqlType, Expr, ObjectName, Value as SqlValue};
 
 use super::alter::{change_key, enforce, foreign_keys_to, holds, refers};
 use super::rewrite::{self, Values};
-use super::{constraint, create, definition};
+use super::{constraint, create, definition, embedding};
 use crate::catalog::dependency::{Address, Part, edges_to};
 use crate::ddl::change::{self, DdlContext, Outcome, exists, missing};
 use crate::ddl::index::check_is_condition;
@@ -164,6 +164,7 @@ pub async fn add(
     for constraint in definition.constraints() {
         super::exclusion::add(ddl, table, constraint, stop).await?;
     }
+    embedding::add_declared(ddl, table, definition, stop).await?;
     Ok(Outcome::Done)
 }
 
@@ -340,6 +341,7 @@ fn dependents_of(
         key.to_columns.contains(&at) && (of.id != table.id || !key.columns.contains(&at))
     }));
     all.extend(crate::ddl::trigger::dependents(table, at));
+    all.extend(embedding::dependents(table, at));
     let own = Address::part(&table.name, Part::Default, &table.columns[at].name);
     for sequence in sequences {
         let edges = edges_to(&ddl.catalog(), &Address::Sequence(sequence.clone()));
@@ -416,6 +418,14 @@ pub async fn alter(
         }
         ColumnChange::DropNotNull => column.not_null = false,
         ColumnChange::Tune => return Ok(Outcome::Done),
+        ColumnChange::AddEmbed(embed) => {
+            return Box::pin(embedding::add(ddl, table, &name, &embed, stop))
+                .await
+                .map(|()| Outcome::Done);
+        }
+        ColumnChange::DropEmbed { if_exists } => {
+            return embedding::remove(ddl, collection, &name, if_exists).await;
+        }
         ColumnChange::AddIdentity(..)
         | ColumnChange::AlterIdentity(..)
         | ColumnChange::DropIdentity { .. } => {
@@ -540,6 +550,7 @@ async fn set_type(
     stop: &mut Stop,
 ) -> Result<Outcome> {
     crate::ddl::trigger::refuse_new_type(collection, at)?;
+    embedding::refuse_new_type(collection, at)?;
     super::partition::refuse_key_column(ddl, collection, at, "alter")?;
     let declared = create::declared(to, &ddl.catalog())?;
     let (to, shown_as) = (declared.data_type, nodedb_query::catalog_type(to));

@@ -263,8 +263,11 @@ pub(super) fn column(
                 defined.is_key = true;
                 defined.key_name = name.as_ref().map(fold).transpose()?;
             }
-            // See `constraint` and `serial`.
-            ColumnClause::Null | ColumnClause::Constraint(_) | ColumnClause::Identity(..) => {}
+            // See `constraint`, `serial` and `embedding`.
+            ColumnClause::Null
+            | ColumnClause::Embed(_)
+            | ColumnClause::Constraint(_)
+            | ColumnClause::Identity(..) => {}
         }
     }
     Ok(defined)

@@ -9,10 +9,12 @@
 //! | `runner` | one consumer's task: batches, retries and dead letters |
 //! | `feeds` | the events of tables |
 //! | `trigger` | async triggers |
+//! | `embedding` | the vectors of columns with `EMBED` |
 //! | `view` | incremental views |
 //! | `webhook`, `outgoing` | webhooks, and their events from streams and topics |
 //! | `statement` | `SHOW CONSUMERS`, `ALTER CONSUMER`, `WAIT FOR CONSUMER` |
 
+mod embedding;
 mod feeds;
 pub mod job;
 mod outgoing;
@@ -124,6 +126,11 @@ trait Handler {
         u32::MAX
     }
 
+    /// Whether a smaller batch can get past this failure.
+    fn is_helped_by_halving(&self, _failure: &Failure) -> bool {
+        true
+    }
+
     /// The least pause after the last failure.
     fn retry_after(&mut self) -> Duration {
         Duration::ZERO
@@ -144,6 +151,7 @@ fn start(context: JobContext, consumer: Definition) -> Option<LocalBoxFuture<'st
     let id = consumer.id;
     Some(match consumer.kind {
         Kind::Webhook => Box::pin(runner::run(context, consumer, webhook::Sender::new(id))),
+        Kind::Embedding => Box::pin(runner::run(context, consumer, embedding::Filler::new(id))),
         Kind::Schedule | Kind::Group => return None,
         Kind::Trigger => Box::pin(runner::run(context, consumer, trigger::AsyncTrigger(id))),
         Kind::View => {
@@ -164,6 +172,11 @@ async fn retry(session: &mut Session, consumer: &Definition, payload: &str) -> R
         Kind::Schedule | Kind::Group => Err(Failure::internal("this consumer has no dead letters")),
         Kind::Trigger => {
             trigger::AsyncTrigger(consumer.id)
+                .retry(session, payload)
+                .await
+        }
+        Kind::Embedding => {
+            embedding::Filler::new(consumer.id)
                 .retry(session, payload)
                 .await
         }

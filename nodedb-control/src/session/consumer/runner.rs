@@ -241,7 +241,10 @@ impl<H: Handler> Runner<H> {
         };
         session.roll_back_block().await;
         drop(session);
-        if H::ON_FAILURE != OnFailure::RejectBatch && count > 1 {
+        if H::ON_FAILURE != OnFailure::RejectBatch
+            && count > 1
+            && self.handler.is_helped_by_halving(&failure)
+        {
             self.events_max = count / 2;
             if H::ON_FAILURE == OnFailure::IsolateEvent {
                 return Ok(());

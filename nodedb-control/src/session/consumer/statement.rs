@@ -1,4 +1,4 @@
-//! `SHOW CONSUMERS`, `SHOW WEBHOOKS`, `SHOW DEAD LETTERS`, `ALTER CONSUMER` and `WAIT FOR CONSUMER`.
+//! `SHOW CONSUMERS`, `SHOW WEBHOOKS`, `SHOW MODELS`, `SHOW DEAD LETTERS`, `ALTER CONSUMER` and `WAIT FOR CONSUMER`.
 //!
 //! Every role may wait for a consumer. All else is for its owner.
 
@@ -21,7 +21,7 @@ use crate::node::consumers::{COLUMNS, ConsumerTable, State};
 use crate::persist::consumer::{self as stored, Edit};
 use crate::persist::store;
 use crate::session::execution::{Execution, Tag};
-use crate::session::{Session, utility};
+use crate::session::{Session, model, utility};
 use crate::write::audit::By;
 
 /// The columns of a dead letter without its payload.
@@ -36,6 +36,7 @@ pub(in crate::session) fn columns(statement: &ConsumerStatement) -> Option<Arc<[
     match statement {
         ConsumerStatement::Show => Some(utility::columns(&COLUMNS)),
         ConsumerStatement::ShowWebhooks { with_secrets } => Some(webhook::columns(*with_secrets)),
+        ConsumerStatement::ShowModels { with_secrets } => Some(model::columns(*with_secrets)),
         ConsumerStatement::ShowDeadLetters(_) => Some(letter_columns()),
         ConsumerStatement::Wait(_) | ConsumerStatement::Alter { .. } => None,
     }
@@ -63,6 +64,12 @@ impl Session {
                     webhook::columns(*with_secrets),
                     webhook::list(self, *with_secrets)?,
                 );
+                let batches = utility::rows(&columns, rows)?;
+                (columns, batches)
+            }
+            ConsumerStatement::ShowModels { with_secrets } => {
+                let columns = model::columns(*with_secrets);
+                let rows = model::models(&self.catalog(), &self.who(), *with_secrets)?;
                 let batches = utility::rows(&columns, rows)?;
                 (columns, batches)
             }
@@ -215,6 +222,10 @@ impl Session {
                 let catalog = self.worker.catalog.load();
                 let source = webhook::definition(&catalog, consumer.id)?.source;
                 Edit::MoveTo(end_of(&self.worker, &catalog, source).await?)
+            }
+            // It scans its table again.
+            Action::Restart if consumer.kind == Kind::Embedding => {
+                Edit::MoveTo(Position::at(node.clock.now()))
             }
             Action::Restart => {
                 return Err(Failure::unsupported(format!(

@@ -20,7 +20,7 @@ use crate::catalog::consumer::Position;
 use crate::catalog::group::Source;
 use crate::catalog::webhook::{Options, Secret, Webhook};
 use crate::node::Worker;
-use crate::node::outbound::{Client, Post, undelivered};
+use crate::node::outbound::{Client, Request, undelivered};
 use crate::runtime;
 use crate::session::{Session, utility};
 
@@ -150,16 +150,17 @@ impl Sender {
         self.attempts_max = webhook.options.max_attempts;
         let body = format!("[{}]", events.join(","));
         let seconds = worker.node.clock.time().unix_ms() / 1000;
-        let post = Post {
+        let post = Request {
             url: &webhook.url,
             headers: &signed(self.id, &webhook.secret, &body, seconds),
-            body: &body,
+            body: Some(&body),
+            answer_bytes_max: None,
         };
         let outbound = worker.node.sessions.consumers.outbound()?;
         let client = self.client.get_or_insert_with(|| outbound.client());
         let timeout_ms = webhook.options.timeout_ms;
         let deadline_ns = worker.runtime.now_ns() + u64::from(timeout_ms) * 1_000_000;
-        let answer = runtime::until(&*worker.runtime, Some(deadline_ns), client.post(&post)).await;
+        let answer = runtime::until(&*worker.runtime, Some(deadline_ns), client.send(&post)).await;
         let answer = answer.ok_or_else(|| {
             undelivered(format!(
                 "the receiver has not answered within {timeout_ms} ms"

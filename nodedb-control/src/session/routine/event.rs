@@ -10,10 +10,10 @@ use nodedb_types::value::Record;
 use nodedb_types::{CommitTs, DataType, Failure, Result, SqlState, Value};
 
 use crate::node::cancel::Deadline;
-use crate::session::Session;
 use crate::session::group::Member;
 use crate::session::listing::Listing;
 use crate::session::stream::changes::{Change, Changes};
+use crate::session::{Session, model};
 use crate::transaction::Command;
 use crate::transaction::routine_calls::{Invocation, Returned};
 
@@ -123,6 +123,8 @@ impl Session {
             EventFunction::ConsumerGroups => listing.groups().await,
             EventFunction::Schedules => listing.schedules().await,
             EventFunction::ScheduleRuns => listing.runs().await,
+            EventFunction::Models => model::models(&listing.catalog, &listing.who, false),
+            EventFunction::Embeddings => model::embeddings(&listing.catalog),
             _ => Err(Failure::internal("a function met arguments of other types")),
         }
     }

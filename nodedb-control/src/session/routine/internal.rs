@@ -24,6 +24,9 @@ impl Session {
             (Internal::SleepUntil, [Value::TimestampTz(end)]) => {
                 end.saturating_sub(now_us(&self.worker.node.clock)) as f64
             }
+            (Internal::Embed, [Value::Text(model), Value::Text(text)]) => {
+                return limits.guard(self.embed(model, text)).await?;
+            }
             (Internal::SetConfig, [name, value, is_local]) => {
                 self.check_unrestricted("set_config()")?;
                 return self.configure(name, value, is_local);

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`calling`] | statements that call routines, and `CALL` |
 //! | [`sql`] | bodies in SQL |
-//! | [`internal`] | `pg_sleep` and `set_config` |
+//! | [`internal`] | `pg_sleep`, `set_config` and `embed` |
 //! | [`event`] | the functions of change streams, topics and schedules |
 //! | [`restricted`] | calls from the query of a materialized view or of `CREATE TABLE … AS` |
 //! | [`definition`] | the session's part of `CREATE FUNCTION` |

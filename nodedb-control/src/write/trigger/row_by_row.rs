@@ -293,7 +293,11 @@ impl Writer<'_> {
                 if !self.fire(Timing::Before, &mut row).await? {
                     return Ok(());
                 }
-                let write = self.sink.upserted(&old.key, row.new.unwrap_or_default())?;
+                let write = self.sink.upserted(
+                    &old.key,
+                    &row.old.unwrap_or_default(),
+                    row.new.unwrap_or_default(),
+                )?;
                 (vec![write], self.caller)
             }
             (Some(_), _) => (writes, caller),

@@ -1,0 +1,88 @@
+//! The models of a dump, and the clauses `EMBED` that use them.
+//!
+//! Models come first, since a materialized view can call one. The clauses come last, so that the load keeps the vectors.
+
+use std::fmt::Write;
+
+use anyhow::Result;
+use tokio_postgres::Client;
+
+use super::{Dump, access, ask, literal, quoted};
+
+/// The columns of `SHOW MODELS WITH SECRETS` that are options.
+const OPTIONS: [(usize, &str); 8] = [
+    (2, "provider"),
+    (3, "url"),
+    (4, "model"),
+    (5, "dimensions"),
+    (6, "send_dimensions"),
+    (7, "batch_size"),
+    (8, "timeout_ms"),
+    (10, "api_key"),
+];
+/// The table, the column, the text, the model, and whether the consumer is paused.
+const EMBEDDINGS: &str = "SELECT quote_ident(e.schema_name) || '.' || quote_ident(e.table_name), quote_ident(e.column_name), \
+     quote_ident(e.source_column), quote_ident(e.model), c.state = 'paused' \
+     FROM pg_catalog.ndb_embeddings e LEFT JOIN pg_catalog.ndb_consumers c ON c.id = e.consumer_id ORDER BY 1, 2";
+
+#[derive(Default)]
+pub struct Models {
+    pub definitions: String,
+    pub embeddings: String,
+}
+
+/// Only a superuser can read the keys. For other roles the columns become plain ones.
+pub async fn read(client: &Client, dump: &Dump) -> Result<Models> {
+    let mut out = Models::default();
+    if dump.postgres {
+        return Ok(out);
+    }
+    if ask(client, "SHOW is_superuser")
+        .await?
+        .iter()
+        .all(|row| row.text(0) != "on")
+    {
+        for model in ask(client, "SHOW MODELS").await? {
+            eprintln!(
+                "left out: model {}, and EMBED on the columns that use it",
+                model.text(0)
+            );
+        }
+        return Ok(out);
+    }
+    for model in ask(client, "SHOW MODELS WITH SECRETS").await? {
+        let option = |(at, name): (usize, &str)| match (name, model.field(at)?) {
+            ("send_dimensions", value) => (value == "t").then(|| format!("{name} = true")),
+            (_, value) => Some(format!("{name} = {}", literal(value))),
+        };
+        let object = format!("MODEL {}", quoted(model.text(0)));
+        let options: Vec<_> = OPTIONS.into_iter().filter_map(option).collect();
+        writeln!(
+            out.definitions,
+            "CREATE {object} WITH ({});",
+            options.join(", ")
+        )?;
+        access::write_model(
+            object,
+            model.text(1),
+            model.field(9),
+            dump,
+            &mut out.definitions,
+        )?;
+        writeln!(out.definitions)?;
+    }
+    for embedding in ask(client, EMBEDDINGS).await? {
+        let [table, column, source, model] = [0, 1, 2, 3].map(|at| embedding.text(at));
+        writeln!(
+            out.embeddings,
+            "ALTER TABLE {table} ALTER {column} ADD EMBED ({source}) USING {model};\n"
+        )?;
+        if embedding.field(4) == Some("t") {
+            writeln!(
+                out.embeddings,
+                "ALTER CONSUMER {table}.{column} (embedding) PAUSE;\n"
+            )?;
+        }
+    }
+    Ok(out)
+}

@@ -1,0 +1,207 @@
+//! Calls of embedding models: the request and the answer of OpenAI's format, and the interface of the local provider.
+//!
+//! An error never quotes the URL, the key or the endpoint's answer.
+
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use nodedb_types::limits::{EMBEDDING_TEXT_BYTES_MAX, WEBHOOK_RETRY_AFTER_SECONDS_MAX};
+use nodedb_types::{Failure, Result, SqlState, budget, vector};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::Worker;
+use super::outbound::{Client, Request, undelivered};
+use crate::catalog::model::{Model, Options, Provider};
+use crate::runtime;
+
+/// Room in an answer for one element of a vector, which may be indented, and for all that is no element.
+const ELEMENT_BYTES: usize = 48;
+const ENVELOPE_BYTES: usize = 256 << 10;
+/// A larger answer is parsed on another thread.
+const INLINE_ANSWER_BYTES: usize = 64 << 10;
+
+/// Models that run in the server's process. `nodedb-server` implements it behind a cargo feature.
+pub trait LocalModels: Send + Sync {
+    /// One vector for each text. `model`: a name on the hub, or the absolute path of a folder. The first call loads it.
+    /// Dropping the future stops the work.
+    fn embed<'a>(
+        &'a self,
+        model: &'a str,
+        texts: Vec<String>,
+    ) -> LocalBoxFuture<'a, Result<Vec<Vec<f32>>>>;
+}
+
+#[derive(Deserialize)]
+struct Embeddings {
+    data: Vec<Item>,
+}
+
+#[derive(Deserialize)]
+struct Item {
+    index: Option<usize>,
+    embedding: Vec<f32>,
+}
+
+/// Calls models, and keeps its connection between the calls.
+#[derive(Default)]
+pub struct Embedder {
+    client: Option<Box<dyn Client>>,
+    /// The pause that the last answer has asked for.
+    pub retry_after: Duration,
+    /// Whether the last call has failed in a way that is likely to pass.
+    pub is_unavailable: bool,
+}
+
+/// Whether the model has refused one of the texts, so that others may succeed.
+pub fn is_refusal(failure: &Failure) -> bool {
+    [
+        SqlState::InvalidParameterValue,
+        SqlState::ProgramLimitExceeded,
+    ]
+    .contains(&failure.code())
+}
+
+impl Embedder {
+    /// One vector for each text, with the model's dimensions. Fails with 22023 or 54000 for a text that is refused, and with
+    /// 39000 if the model is not available or gives a wrong answer.
+    pub async fn embed(
+        &mut self,
+        worker: &Worker,
+        model: &Model,
+        texts: &[&str],
+    ) -> Result<Vec<Vec<f32>>> {
+        let options = &model.options;
+        (self.retry_after, self.is_unavailable) = (Duration::ZERO, false);
+        let vectors = match options.provider {
+            _ if texts
+                .iter()
+                .any(|text| text.len() > EMBEDDING_TEXT_BYTES_MAX) =>
+            {
+                let message = format!("a text can have at most {EMBEDDING_TEXT_BYTES_MAX} bytes");
+                Err(Failure::new(SqlState::ProgramLimitExceeded, message))
+            }
+            Provider::OpenAi => self.request(worker, options, texts).await,
+            Provider::Local => {
+                let (models, name) = (
+                    worker.node.sessions.consumers.local_models()?,
+                    options.model.as_deref(),
+                );
+                models
+                    .embed(
+                        name.unwrap_or_default(),
+                        texts.iter().map(|text| (*text).to_owned()).collect(),
+                    )
+                    .await
+            }
+        };
+        let checked = vectors
+            .and_then(|all| check(&all, texts.len(), options.dimensions as usize).map(|()| all));
+        checked.map_err(|failure| {
+            Failure::new(
+                failure.code(),
+                format!("model {}: {}", &*model.name, failure.message()),
+            )
+        })
+    }
+
+    async fn request(
+        &mut self,
+        worker: &Worker,
+        options: &Options,
+        texts: &[&str],
+    ) -> Result<Vec<Vec<f32>>> {
+        let mut body = json!({ "input": texts });
+        if let Some(model) = &options.model {
+            body["model"] = json!(model);
+        }
+        if options.send_dimensions {
+            body["dimensions"] = json!(options.dimensions);
+        }
+        let key = options
+            .api_key
+            .iter()
+            .map(|key| ("authorization", format!("Bearer {}", key.0)));
+        let request = Request {
+            url: options.url.as_deref().unwrap_or_default(),
+            headers: &Vec::from_iter(key),
+            body: Some(&body.to_string()),
+            answer_bytes_max: Some(
+                texts.len() * options.dimensions as usize * ELEMENT_BYTES + ENVELOPE_BYTES,
+            ),
+        };
+        let outbound = worker.node.sessions.consumers.outbound()?;
+        let client = self.client.get_or_insert_with(|| outbound.client());
+        let timeout_ms = options.timeout_ms;
+        let deadline_ns = worker.runtime.now_ns() + u64::from(timeout_ms) * 1_000_000;
+        let answer =
+            runtime::until(&*worker.runtime, Some(deadline_ns), client.send(&request)).await;
+        let answer = answer.ok_or_else(|| {
+            undelivered(format!(
+                "the endpoint has not answered within {timeout_ms} ms"
+            ))
+        })?;
+        self.is_unavailable = match &answer {
+            Ok(answer) => matches!(answer.status, 408 | 429 | 500..),
+            Err(failure) => failure.code() != SqlState::InsufficientPrivilege,
+        };
+        let answer = answer?;
+        let longest = Duration::from_secs(WEBHOOK_RETRY_AFTER_SECONDS_MAX);
+        self.retry_after = answer.retry_after.unwrap_or_default().min(longest);
+        let status = format!("the endpoint has answered with status {}", answer.status);
+        match answer.status {
+            200..300 => {}
+            400 | 413 | 422 => {
+                return Err(Failure::new(
+                    SqlState::InvalidParameterValue,
+                    format!("{status}, and refuses the input"),
+                ));
+            }
+            401 | 403 => return Err(undelivered(format!("{status}; check api_key"))),
+            404 => return Err(undelivered(format!("{status}; check url and model"))),
+            _ => return Err(undelivered(status)),
+        }
+        match worker.node.offload.get() {
+            Some(offload) if answer.body.len() > INLINE_ANSWER_BYTES => {
+                offload
+                    .start(worker.node.account(), move || parse(&answer.body))?
+                    .await
+            }
+            _ => budget::scope(|| parse(&answer.body)),
+        }
+    }
+}
+
+/// The vectors of an answer, in the order of the texts.
+fn parse(body: &[u8]) -> Result<Vec<Vec<f32>>> {
+    let wrong = || undelivered("the answer is not a list of embeddings in OpenAI's format");
+    let Embeddings { mut data } = serde_json::from_slice(body).map_err(|_| wrong())?;
+    data.sort_by_key(|item| item.index);
+    let is_numbered = data
+        .iter()
+        .enumerate()
+        .all(|(at, item)| item.index == Some(at));
+    match is_numbered || data.iter().all(|item| item.index.is_none()) {
+        true => Ok(data.into_iter().map(|item| item.embedding).collect()),
+        false => Err(wrong()),
+    }
+}
+
+fn check(vectors: &[Vec<f32>], texts: usize, dimensions: usize) -> Result<()> {
+    if vectors.len() != texts {
+        return Err(undelivered(format!(
+            "the answer has {} vectors for {texts} texts",
+            vectors.len()
+        )));
+    }
+    for one in vectors {
+        if one.len() != dimensions {
+            return Err(undelivered(format!(
+                "the answer has {} dimensions, not {dimensions}",
+                one.len()
+            )));
+        }
+        vector::check_elements(one).map_err(|failure| undelivered(failure.message()))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,167 @@
+//! `embed()`, `SHOW MODELS`, and the rows of `ndb_models` and `ndb_embeddings`.
+//!
+//! Every role sees which models there are. Only the owner sees a URL, and only a superuser can ask for a key.
+
+use std::sync::Arc;
+
+use nodedb_query::catalog::ResultColumn;
+use nodedb_types::access::{Authority, Grant};
+use nodedb_types::acl::AclItem;
+use nodedb_types::limits::{CONSUMER_BACKOFF_MS_MIN, EMBED_ATTEMPTS};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+
+use super::Session;
+use super::utility::{self, TEXT};
+use crate::catalog::Snapshot;
+use crate::catalog::model::Model;
+use crate::node::model::Embedder;
+
+/// `embed()` fails instead of waiting longer than this for an endpoint that has sent `Retry-After`.
+const PAUSE_MS_MAX: u64 = 5_000;
+
+const COLUMNS: [(&str, DataType); 11] = [
+    ("name", TEXT),
+    ("owner", TEXT),
+    ("provider", TEXT),
+    ("url", TEXT),
+    ("model", TEXT),
+    ("dimensions", DataType::Int4),
+    ("send_dimensions", DataType::Bool),
+    ("batch_size", DataType::Int4),
+    ("timeout_ms", DataType::Int4),
+    ("acl", TEXT),
+    ("api_key", TEXT),
+];
+
+/// What a session keeps between calls of `embed()`.
+#[derive(Default)]
+pub(super) struct Calls {
+    embedder: Embedder,
+    /// The last call, since a query often repeats it.
+    last: Option<(Arc<Model>, String, Value)>,
+}
+
+impl Session {
+    /// The vector of a text; NULL for an empty one. It takes `USAGE` on the model.
+    pub(super) async fn embed(&self, model: &str, text: &str) -> Result<Value> {
+        let model = self.catalog().model(model)?.clone();
+        model.check_usage(&self.who())?;
+        if text.is_empty() {
+            return Ok(Value::Null);
+        }
+        let mut calls = self.inner.model_calls.take();
+        let vector = match calls.last.take() {
+            Some((known, of, vector)) if known == model && of == text => vector,
+            _ => {
+                self.embed_with_retries(&mut calls.embedder, &model, text)
+                    .await?
+            }
+        };
+        calls.last = Some((model, text.to_owned(), vector.clone()));
+        self.inner.model_calls.set(calls);
+        Ok(vector)
+    }
+
+    async fn embed_with_retries(
+        &self,
+        embedder: &mut Embedder,
+        model: &Model,
+        text: &str,
+    ) -> Result<Value> {
+        let (runtime, mut attempts) = (&self.worker.runtime, 0);
+        loop {
+            let failure = match embedder.embed(&self.worker, model, &[text]).await {
+                Ok(vectors) => return Ok(Value::Vector(vectors.concat())),
+                Err(failure) => failure,
+            };
+            let pause_ms =
+                (CONSUMER_BACKOFF_MS_MIN << attempts).max(embedder.retry_after.as_millis() as u64);
+            attempts += 1;
+            if !embedder.is_unavailable || attempts == EMBED_ATTEMPTS || pause_ms > PAUSE_MS_MAX {
+                return Err(failure);
+            }
+            runtime
+                .sleep_until(runtime.now_ns() + pause_ms * 1_000_000)
+                .await;
+        }
+    }
+}
+
+pub(super) fn columns(with_secrets: bool) -> Arc<[ResultColumn]> {
+    utility::columns(&COLUMNS[..COLUMNS.len() - usize::from(!with_secrets)])
+}
+
+/// The rows for [`columns`].
+pub(super) fn models(
+    catalog: &Snapshot,
+    who: &Authority,
+    with_secrets: bool,
+) -> Result<Vec<Vec<Value>>> {
+    if with_secrets && !who.is_superuser {
+        return Err(Failure::new(
+            SqlState::InsufficientPrivilege,
+            "must be superuser to show secrets",
+        ));
+    }
+    let role = |id| {
+        catalog
+            .role_by_id(id)
+            .map(|role| role.name.to_string())
+            .unwrap_or_default()
+    };
+    let item = |grant: &Grant| AclItem {
+        to: role(grant.to),
+        by: role(grant.by),
+        what: grant.what,
+        passable: grant.passable,
+    };
+    let row = |model: &Arc<Model>| {
+        let (options, access) = (&model.options, &model.access);
+        let acl = access
+            .whole
+            .as_ref()
+            .map(|all| Vec::from_iter(all.iter().map(|grant| item(grant).to_string())).join("\n"));
+        let mut row: Vec<Value> = vec![
+            model.name.to_string().into(),
+            role(access.owner).into(),
+            options.provider.name().into(),
+            options
+                .url
+                .as_deref()
+                .filter(|_| access.is_owned_by(who))
+                .into(),
+            options.model.as_deref().into(),
+            Value::Int4(options.dimensions as i32),
+            Value::Bool(options.send_dimensions),
+            Value::Int4(options.batch_size as i32),
+            Value::Int4(options.timeout_ms as i32),
+            acl.into(),
+        ];
+        row.extend(with_secrets.then(|| Value::from(options.api_key.as_ref().map(|key| &*key.0))));
+        row
+    };
+    Ok(catalog.all_models().map(row).collect())
+}
+
+/// The rows of `ndb_embeddings`.
+pub(super) fn embeddings(catalog: &Snapshot) -> Result<Vec<Vec<Value>>> {
+    let mut rows = Vec::new();
+    for (table, own) in catalog.all_embeddings() {
+        let (column, source) = (&table.columns[own.column], &table.columns[own.source]);
+        let names: [&str; 5] = [
+            table.name.schema(),
+            &table.name,
+            &column.name,
+            &source.name,
+            &catalog.model_of(own)?.name,
+        ];
+        rows.push(
+            names
+                .into_iter()
+                .map(Value::from)
+                .chain([Value::Int8(own.id.0.into())])
+                .collect(),
+        );
+    }
+    Ok(rows)
+}

@@ -1,0 +1,117 @@
+//! The local provider of embeddings: BERT models in the layout of sentence-transformers, run on the CPU.
+//!
+//! | file | holds |
+//! |---|---|
+//! | this | the loaded models, and the threads that run them |
+//! | `hub` | the download of a model by its name |
+//! | `sentence` | a model's folder; pooling and normalisation |
+//! | `tokenizer` | WordPiece |
+//! | `bert` | the encoder |
+//! | `weights` | the safetensors format |
+
+mod bert;
+mod hub;
+mod sentence;
+mod tokenizer;
+mod weights;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use futures::future::LocalBoxFuture;
+use nodedb_control::node::model::LocalModels;
+use nodedb_control::node::outbound::undelivered;
+use nodedb_protocol::outbound::Http;
+use nodedb_types::{Failure, Result};
+use tokio::sync::{OnceCell, Semaphore};
+
+use sentence::SentenceModel;
+
+/// Models that stay in memory. Another one replaces one of them.
+const LOADED_MAX: usize = 8;
+/// Texts in one pass through a model. Between passes, other calls get their turn and a cancelled one ends.
+const PASS_TEXTS: usize = 8;
+
+type Slot = Arc<OnceCell<Arc<SentenceModel>>>;
+
+pub struct Models {
+    http: Http,
+    /// Where downloads are kept.
+    folder: PathBuf,
+    loaded: Mutex<BTreeMap<String, Slot>>,
+    /// Models use at most half of the processors.
+    threads: Arc<Semaphore>,
+}
+
+/// The failure for a model whose files are wrong. It must not look like the refusal of a text.
+fn unusable(why: impl std::fmt::Display) -> Failure {
+    undelivered(format!("cannot load the model: {why}"))
+}
+
+impl Models {
+    pub fn new(http: Http, folder: PathBuf) -> Models {
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        let threads = Arc::new(Semaphore::new(processors.div_ceil(2)));
+        Models {
+            http,
+            folder,
+            loaded: Mutex::default(),
+            threads,
+        }
+    }
+
+    fn slot(&self, model: &str) -> Slot {
+        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        if loaded.len() >= LOADED_MAX && !loaded.contains_key(model) {
+            loaded.pop_first();
+        }
+        loaded.entry(model.to_owned()).or_default().clone()
+    }
+
+    async fn load(&self, model: &str) -> Result<Arc<SentenceModel>> {
+        let folder = match Path::new(model).is_absolute() {
+            true => PathBuf::from(model),
+            false => hub::fetch(&self.http, model, &self.folder).await?,
+        };
+        self.compute(move || SentenceModel::read(&folder))
+            .await?
+            .map(Arc::new)
+    }
+
+    async fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T> {
+        let permit = self.threads.clone().acquire_owned().await;
+        blocking(move || {
+            let _permit = permit;
+            work()
+        })
+        .await
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|_| Failure::internal("the thread of a local model has failed"))
+}
+
+impl LocalModels for Models {
+    fn embed<'a>(
+        &'a self,
+        model: &'a str,
+        texts: Vec<String>,
+    ) -> LocalBoxFuture<'a, Result<Vec<Vec<f32>>>> {
+        Box::pin(async move {
+            let slot = self.slot(model);
+            let model = slot.get_or_try_init(|| self.load(model)).await?;
+            let mut vectors = Vec::with_capacity(texts.len());
+            for texts in texts.chunks(PASS_TEXTS) {
+                let (model, texts) = (model.clone(), texts.to_vec());
+                vectors.extend(self.compute(move || model.embed(&texts)).await?);
+            }
+            Ok(vectors)
+        })
+    }
+}

@@ -1,0 +1,138 @@
+//! A folder as sentence-transformers saves it: a BERT encoder, pooling by the mean or the first token, and optional normalisation.
+
+use std::path::Path;
+
+use nodedb_types::{Failure, Result, vector};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value as Json};
+
+use super::bert::Bert;
+use super::tokenizer::Tokenizer;
+use super::unusable;
+use super::weights::Weights;
+
+const MODULES: &str = "modules.json";
+const ENCODER: &str = "config.json";
+const SENTENCES: &str = "sentence_bert_config.json";
+const POOLING: &str = "1_Pooling/config.json";
+const TOKENIZER: &str = "tokenizer.json";
+const WEIGHTS: &str = "model.safetensors";
+pub const FILES: [&str; 6] = [MODULES, ENCODER, SENTENCES, POOLING, TOKENIZER, WEIGHTS];
+
+#[derive(Deserialize)]
+struct Module {
+    r#type: String,
+}
+
+#[derive(Deserialize)]
+struct Sentences {
+    max_seq_length: usize,
+    #[serde(default)]
+    do_lower_case: bool,
+}
+
+pub struct SentenceModel {
+    tokenizer: Tokenizer,
+    encoder: Bert,
+    sentences: Sentences,
+    /// Otherwise the vector is that of the first token.
+    pools_mean: bool,
+    normalizes: bool,
+}
+
+fn read(folder: &Path, file: &str) -> Result<Vec<u8>> {
+    std::fs::read(folder.join(file)).map_err(|error| unusable(format!("{file}: {error}")))
+}
+
+fn read_json<T: DeserializeOwned>(folder: &Path, file: &str) -> Result<T> {
+    serde_json::from_slice(&read(folder, file)?)
+        .map_err(|error| unusable(format!("{file}: {error}")))
+}
+
+impl SentenceModel {
+    /// Fails with 0A000 for another kind of model.
+    pub fn read(folder: &Path) -> Result<SentenceModel> {
+        let modules: Vec<Module> = read_json(folder, MODULES)?;
+        let normalizes = match Vec::from_iter(
+            modules
+                .iter()
+                .filter_map(|module| module.r#type.rsplit('.').next()),
+        )[..]
+        {
+            ["Transformer", "Pooling"] => false,
+            ["Transformer", "Pooling", "Normalize"] => true,
+            _ => {
+                return Err(Failure::unsupported(
+                    "a local model with other modules than Transformer, Pooling and Normalize",
+                ));
+            }
+        };
+        let pooling: Map<String, Json> = read_json(folder, POOLING)?;
+        let modes =
+            pooling
+                .iter()
+                .filter_map(|(name, value)| match name.strip_prefix("pooling_mode")? {
+                    "" => value.as_str(),
+                    mode => (*value == true).then_some(mode),
+                });
+        let pools_mean = match Vec::from_iter(modes)[..] {
+            ["_mean_tokens" | "mean"] => true,
+            ["_cls_token" | "cls"] => false,
+            _ => {
+                return Err(Failure::unsupported(
+                    "a local model with this kind of pooling",
+                ));
+            }
+        };
+        let config: Json = read_json(folder, ENCODER)?;
+        let is_absolute = config
+            .get("position_embedding_type")
+            .is_none_or(|kind| kind == "absolute");
+        if config["model_type"] != "bert" || config["hidden_act"] != "gelu" || !is_absolute {
+            return Err(Failure::unsupported(
+                "a local model that is not a plain BERT",
+            ));
+        }
+        let config: super::bert::Config = serde_json::from_value(config).map_err(unusable)?;
+        let mut sentences: Sentences = read_json(folder, SENTENCES)?;
+        sentences.max_seq_length = sentences.max_seq_length.min(config.max_position_embeddings);
+        if sentences.max_seq_length < 2 {
+            return Err(unusable("it takes no tokens"));
+        }
+        Ok(SentenceModel {
+            tokenizer: Tokenizer::new(&read_json(folder, TOKENIZER)?, config.vocab_size)?,
+            encoder: Bert::new(config, &Weights::new(&read(folder, WEIGHTS)?)?)?,
+            sentences,
+            pools_mean,
+            normalizes,
+        })
+    }
+
+    /// One vector for each text. Tokens beyond the model's length are left out.
+    pub fn embed(&self, texts: &[String]) -> Vec<Vec<f32>> {
+        let tokens = |text: &String| match self.sentences.do_lower_case {
+            true => self
+                .tokenizer
+                .encode(&text.to_lowercase(), self.sentences.max_seq_length),
+            false => self.tokenizer.encode(text, self.sentences.max_seq_length),
+        };
+        let tokens = Vec::from_iter(texts.iter().map(tokens));
+        let (states, width) = (self.encoder.encode(&tokens), self.encoder.width());
+        let mut rest = &states[..];
+        let pooled = |tokens: &Vec<usize>| {
+            let own;
+            (own, rest) = rest.split_at(tokens.len() * width);
+            let count = if self.pools_mean { tokens.len() } else { 1 };
+            let mean =
+                |at: usize| own[at..].iter().step_by(width).take(count).sum::<f32>() / count as f32;
+            let mean = Vec::from_iter((0..width).map(mean));
+            if self.normalizes {
+                vector::l2_normalize(&mean)
+            } else {
+                mean
+            }
+        };
+        tokens.iter().map(pooled).collect()
+    }
+}

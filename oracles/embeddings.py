@@ -1,0 +1,350 @@
+"""Embeddings on write against an endpoint that fails a third of its requests, while writers race and the server is killed.
+
+No snapshot may ever have the vector of another text, and in the end every row must have that of its last text. The same
+holds in a cluster whose leader is killed. Further checks: the requests, wrong answers, dead letters, locks, `embed()`, dumps,
+backups and secrets.
+
+With --local it compares the local provider with the package `sentence-transformers` instead. That needs a server with the
+feature `local-embeddings`, and downloads the model.
+"""
+
+import argparse
+import hashlib
+import json
+import os
+import random
+import shutil
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import psycopg
+
+from consumers import connect
+from server import Server
+
+KEY = "sk-a-key-that-no-log-may-have"
+ALLOW = ["--outbound-allow", "127.0.0.1"]
+
+
+def vector_of(text):
+    digest = hashlib.md5(text.encode()).digest()
+    return [int.from_bytes(digest[at : at + 2], "big") for at in (0, 2, 4)]
+
+
+def wrong_rows(rows, is_complete):
+    """Those of the rows (text, vector as text) whose vector is of another text, or missing although `is_complete`."""
+    expected = lambda text: vector_of(text) if text else None
+    return [(text, v) for text, v in rows if (v or is_complete) and (v and json.loads(v)) != expected(text)]
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version, wbufsize = "HTTP/1.1", -1
+
+    def do_POST(self):
+        request = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        self.server.requests.append((time.monotonic(), self.headers["authorization"], request))
+        data = [{"index": at, "embedding": vector_of(text)} for at, text in enumerate(request["input"])]
+        right = json.dumps({"data": data[::-1]})
+        status, headers, body = self.server.decide(request["input"]) or (200, {}, right)
+        if status is None:
+            self.close_connection = True
+            return
+        self.send_response(status)
+        for name, value in {"content-length": len(body), **headers}.items():
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(body.encode())
+
+    def log_message(self, *_):
+        pass
+
+
+class Endpoint(ThreadingHTTPServer):
+    """`decide(texts)` returns None for the right answer, or the status (None: no answer), more headers and the body."""
+
+    def __init__(self, decide=lambda texts: None):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.decide, self.requests = decide, []
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def handle_error(self, *_):
+        """Connections are cut on purpose."""
+
+    def model(self, name, more=""):
+        return f"CREATE MODEL {name} WITH (url = 'http://127.0.0.1:{self.server_port}/', dimensions = 3, api_key = '{KEY}' {more})"
+
+
+def run(server, *statements):
+    """Returns the rows of the last statement."""
+    with connect(server) as connection:
+        connection.execute("SET statement_timeout = '5min'")
+        for statement in statements:
+            cursor = connection.execute(statement)
+        return cursor.fetchall() if cursor.description else None
+
+
+def failure_of(server, *statements):
+    try:
+        run(server, *statements)
+    except psycopg.Error as error:
+        return error.sqlstate
+
+
+def expect(what, found, expected):
+    return [] if found == expected else [f"{what}: {found!r:.300}, expected {expected!r:.300}"]
+
+
+WRITES = [
+    "INSERT INTO docs (id, body) VALUES ({key}, '{text}') ON CONFLICT (id) DO UPDATE SET body = excluded.body",
+    "INSERT INTO docs (id, body) SELECT g, '{text}' || g FROM generate_series({key}, {key} + 9) g ON CONFLICT DO NOTHING",
+    "UPDATE docs SET body = '{text}' WHERE id = {key}",
+    "UPDATE docs SET body = '{text}', v = v WHERE id = {key}",
+    "UPDATE docs SET body = random()::text WHERE id BETWEEN {key} AND {key} + 5",
+    "UPDATE docs SET body = NULL WHERE id = {key}",
+    "UPDATE docs SET title = '{text}' WHERE id = {key}",
+    "UPDATE docs SET id = id + 1 WHERE id = {key}",
+    "DELETE FROM docs WHERE id = {key}",
+    "MERGE INTO docs USING (SELECT {key} AS k) s ON id = k WHEN MATCHED THEN UPDATE SET body = '{text}' "
+    "WHEN NOT MATCHED THEN INSERT (id, body) VALUES (k, '{text}')",
+    "BEGIN; UPDATE docs SET body = 'never' WHERE id = {key}; ROLLBACK",
+]
+# Without row events, or with another table behind the name.
+CHANGES = ["ALTER TABLE docs ADD c{key} float DEFAULT random()", "ALTER TABLE docs ADD d{key} int"]
+PAIRS = "SELECT body, v::text FROM docs UNION ALL SELECT whole, w::text FROM docs"
+
+
+def under_kills(node, options):
+    rng, problems, counts = random.Random(options.seed), [], {"writes": 0, "snapshots": 0, "failures": 0}
+    wrong = [(500, {}, ""), (429, {}, ""), (None, {}, ""), (200, {}, "{"), (200, {}, '{"data": []}')]
+
+    def decide(_):
+        time.sleep(rng.random() * 0.02)
+        if rng.random() < 1 / 3:
+            counts["failures"] += 1
+            return rng.choice(wrong)
+
+    def write(connection, own):
+        text = f"text {own.randrange(own.choice([3, 1 << 30]))}"
+        connection.execute(own.choice(WRITES).format(key=own.randrange(40), text=text))
+        counts["writes"] += 1
+
+    def observe(connection, _):
+        problems.extend(expect("outdated vectors", wrong_rows(connection.execute(PAIRS), False), []))
+        counts["snapshots"] += 1
+
+    def repeat(step, connection, own):
+        while not connection.closed and not stop.is_set():
+            try:
+                step(connection, own)
+            except psycopg.Error as error:
+                if error.sqlstate and error.sqlstate.startswith("XX"):
+                    problems.append(repr(error))
+                if connection.info.transaction_status == psycopg.pq.TransactionStatus.INERROR:
+                    connection.rollback()
+        connection.close()
+
+    endpoint = Endpoint(decide)
+    run(node.server, endpoint.model("failing", ", batch_size = 16"),
+        "CREATE TABLE docs (id int PRIMARY KEY, title text, body text, whole text GENERATED ALWAYS AS (coalesce(title, '') || body) STORED)",
+        f"INSERT INTO docs (id, body) SELECT g, 'old ' || g FROM generate_series(1, {options.rows}) g",
+        "ALTER TABLE docs ADD v vector(3) EMBED (body) USING failing, ADD w vector(3) EMBED (whole) USING failing")
+    for number in range(options.kills + 1):
+        stop = threading.Event()
+        threads = [threading.Thread(target=repeat, args=(step, connect(node.server), random.Random(rng.random()))) for step in (write, write, observe)]
+        for thread in threads:
+            thread.start()
+        time.sleep(0.5 + rng.random())
+        if number % 3 == 1:
+            failure_of(node.server, rng.choice(CHANGES).format(key=number))
+        if number < options.kills:
+            node.kill()
+        stop.set()
+        for thread in threads:
+            thread.join()
+        if number < options.kills:
+            node.start(rng.choice([1, 2, 4]))
+    rows = run(node.server, "WAIT FOR CONSUMERS", PAIRS)
+    print(f"{options.kills} kills, {len(endpoint.requests)} requests, {len(rows)} vectors, {counts}")
+    problems += expect("dead letters", run(node.server, "SELECT max(dead_letters) FROM ndb_consumers"), [(0,)])
+    endpoint.decide = lambda _: None
+    return problems[:5] + expect("in the end", wrong_rows(rows, True), [])
+
+
+def in_a_cluster(node, options):
+    from combinations.node import ClusterNode
+
+    with ClusterNode(options.ndb, f"{node.folder}/cluster", 1) as cluster:
+        problems = under_kills(cluster, argparse.Namespace(**{**vars(options), "kills": (options.kills + 2) // 3}))
+        return problems + expect("CHECK CLUSTER", run(cluster.server, "CHECK CLUSTER"), [])
+
+
+def requests_and_dead_letters(node, _):
+    answers = [(503, {"retry-after": "1"}, ""), (401, {}, ""), (200, {}, '{"data": [{"embedding": [1]}]}'), (200, {}, " " * (1 << 20))]
+    refused = {"text 7"}
+    endpoint = Endpoint(lambda texts: answers.pop(0) if answers else (400, {}, "") if refused & set(texts) else None)
+    rows = run(node.server, endpoint.model("picky", ", model = 'small', batch_size = 10, send_dimensions = true"),
+               "CREATE TABLE notes (a text, b int, body varchar(20), v vector(3) EMBED (body) USING picky, PRIMARY KEY (a, b))",
+               "INSERT INTO notes SELECT 'a', g, 'text ' || g FROM generate_series(1, 20) g",
+               "WAIT FOR CONSUMER notes.v", "SELECT body, v::text FROM notes")
+    (first, key, request), (second, *_) = endpoint.requests[:2]
+    problems = (expect("the request", (key, {**request, "input": len(request["input"])}), (f"Bearer {KEY}", {"input": 10, "model": "small", "dimensions": 3}))
+                + expect("Retry-After is obeyed", second - first >= 1, True)
+                + expect("without a vector", wrong_rows(rows, True), [("text 7", None)])
+                + expect("dead letters", [row[-1] for row in run(node.server, "SHOW DEAD LETTERS FOR notes.v")], [{"key": {"a": "a", "b": 7}}]))
+    refused.clear()
+    rows = run(node.server, "ALTER CONSUMER notes.v RETRY DEAD LETTERS", "SELECT body, v::text FROM notes")
+    return problems + expect("after a retry", wrong_rows(rows, True), [])
+
+
+def text_changes_during_call(node, _):
+    """The call holds no lock, its lag is visible, and its vector is discarded. Triggers and policies do not concern it."""
+    is_called, may_answer = threading.Event(), threading.Event()
+    endpoint = Endpoint(lambda _: is_called.set() or not may_answer.wait() or None)
+    run(node.server, endpoint.model("slow"), "CREATE ROLE ada; GRANT USAGE ON MODEL slow TO ada",
+        "CREATE TABLE races (id int PRIMARY KEY, body text, n int DEFAULT 0, v vector(3) EMBED (body) USING slow)",
+        "CREATE FUNCTION counted() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.n := OLD.n + 1; RETURN NEW; END $$",
+        "CREATE TRIGGER counted BEFORE UPDATE ON races FOR EACH ROW EXECUTE FUNCTION counted()",
+        "ALTER TABLE races OWNER TO ada, ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY",
+        "CREATE CHANGE STREAM raced ON races", "INSERT INTO races VALUES (1, 'first')")
+    is_called.wait(60)
+    state = run(node.server, "UPDATE races SET body = 'second'", "SELECT state, lag > 0 FROM ndb_consumers WHERE name = 'races.v'")
+    may_answer.set()
+    versions = run(node.server, "WAIT FOR CONSUMER races.v", "SELECT after ->> 'body', after ->> 'v' FROM STREAM raced")
+    return (expect("during the call", state, [("running", True)])
+            + expect("versions", (len(versions), wrong_rows(versions, False), wrong_rows(versions[-1:], True)), (3, [], []))
+            + expect("trigger calls", run(node.server, "SELECT n FROM races"), [(1,)]))
+
+
+def queries(node, options):
+    endpoint = Endpoint()
+    run(node.server, endpoint.model("plain", ", batch_size = 500"), "CREATE TABLE many (id int PRIMARY KEY, body text)",
+        f"INSERT INTO many SELECT g, 'text ' || g FROM generate_series(1, {options.scan}) g")
+    started = time.monotonic()
+    rows = run(node.server, "ALTER TABLE many ADD v vector(3) EMBED (body) USING plain", "WAIT FOR CONSUMER many.v", "SELECT body, v::text FROM many")
+    print(f"{len(rows)} rows filled in {time.monotonic() - started:.1f} s, with {len(endpoint.requests)} requests")
+    problems = expect("old rows", wrong_rows(rows, True), [])
+    run(node.server, "CREATE INDEX nearest ON many USING hnsw (v vector_l2_ops)")
+    endpoint.requests.clear()
+    nearest = "SELECT id, v <-> embed('plain', {0}) FROM many ORDER BY v <-> embed('plain', {0}) LIMIT 1"
+    with connect(node.server) as connection:
+        problems += expect("the nearest", connection.execute(nearest.format("%(t)s"), {"t": "text 5"}).fetchall(), [(5, 0)])
+    problems += expect("requests of a query", len(endpoint.requests), 1)
+    plan = str(run(node.server, "EXPLAIN ANALYZE " + nearest.format("'text 6'")))
+    problems += expect(f"the index is used in {plan}", "nearest" in plan, True)
+    fused = "SELECT id FROM many ORDER BY rrf(v <-> embed('plain', 'text 8'), v <=> embed('plain', 'text 8')) DESC LIMIT 1"
+    problems += expect("rrf", run(node.server, fused), [(8,)])
+    problems += expect("for each row", run(node.server, "SELECT count(*) FROM many WHERE id < 5 AND v = embed('plain', body)"), [(4,)])
+    answers = [(500, {}, ""), (None, {}, "")]
+    endpoint.decide = lambda _: answers.pop() if answers else None
+    problems += expect("after failures", wrong_rows(run(node.server, "SELECT 'x', embed('plain', 'x')::text"), True), [])
+    endpoint.decide = lambda _: (500, {}, "")
+    problems += expect("a dead endpoint", failure_of(node.server, "SELECT embed('plain', 'x')"), "39000")
+    endpoint.decide = lambda _: time.sleep(5)
+    problems += expect("a timeout", failure_of(node.server, "SET statement_timeout = 200", "SELECT embed('plain', 'x')"), "57014")
+    run(node.server, "DROP TABLE many")
+    return problems
+
+
+def copies_and_secrets(node, options):
+    file, url = f"{node.folder}/dump.sql", "postgres://nodedb@{}/nodedb".format
+    ndb = lambda *arguments: subprocess.run([options.ndb, *arguments], check=True, capture_output=True)
+    run(node.server, "ALTER CONSUMER notes.v PAUSE", "UPDATE notes SET body = 'pending' WHERE b = 1", "UPDATE notes SET v = '[1,2,3]' WHERE b = 2",
+        "CREATE MATERIALIZED VIEW asked AS SELECT embed('picky', 'x') AS v", f"BACKUP TO '{node.folder}/backup'")
+    ndb("dump", file, "--url", url(node.server.pg))
+    ndb("restore", f"{node.folder}/backup", "--data-dir", f"{node.folder}/restored")
+    problems = []
+    for name in ("loaded", "restored"):
+        copy = Server(options.ndb, f"{node.folder}/{name}", 1, ALLOW)
+        try:
+            if name == "loaded":
+                run(copy, "CREATE ROLE ada")
+                ndb("load", file, "--url", url(copy.pg))
+            for query in ("SHOW MODELS WITH SECRETS", "SELECT table_name, column_name, source_column, model FROM ndb_embeddings ORDER BY 1, 2",
+                          "SELECT name FROM ndb_consumers WHERE state = 'paused'"):
+                problems += expect(f"{name}: {query}", run(copy, query), run(node.server, query))
+            rows = run(copy, "ALTER CONSUMER notes.v RESUME", "WAIT FOR CONSUMERS", "SELECT body, v::text FROM notes")
+            problems += expect(f"{name}: vectors", wrong_rows(rows, True), [("text 2", "[1,2,3]")])
+        finally:
+            copy.kill()
+    for wrong in ("CREATE MODEL m WITH (api_key = '{}')", "CREATE MODEL m WITH (api_key '{}')", "CREATE MODEL m WITH (api_key = '{}", "ALTER MODEL picky SET (batch_size = '{}')"):
+        problems += expect(f"refused: {wrong}", bool(failure_of(node.server, wrong.format(KEY))), True)
+    shown = str([run(node.server, query) for query in ("TABLE ndb_audit", "SHOW MODELS", "TABLE ndb_consumers", "TABLE pg_stat_statements")])
+    node.server.stop()
+    return problems + expect("the key is shown", KEY in shown + node.server.tail(1 << 24), False)
+
+
+TEXTS = [
+    "How do I keep my database fast?", "a", " ", "Crème brûlée in Zürich, ÅNGSTRÖM and İstanbul; ΟΔΟΣ", "東京は日本の首都です。한국어 العربية हिन्दी",
+    "don't e-mail me@example.com: $5.99 (50%) ^_^ «quoted» — dash…", "tabs\tand\nlines\u00a0and\u200bzero\x07width\ufffd", "emoji 🙂 ∑ ℝ ﬁ ①",
+    "a [SEP] b [MASK] [cls]", "x" * 101 + " " + "y" * 100, "pneumonoultramicroscopicsilicovolcanoconiosis", "The cat sat on the mat, again. " * 200,
+]
+
+
+def local_provider(node, options):
+    from huggingface_hub import snapshot_download
+    from sentence_transformers import SentenceTransformer
+
+    rng, name = random.Random(options.seed), "sentence-transformers/all-MiniLM-L6-v2"
+    with open(f"{os.path.dirname(os.path.abspath(__file__))}/../docs/ARCHITECTURE.md") as file:
+        texts = TEXTS + rng.sample([line for line in file if line.strip()], 40)
+    texts += ["".join(rng.choices("".join(TEXTS[:9]), k=40)) for _ in range(20)]
+    expected = SentenceTransformer(name).encode(texts)
+    folder = snapshot_download(name, allow_patterns=["*.json", "model.safetensors"])
+    with connect(node.server) as connection:
+        connection.execute("CREATE MODEL named WITH (provider = 'local', model = 'all-MiniLM-L6-v2')")
+        connection.execute(f"CREATE MODEL in_folder WITH (provider = 'local', model = '{folder}')")
+        connection.execute("CREATE TABLE texts (id int PRIMARY KEY, body text, v vector(384) EMBED (body) USING named)")
+        connection.cursor().executemany("INSERT INTO texts VALUES (%s, %s)", list(enumerate(texts)))
+    node.kill()
+    node.start(2)
+    found = run(node.server, "WAIT FOR CONSUMERS", "SELECT v::text FROM texts ORDER BY id")
+    found += run(node.server, f"SELECT embed('in_folder', body)::text FROM texts WHERE id < {len(TEXTS)} ORDER BY id")
+    # Both are normalised, which this checks too.
+    cosines = [float(expected[at % len(texts)] @ json.loads(v)) for at, (v,) in enumerate(found)]
+    print(f"{len(cosines)} vectors, the least cosine is {min(cosines):.7f}")
+    wrong = [failure_of(node.server, f"CREATE MODEL m WITH (provider = 'local', model = '{model}')") for model in ("../up", "/nowhere")]
+    return expect("wrong names", wrong, ["39000"] * 2) + expect("cosines", [(texts[at % len(texts)], c) for at, c in enumerate(cosines) if abs(1 - c) > 0.001], [])
+
+
+class Node:
+    def __init__(self, ndb):
+        self.ndb, self.folder = ndb, tempfile.mkdtemp(prefix="embeddings-")
+        self.start(2)
+
+    def start(self, cores):
+        self.server = Server(self.ndb, f"{self.folder}/data", cores, ["--shards", "4", "--outbound-allow", "127.0.0.1,huggingface.co"])
+
+    def kill(self):
+        self.server.kill()
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--ndb", required=True, type=os.path.abspath)
+    parser.add_argument("--seed", type=int, default=random.randrange(1 << 30))
+    parser.add_argument("--kills", type=int, default=30, help="of the server; a third as many of a cluster's leader")
+    parser.add_argument("--rows", type=int, default=500, help="that exist before the embedding, in the test with kills")
+    parser.add_argument("--scan", type=int, default=20000, help="the same without failures; a step of the scan has 8,192")
+    parser.add_argument("--cluster", action="store_true", help="also run in a cluster")
+    parser.add_argument("--local", action="store_true", help="test the local provider instead")
+    options = parser.parse_args()
+    checks = [under_kills, requests_and_dead_letters, text_changes_during_call, queries, copies_and_secrets] + [in_a_cluster] * options.cluster
+    node, results = Node(options.ndb), []
+    try:
+        for check in [local_provider] if options.local else checks:
+            results.append(check(node, options))
+            print(*results[-1], sep="\n", end="\n" * bool(results[-1]), flush=True)
+    finally:
+        node.kill()
+    print(f"seed {options.seed}\nembeddings: {results.count([])} passed {len(results) - results.count([])} failed")
+    if any(results):
+        sys.exit(f"the data is in {node.folder}")
+    shutil.rmtree(node.folder)
+
+
+if __name__ == "__main__":
+    main()
