@@ -253,7 +253,7 @@ def copies_and_secrets(node, options):
     file, url = f"{node.folder}/dump.sql", "postgres://nodedb@{}/nodedb".format
     ndb = lambda *arguments: subprocess.run([options.ndb, *arguments], check=True, capture_output=True)
     run(node.server, "ALTER CONSUMER notes.v PAUSE", "UPDATE notes SET body = 'pending' WHERE b = 1", "UPDATE notes SET v = '[1,2,3]' WHERE b = 2",
-        "CREATE MATERIALIZED VIEW asked AS SELECT embed('picky', 'x') AS v", f"BACKUP TO '{node.folder}/backup'")
+        "CREATE EXTENSION pg_stat_statements", "CREATE MATERIALIZED VIEW asked AS SELECT embed('picky', 'x') AS v", f"BACKUP TO '{node.folder}/backup'")
     ndb("dump", file, "--url", url(node.server.pg))
     ndb("restore", f"{node.folder}/backup", "--data-dir", f"{node.folder}/restored")
     problems = []
@@ -272,7 +272,8 @@ def copies_and_secrets(node, options):
             copy.kill()
     for wrong in ("CREATE MODEL m WITH (api_key = '{}')", "CREATE MODEL m WITH (api_key '{}')", "CREATE MODEL m WITH (api_key = '{}", "ALTER MODEL picky SET (batch_size = '{}')"):
         problems += expect(f"refused: {wrong}", bool(failure_of(node.server, wrong.format(KEY))), True)
-    shown = str([run(node.server, query) for query in ("TABLE ndb_audit", "SHOW MODELS", "TABLE ndb_consumers", "TABLE pg_stat_statements")])
+    statistics = "SELECT query FROM pg_stat_statements"
+    shown = str([run(node.server, query) for query in ("TABLE ndb_audit", "SHOW MODELS", "TABLE ndb_consumers", statistics)])
     node.server.stop()
     return problems + expect("the key is shown", KEY in shown + node.server.tail(1 << 24), False)
 

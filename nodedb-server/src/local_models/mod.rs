@@ -7,10 +7,12 @@
 //! | `sentence` | a model's folder; pooling and normalisation |
 //! | `tokenizer` | WordPiece |
 //! | `bert` | the encoder |
+//! | `matrix` | products of matrices |
 //! | `weights` | the safetensors format |
 
 mod bert;
 mod hub;
+mod matrix;
 mod sentence;
 mod tokenizer;
 mod weights;
