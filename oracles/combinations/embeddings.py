@@ -44,7 +44,8 @@ def check(round_):
             sql = f'ALTER TABLE {table.sql} ADD embedded vector(3) EMBED ({text}) USING "a""b"'
             answer = node.run(sql, OWNER)
             round_.log(sql, answer.code)
-            if answer.code not in (None, "", "0A000"):
+            # A partition takes no columns of its own.
+            if answer.code and answer.code not in ("0A000", "42809"):
                 raise Difference(f"{sql}\n  fails: {answer}")
             pairs += [] if answer.code else [f"SELECT {text}, embedded::text FROM {table.sql}"]
 
