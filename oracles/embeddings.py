@@ -179,6 +179,8 @@ def in_a_cluster(node, options):
 
     with ClusterNode(options.ndb, f"{node.folder}/cluster", 1) as cluster:
         problems = under_kills(cluster, argparse.Namespace(**{**vars(options), "kills": (options.kills + 2) // 3}))
+        with psycopg.connect(cluster.url, options="-c follower_reads=on") as follower:
+            problems += expect("on a follower", wrong_rows(follower.execute("SELECT 'x', embed('failing', 'x')::text"), True), [])
         return problems + expect("CHECK CLUSTER", run(cluster.server, "CHECK CLUSTER"), [])
 
 

@@ -35,7 +35,7 @@ use crate::session::Session;
 use crate::write;
 use pending::PendingRows;
 
-/// Once a batch holds a row lock, it waits only so long for another. So it gives way long before a deadlock is detected,
+/// Once a batch holds a row lock, it waits only so long for another. So it yields long before a deadlock is detected,
 /// whose victim could be a client.
 const FURTHER_LOCK_WAIT: &str = "10ms";
 /// Failures because of its own values after which a row becomes a dead letter.
@@ -338,7 +338,7 @@ impl Handler for Filler {
         ));
         Ok(DeadLetter {
             commit_ts: row.commit_ts,
-            shown: json::object([("key", &shown)].into_iter()),
+            shown: json::object([("key", &shown)]),
             payload: serde_json::json!(Vec::from_iter(key().map(as_text))).to_string(),
         })
     }
