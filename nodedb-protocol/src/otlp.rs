@@ -11,7 +11,7 @@ use std::time::Duration;
 use nodedb_bridge::clock::TimeSource;
 use nodedb_bridge::schedule;
 use nodedb_bridge::trace::{Attribute, SpanContext, SpanData, Tracer};
-use nodedb_control::node::outbound::{Client, Outbound, Post, undelivered};
+use nodedb_control::node::outbound::{Client, Outbound, Request, undelivered};
 use nodedb_control::random::random;
 use nodedb_types::{Failure, Result, SqlState};
 use serde_json::{Value as Json, json};
@@ -170,15 +170,16 @@ impl Sender {
         let headers: Vec<_> = headers
             .map(|(name, value)| (name.as_str(), value.clone()))
             .collect();
-        let post = Post {
+        let post = Request {
             url: &self.collector.endpoint,
             headers: &headers,
-            body,
+            body: Some(body),
+            answer_bytes_max: None,
         };
         let mut attempt = 1;
         loop {
             // reason: the client has no timeout of its own.
-            let answer = timeout(REQUEST_MAX, self.client.post(&post)).await;
+            let answer = timeout(REQUEST_MAX, self.client.send(&post)).await;
             let (failure, may_pass) = match answer
                 .unwrap_or_else(|_| Err(undelivered("the collector has not answered")))
             {

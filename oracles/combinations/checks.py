@@ -8,7 +8,7 @@ import subprocess
 from dataclasses import dataclass
 from typing import Callable
 
-from . import attacks, consumers, escalations, firings, graphs, queries, topics, writes
+from . import attacks, consumers, embeddings, escalations, firings, graphs, queries, topics, writes
 from .connection import GUEST, OWNER, SUPERUSER, Difference
 from .draw import Statement
 from .live import Subscriber
@@ -43,6 +43,7 @@ CATALOG = [
     "SELECT name, collection, retention_bytes FROM ndb_streams",
     *topics.CATALOG,
     *graphs.CATALOG,
+    *embeddings.CATALOG,
 ]
 
 
@@ -244,6 +245,7 @@ CHECKS = [
     Check(topics.same_from_topic),
     Check(topics.same_from_snapshot),
     Check(graphs.same_from_graph),
+    Check(embeddings.create),
     Check(attacks.attack),
     Check(escalations.escalate),
     Check(same_after_dump, is_slow=True),
@@ -252,4 +254,5 @@ CHECKS = [
     # Last, because PostgreSQL does not get their changes.
     Check(same_live, is_slow=True),
     Check(same_after_pg_dump, is_slow=True),
+    Check(embeddings.check),
 ]

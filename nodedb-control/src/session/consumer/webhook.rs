@@ -19,7 +19,7 @@ use crate::catalog::Snapshot;
 use crate::catalog::consumer::Position;
 use crate::catalog::group::Source;
 use crate::catalog::webhook::{Options, Secret, Webhook};
-use crate::node::outbound::{Client, Post, undelivered};
+use crate::node::outbound::{Client, Request, undelivered};
 use crate::runtime;
 use crate::session::{Session, utility};
 
@@ -153,16 +153,17 @@ impl Sender {
         let mut headers = signed(self.id, &webhook.secret, &body, seconds).to_vec();
         let trace = session.inner.tracing.current();
         headers.extend(trace.map(|span| ("traceparent", span.context.to_string())));
-        let post = Post {
+        let post = Request {
             url: &webhook.url,
             headers: &headers,
-            body: &body,
+            body: Some(&body),
+            answer_bytes_max: None,
         };
         let outbound = worker.node.sessions.consumers.outbound()?;
         let client = self.client.get_or_insert_with(|| outbound.client());
         let timeout_ms = webhook.options.timeout_ms;
         let deadline_ns = worker.runtime.now_ns() + u64::from(timeout_ms) * 1_000_000;
-        let answer = runtime::until(&*worker.runtime, Some(deadline_ns), client.post(&post)).await;
+        let answer = runtime::until(&*worker.runtime, Some(deadline_ns), client.send(&post)).await;
         let answer = answer.ok_or_else(|| {
             undelivered(format!(
                 "the receiver has not answered within {timeout_ms} ms"
