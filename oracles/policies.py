@@ -144,7 +144,7 @@ def create(table, columns, is_partitioned=False):
             "CREATE INDEX ON d USING fulltext (body)", "CREATE INDEX ON d USING hnsw (v vector_l2_ops)",
             "CREATE INDEX ON d USING rtree (at)", "CREATE INDEX ON d (n)",
         ]  # fmt: skip
-        partitioning = ""
+    partitioning = ""
     if is_partitioned:
         partitioning = " PARTITION BY HASH (id)"
         more = [f"CREATE TABLE {table}_{n} PARTITION OF {table} FOR VALUES WITH (MODULUS 2, REMAINDER {n})" for n in range(2)]

@@ -208,7 +208,11 @@ def change_column(draw):
 
 
 def add_constraint(draw, table, definition):
-    return f"ALTER TABLE {table.sql} ADD CONSTRAINT {quote(draw.numbered('constraint'))} {definition}"
+    name = f"CONSTRAINT {quote(draw.numbered('constraint'))} "
+    # With a name, an array accepts the key that it has, because pg_dump repeats it.
+    if table.kind == "array" and definition.startswith("PRIMARY KEY"):
+        name = ""
+    return f"ALTER TABLE {table.sql} ADD {name}{definition}"
 
 
 def add_check(draw):
