@@ -56,7 +56,9 @@ def record(address, client):
             while data := one.recv(65536):
                 messages.append(data)
                 other.sendall(data)
-            other.shutdown(socket.SHUT_WR)
+            # The server may have closed the connection already.
+            with contextlib.suppress(OSError):
+                other.shutdown(socket.SHUT_WR)
             back.join()
         thread.join()
     return messages

@@ -1,6 +1,6 @@
 //! The commit clock, and the MVCC snapshots that are in use.
 //!
-//! The clock is one monotonic u64 for the process (`max(previous + 1, unix_ms << 16)`). A statement
+//! The clock is one monotonic u64 for the process (`max(previous + 1, time)`, in 1/65,536 ms). A statement
 //! reads at the value that the clock had when it began. A core must not free a version that a
 //! snapshot still reads, so each worker publishes its oldest snapshot in a slot. It stores a lower
 //! bound first, then loads the clock, and keeps that value until the statement ends.
@@ -68,7 +68,9 @@ impl Clock {
     /// the time while more than 65,536 are taken in a millisecond.
     pub fn reserve(&self, count: u64) -> Range<u64> {
         debug_assert!(count > 0);
-        let wall = (self.time.unix_ms() << 16).min(self.ceiling.load(Ordering::Relaxed));
+        let wall = CommitTs::at_unix_us(self.time.unix_us())
+            .0
+            .min(self.ceiling.load(Ordering::Relaxed));
         let counter = match self.is_following.load(Ordering::Acquire) {
             true => &self.local,
             false => &self.last,

@@ -10,6 +10,7 @@
 mod access;
 mod events;
 mod extension;
+mod history;
 mod models;
 mod routines;
 mod schema;
@@ -151,6 +152,8 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()>
     for table in &schema.tables {
         copy(client, table, out).await?;
     }
+    history::write(client, dump, &schema.tables, out).await?;
+    let periods = history::periods(client, dump, &schema.tables).await?;
     let events = events::read(client, dump).await?;
     ask(client, "COMMIT").await?;
     out.write_all(events.topics.as_bytes())?;
@@ -168,6 +171,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()>
         )?;
     }
     out.write_all(schema.after.as_bytes())?;
+    out.write_all(periods.as_bytes())?;
     out.write_all(models.embeddings.as_bytes())?;
     out.write_all(events.consumers.as_bytes())?;
     if Schema::read(client, dump).await? != schema {
@@ -183,7 +187,17 @@ async fn copy(client: &Client, table: &Table, out: &mut impl Write) -> Result<()
         none if none.is_empty() => table.name.clone(),
         columns => format!("{} ({columns})", table.name),
     };
-    let rows = client.copy_out(&format!("COPY {target} TO STDOUT")).await;
+    copy_rows(client, &target, &target, out).await
+}
+
+/// Writes the rows of a table or a query as `COPY` statements into `target`.
+async fn copy_rows(
+    client: &Client,
+    source: &str,
+    target: &str,
+    out: &mut impl Write,
+) -> Result<()> {
+    let rows = client.copy_out(&format!("COPY {source} TO STDOUT")).await;
     let mut rows = std::pin::pin!(rows.map_err(|e| anyhow!(told(&e)))?);
     let mut bytes = 0;
     while let Some(piece) = rows.try_next().await.map_err(|e| anyhow!(told(&e)))? {

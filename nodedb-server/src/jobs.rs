@@ -12,6 +12,7 @@ use nodedb_control::expiry::Expiry;
 use nodedb_control::session::consumer::job::Consumers;
 use nodedb_control::session::group::progress::GroupProgress;
 use nodedb_control::session::retention::Retention;
+use nodedb_control::session::retention::history::HistoryRetention;
 use nodedb_control::session::schedule::Schedules;
 use nodedb_control::session::topic::TopicRetention;
 use nodedb_event::schedule::{Cadence, Scheduler};
@@ -31,6 +32,11 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
             "retention",
             Cadence::pausing(SECOND),
             InEachDatabase::new(Retention::default),
+        ),
+        (
+            "history_retention",
+            Cadence::pausing(SECOND),
+            InEachDatabase::new(HistoryRetention::default),
         ),
         // Without an index a run scans whole tables, so it gets at most a fiftieth of the time.
         (

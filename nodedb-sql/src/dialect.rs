@@ -29,7 +29,7 @@ use sqlparser::ast::{self, BinaryOperator, CastKind, Expr, UnaryOperator};
 use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
-use sqlparser::tokenizer::Token;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::backtracking::Backtracking;
 use crate::data_type::{cast_call, national_cast};
@@ -48,19 +48,25 @@ pub(crate) struct NodeDialect {
     backtracking: Option<Box<Backtracking>>,
     /// The operands that fill the holes of a template.
     trees: Vec<Expr>,
+    /// The statement has a `FOR SYSTEM_TIME`. Otherwise `at`, `before` and `changes` stay possible as aliases of tables.
+    has_system_time: bool,
 }
 
 /// For the tokenizer.
 pub(crate) const DIALECT: &NodeDialect = &NodeDialect {
     backtracking: None,
+    has_system_time: false,
     trees: Vec::new(),
 };
 
 impl NodeDialect {
-    /// For one parser over so many tokens. `trees`: what the tokens of [`NodeDialect::hole`] stand for.
-    pub(crate) fn limited(tokens: usize, trees: Vec<Expr>) -> NodeDialect {
-        let backtracking = Some(Box::new(Backtracking::new(tokens)));
+    /// For one parser over these tokens. `trees`: what the tokens of [`NodeDialect::hole`] stand for.
+    pub(crate) fn limited(tokens: &[TokenWithSpan], trees: Vec<Expr>) -> NodeDialect {
+        let backtracking = Some(Box::new(Backtracking::new(tokens.len())));
         NodeDialect {
+            has_system_time: tokens
+                .iter()
+                .any(|token| extension::Tag::Temporal.is_token(&token.token)),
             backtracking,
             trees,
         }
@@ -151,6 +157,10 @@ impl Dialect for NodeDialect {
         supports_xml_expressions
     }
 
+    fn supports_table_versioning(&self) -> bool {
+        self.has_system_time
+    }
+
     fn supports_named_fn_args_with_assignment_operator(&self) -> bool {
         true
     }
@@ -198,7 +208,9 @@ impl Dialect for NodeDialect {
             parser.advance_token();
             return Some(Ok(self.trees[at].clone()));
         }
-        if let Some(argument) = crate::graph_table::argument(parser) {
+        if let Some(argument) =
+            crate::graph_table::argument(parser).or_else(|| crate::temporal::system_time(parser))
+        {
             return Some(argument);
         }
         let other = self.prec_value(Precedence::PgOther);

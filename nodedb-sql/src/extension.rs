@@ -19,6 +19,7 @@
 //! | `VARIADIC` before an argument | the argument | [`variadic`] |
 //! | `EXPLAIN WHY key` | an option of sqlparser's `EXPLAIN` | [`explained_row`] |
 //! | `GRAPH_TABLE (… MATCH …)` | the argument of a function in `FROM` | [`graph_table`] |
+//! | `FOR SYSTEM_TIME`, `FOR PORTION OF`, `DELETE HISTORY` | the version of a table | [`crate::temporal`] |
 
 mod pattern;
 
@@ -66,6 +67,7 @@ pub(crate) enum Tag {
     GraphTable,
     Subscript,
     Why,
+    Temporal,
 }
 
 impl Tag {
@@ -85,6 +87,7 @@ impl Tag {
             Tag::GraphTable => "MATCH",
             Tag::Subscript => "[]",
             Tag::Why => "WHY",
+            Tag::Temporal => "SYSTEM_TIME",
         }
     }
 
@@ -102,6 +105,10 @@ impl Tag {
 
     fn is(self, node: &Ident) -> bool {
         node.quote_style == Some(TAG_QUOTE) && node.value == self.words()
+    }
+
+    pub(crate) fn is_token(self, token: &Token) -> bool {
+        matches!(token, Token::Word(word) if word.quote_style == Some(TAG_QUOTE) && word.value == self.words())
     }
 
     fn is_expr(self, node: &Expr) -> bool {

@@ -26,6 +26,7 @@ pub mod print;
 pub mod query;
 mod rewrite;
 pub mod statement;
+pub mod temporal;
 mod tokens;
 mod unsupported;
 pub mod upgrade;

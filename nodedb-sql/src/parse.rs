@@ -202,7 +202,7 @@ impl Source<'_> {
         rule: impl FnOnce(&mut Parser) -> ParseResult<T>,
     ) -> Result<T> {
         let tokens = rewrite(tokens);
-        let dialect = NodeDialect::limited(tokens.len(), trees);
+        let dialect = NodeDialect::limited(&tokens, trees);
         let mut parser = Parser::new(&dialect)
             .with_recursion_limit(PARSER_RECURSION_MAX)
             .with_tokens_with_locations(tokens);

@@ -123,6 +123,17 @@ impl CommitTs {
     pub fn unix_ms(self) -> u64 {
         self.0 >> 16
     }
+
+    /// The same in microseconds. The low 16 bits are a fraction of the millisecond.
+    pub fn unix_us(self) -> i64 {
+        (self.unix_ms() * 1000 + (((self.0 & 0xffff) * 1000) >> 16)) as i64
+    }
+
+    /// The least timestamp of a microsecond since the Unix epoch. Earlier times give 0.
+    pub fn at_unix_us(unix_us: i64) -> CommitTs {
+        let us = unix_us.clamp(0, (i64::MAX >> 16) * 1000) as u64;
+        CommitTs(((us / 1000) << 16) + ((us % 1000) << 16).div_ceil(1000))
+    }
 }
 
 /// Names one row of its collection at a time (I1). Never 0. Another row may get the id later; the

@@ -17,6 +17,7 @@ pub mod datetime;
 pub mod delimited;
 pub mod failure;
 pub mod geo;
+pub mod history;
 pub mod id;
 pub mod json;
 pub mod key;

@@ -1,6 +1,7 @@
 //! The parts of the definitions of tables and indexes that only the control plane reads.
 
-use crate::id::CollectionId;
+use crate::history::Versioning;
+use crate::id::{CollectionId, IndexId};
 use crate::partition::{Partition, Partitioning};
 use crate::schema::ReferenceTiming;
 
@@ -20,6 +21,18 @@ pub struct TableProperties {
     pub partitioning: Option<Partitioning>,
     pub partition: Option<Partition>,
     pub embeddings: Vec<Embedding>,
+    pub versioning: Option<Versioning>,
+    /// Set in the derived definition of a history: the id of its table.
+    pub history_of: Option<CollectionId>,
+    pub period: Option<Period>,
+}
+
+/// `PERIOD FOR name (start, end)`: the valid time of a row, without its end. The table has a check constraint of this name.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Period {
+    pub name: String,
+    /// The positions of the start and the end.
+    pub columns: [usize; 2],
 }
 
 /// `EMBED (source) USING model` on a vector column. An update that changes the text makes the vector NULL, and a consumer
@@ -53,6 +66,8 @@ pub struct IndexProperties {
     pub classes: Vec<Option<String>>,
     pub storage: StorageParameters,
     pub exclusion: Option<Exclusion>,
+    /// The same index on the history of a system-versioned table.
+    pub history: Option<IndexId>,
 }
 
 /// A constraint that no two rows satisfy an operator in each of the index's columns.

@@ -416,12 +416,15 @@ impl Collection {
     }
 
     /// The shard of a row by the bytes of its whole key. Rows of a key-value collection that agree in the first
-    /// column of their key are on one shard.
+    /// column of their key are on one shard, and so are the versions of a row.
     pub fn shard_of(&self, key: &[u8], seed: u64, shards: u16) -> ShardId {
         let placing = match (self.engine, &self.key[..]) {
             (Engine::Kv, [first, _, ..]) => {
                 let first = key::decode(key, &self.columns[*first].data_type);
                 first.map_or(key, |(_, used)| &key[..used])
+            }
+            _ if self.history_columns().is_some() => {
+                &key[..key.len().saturating_sub(crate::history::VERSION_KEY_BYTES)]
             }
             _ => key,
         };

@@ -30,9 +30,11 @@ pub enum Change {
     FillCollection(CollectionId),
     /// Cores know another definition of a collection now than this.
     Redefine(Arc<Collection>),
-    /// A collection that has no name: the entries of a unique index, or rows that are copied.
+    /// A collection that has no name: the entries of a unique index, a history, or rows that are copied.
     MakeHidden(CollectionId),
     DropHidden(CollectionId),
+    /// An index of a history. It has no row, and [`Change::DropIndex`] drops it.
+    MakeHiddenIndex(IndexId),
     /// The table of a change stream was truncated, rewritten or given other columns.
     Stream(PendingEvent),
     /// A new feed of a consumer, or one that has moved to another collection. `undo`: for the cores after a rollback.
@@ -83,6 +85,7 @@ impl Change {
             Change::Redefine(_)
             | Change::MakeHidden(_)
             | Change::DropHidden(_)
+            | Change::MakeHiddenIndex(_)
             | Change::FillCollection(_) => to,
             Change::Stream(event) => to.with_stream(event.stream.clone()),
             Change::PutFeed { feed, .. } => to.with_stream(feed.clone()),
@@ -117,7 +120,9 @@ impl Change {
             (Change::PutFeed { undo, .. }, false) => undo.clone()?,
             (Change::DropFeed(feed), true) => return Some(Leftover::Events(feed.collection)),
             (Change::MakeIndex(made), false) => SchemaStep::DropIndex(made.id),
-            (Change::DropIndex(id), true) => SchemaStep::DropIndex(*id),
+            (Change::DropIndex(id), true) | (Change::MakeHiddenIndex(id), false) => {
+                SchemaStep::DropIndex(*id)
+            }
             (Change::MakeSequence(made), false) => return values(made),
             (Change::DropSequence(old), true) => return values(old),
             (Change::AlterSequence { old, new }, _) if !Arc::ptr_eq(&old.values, &new.values) => {

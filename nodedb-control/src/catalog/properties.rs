@@ -1,11 +1,12 @@
 //! The properties of tables and indexes as the rows of the catalog store them. Those without any have no member.
 
-use nodedb_types::CollectionId;
+use nodedb_types::history::Versioning;
 use nodedb_types::partition::{Bound, Limit, Partition, Partitioning, Strategy};
 use nodedb_types::properties::{
-    Embedding, Exclusion, IndexProperties, ReplicaIdentity, TableProperties,
+    Embedding, Exclusion, IndexProperties, Period, ReplicaIdentity, TableProperties,
 };
 use nodedb_types::schema::ReferenceTiming;
+use nodedb_types::{CollectionId, IndexId};
 use serde_json::{Map, Value as Json, json};
 
 use super::database::pairs;
@@ -29,6 +30,8 @@ pub(super) fn put_of_table(definition: &mut Map<String, Json>, own: &TableProper
         "partitioning": own.partitioning.as_ref().map(|own| json!([own.strategy.name(), own.key])),
         "partition": own.partition.as_ref().map(|own| json!([own.parent.0, bound_json(&own.bound)])),
         "storage": own.storage,
+        "versioning": own.versioning.as_ref().map(|own| json!([own.history.0, own.first, own.since_us, own.retention])),
+        "period": own.period.as_ref().map(|own| json!([own.name, own.columns])),
         "embeddings": Vec::from_iter(own.embeddings.iter().map(|own| json!([own.id.0, own.column, own.source, own.model.0]))),
     });
     definition.insert(MEMBER.to_owned(), json);
@@ -63,6 +66,20 @@ pub(super) fn of_table(definition: &Json) -> Option<TableProperties> {
             })
         })?,
         storage: pairs(&own["storage"])?,
+        versioning: optional(&own["versioning"], |own| {
+            let (history, first, since_us, retention) = serde_json::from_value(own.clone()).ok()?;
+            Some(Versioning {
+                history: CollectionId(history),
+                first,
+                since_us,
+                retention,
+            })
+        })?,
+        history_of: None,
+        period: optional(&own["period"], |own| {
+            let (name, columns) = serde_json::from_value(own.clone()).ok()?;
+            Some(Period { name, columns })
+        })?,
         embeddings: optional(&own["embeddings"], |all| {
             all.as_array()?.iter().map(read_embedding).collect()
         })?
@@ -148,6 +165,7 @@ pub(super) fn put_of_index(definition: &mut Map<String, Json>, own: &IndexProper
         "classes": own.classes,
         "storage": own.storage,
         "exclusion": exclusion,
+        "history": own.history.map(|id| id.0),
     });
     definition.insert(MEMBER.to_owned(), json);
 }
@@ -172,6 +190,7 @@ pub(super) fn of_index(definition: &Json) -> Option<IndexProperties> {
     Some(IndexProperties {
         method: own["method"].as_str().map(str::to_owned),
         classes: classes.unwrap_or_default(),
+        history: own["history"].as_u64().map(|id| IndexId(id as u32)),
         storage: pairs(&own["storage"])?,
         exclusion,
     })

@@ -137,6 +137,8 @@ pub(super) fn callers(catalog: &Snapshot, id: CollectionId, names: &[&str]) -> V
         text: Default::default(),
         path: Arc::default(),
         row_security: true,
+        system_time: None,
+        acts_for: None,
     };
     let search = Search {
         catalog,

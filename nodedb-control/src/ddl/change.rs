@@ -408,6 +408,9 @@ pub(super) async fn delete_table(ddl: &DdlContext, name: &RelationName) -> Resul
     }
     ddl.unname(names).await?;
     ddl.note(Change::DropCollection(collection.id));
+    if let Some(versioning) = &collection.properties.versioning {
+        ddl.note(Change::DropHidden(versioning.history));
+    }
     Ok(())
 }
 
@@ -467,7 +470,7 @@ pub(super) async fn build_index(
 }
 
 /// Seen from its first step on: drawing the id waits for what the catalog's core is busy with.
-fn index_job(caller: &StatementContext, index: &Index) -> Arc<Job> {
+pub(super) fn index_job(caller: &StatementContext, index: &Index) -> Arc<Job> {
     let node = &caller.worker.node;
     let name = index.name.to_string();
     let (now, cores) = (node.clock.now(), node.facts.cores);
@@ -500,11 +503,37 @@ async fn draw_and_build(
     if let Some(entries) = index.entries(collection) {
         everywhere(worker, &SchemaStep::CreateCollection(Arc::new(entries))).await?;
     }
+    index.properties.history = build_on_history(ddl, collection, &index, job, stop).await?;
     index.id = IndexId(boot::next_id(worker, "index", 1).await?);
     let mut public = index.clone();
     public.state = IndexState::Public;
     ddl.note(Change::MakeIndex(Arc::new(public)));
     build(worker, index, job, stop).await
+}
+
+/// Builds the counterpart of an index if its table is system-versioned, and returns its id. The caller holds the lock of
+/// schema changes.
+pub(super) async fn build_on_history(
+    ddl: &DdlContext,
+    table: &Collection,
+    index: &Index,
+    job: &Arc<Job>,
+    stop: &mut Stop,
+) -> Result<Option<IndexId>> {
+    let Some(versioning) = &table.properties.versioning else {
+        return Ok(None);
+    };
+    let id = IndexId(boot::next_id(ddl.worker(), "index", 1).await?);
+    let mut index = Index {
+        state: IndexState::WriteOnly,
+        ..index.clone()
+    };
+    index.properties.history = Some(id);
+    if let Some(counterpart) = index.of_history(versioning.history) {
+        ddl.note(Change::MakeHiddenIndex(id));
+        build(ddl.worker(), counterpart, job, stop).await?;
+    }
+    Ok(Some(id))
 }
 
 async fn build(
@@ -654,7 +683,12 @@ pub(super) async fn delete_index(ddl: &DdlContext, index: &Index) -> Result<bool
     {
         return Ok(false);
     }
-    ddl.note(Change::DropIndex(index.id));
+    for id in [Some(index.id), index.properties.history]
+        .into_iter()
+        .flatten()
+    {
+        ddl.note(Change::DropIndex(id));
+    }
     if let Some(unique) = index.unique {
         ddl.note(Change::DropHidden(unique.entries));
     }

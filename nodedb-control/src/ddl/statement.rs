@@ -22,7 +22,7 @@ use super::stop::Stop;
 use super::table::definition::free_key_name;
 use super::table::partition;
 use super::table::{array, constraint, create, like, materialized, rename, rewrite, serial, topic};
-use super::table::{embedding, exclusion, property};
+use super::table::{embedding, exclusion, history, period, property};
 use super::{comment, drop, grant, namespace, policy, role, sequence};
 
 /// The names of temporary relations must have their session's schema already. `CREATE TABLE AS` runs through
@@ -206,7 +206,8 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
         None => like::expand(table, ddl)?,
     };
     let copied = std::mem::take(&mut expanded.indexes);
-    let (table, serials) = serial::expand(&expanded.table)?;
+    let (mut table, serials) = serial::expand(&expanded.table)?;
+    period::expand(&mut table, &catalog)?;
     let mut collection = create::collection(&table, &catalog)?;
     // A collection of documents needs no columns, and is not the same as an empty table.
     if collection.columns.is_empty() && table.is_collection {
@@ -243,6 +244,10 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
         for column in &table.columns {
             embedding::add_declared(ddl, &name, column, stop).await?;
         }
+        if let Some(new) = &table.period {
+            period::add(ddl, ddl.catalog().require(&name)?, new).await?;
+        }
+        Box::pin(history::add_declared(ddl, &name, &table, stop)).await?;
         partition::inherit::check_unique(&ddl.catalog(), &name)?;
         if let Some(of) = &table.partition_of {
             Box::pin(partition::attach(

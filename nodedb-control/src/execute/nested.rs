@@ -171,6 +171,7 @@ impl RunAs {
                 style: info.style.clone(),
                 path: info.path.clone(),
                 row_security: info.row_security,
+                system_time: info.system_time.clone(),
                 memory: None,
                 query_id: Default::default(),
             };
@@ -274,7 +275,9 @@ impl RunAs {
         let mut info = caller.info.clone();
         if let Some(role) = catalog.role_by_id(self.role).filter(|r| r.id != info.role) {
             let info = Arc::make_mut(&mut info);
-            (info.role, info.user) = (role.id, role.name.to_string());
+            let before = std::mem::replace(&mut info.user, role.name.to_string());
+            info.role = role.id;
+            info.acts_for.get_or_insert(before);
         }
         info
     }

@@ -7,7 +7,7 @@ use arrow::array::RecordBatch;
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt, TryStreamExt};
 use nodedb_bridge::op::{IndexRank, text};
-use nodedb_bridge::plan::{Get, GetRow, Order, Output, RankSpec, SetQuery};
+use nodedb_bridge::plan::{Get, GetRow, Order, Output, RankSpec, SetExpr, SetQuery};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_query::plan::{GetPlan, Plan, Projection, SetPlan};
@@ -232,6 +232,7 @@ async fn set_rows(caller: StatementContext, plan: SetPlan) -> Result<Rows> {
     }
     let Some(merge) = plan.merge else {
         let mut source = Unordered {
+            is_core_by_core: plan.limit.is_none() && matches!(query.set, SetExpr::All),
             readers: ask(&caller, &statement, &query).await,
             failed: None,
             cut: Cut {
@@ -333,6 +334,9 @@ fn window(batch: RecordBatch, offset: u64, limit: Option<u64>) -> Option<RecordB
 /// Streams of several cores, in the order in which their rows arrive.
 struct Unordered {
     readers: Vec<ReplyReader>,
+    /// Each core is read to its end before the next. A whole table then comes in the same order every time, so two dumps
+    /// of it are equal. That costs little, because cores send unfiltered rows faster than they are used.
+    is_core_by_core: bool,
     cut: Cut,
     /// Where the next look begins, so that no core is favoured.
     next: usize,
@@ -366,7 +370,7 @@ impl Unordered {
                 match self.readers[at].poll_next(cx) {
                     Poll::Ready(Some(Frame::Batch(_))) if self.failed.is_some() => {}
                     Poll::Ready(Some(Frame::Batch(batch))) => {
-                        self.next += 1;
+                        self.next += usize::from(!self.is_core_by_core);
                         return Poll::Ready(Ok(Some(batch)));
                     }
                     Poll::Ready(Some(Frame::End(_))) => {
@@ -383,6 +387,7 @@ impl Unordered {
                     }
                     Poll::Ready(Some(other)) => return Poll::Ready(Err(unexpected(&other))),
                     Poll::Ready(None) => return Poll::Ready(Err(broken_off())),
+                    Poll::Pending if self.is_core_by_core => break,
                     Poll::Pending => {
                         self.next += 1;
                         looked += 1;

@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
+use nodedb_query::catalog::SystemTime;
 use nodedb_query::catalog::{CatalogType, ResultColumn, SessionInfo};
 use nodedb_query::{Bound, VariableUse, Variables};
 use nodedb_sql::statement::ExplainOptions;
@@ -74,6 +75,7 @@ pub struct Prepared {
     pub style: Style,
     pub path: Arc<SearchPath>,
     pub row_security: bool,
+    pub system_time: Option<Arc<SystemTime>>,
     /// Of what it was bound to, if that is large.
     pub memory: Option<Charge>,
     /// Its id in `pg_stat_statements`, once it has been measured.
@@ -201,6 +203,7 @@ struct Key {
     style: Style,
     path: Arc<SearchPath>,
     row_security: bool,
+    system_time: Option<Arc<SystemTime>>,
 }
 
 struct Entry {
@@ -276,6 +279,7 @@ impl PlanCache {
             style: session.style.clone(),
             path: session.path.clone(),
             row_security: session.row_security,
+            system_time: session.system_time.clone(),
         };
         let entries = self.entries.borrow();
         let entry = entries.by_key.get(&key)?;
@@ -304,6 +308,7 @@ impl PlanCache {
             style: prepared.style.clone(),
             path: prepared.path.clone(),
             row_security: prepared.row_security,
+            system_time: prepared.system_time.clone(),
         };
         if !entries.admit(&key) {
             return;
@@ -355,6 +360,7 @@ mod tests {
             style: Style::default(),
             path: Arc::default(),
             row_security: true,
+            system_time: None,
             memory: None,
             query_id: Default::default(),
         };
@@ -378,6 +384,8 @@ mod tests {
             text: Default::default(),
             path: Arc::default(),
             row_security: true,
+            system_time: None,
+            acts_for: None,
         };
         cache
             .get(

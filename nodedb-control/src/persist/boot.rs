@@ -269,8 +269,14 @@ async fn drop_orphans(
 ) -> Result<()> {
     let all_indexes = || catalogs.iter().flat_map(Snapshot::all_indexes);
     let tables = catalogs.iter().flat_map(Snapshot::all_collections);
+    let tables = tables
+        .flat_map(|table| [Some(table.clone()), table.history().map(Arc::new)])
+        .flatten();
     let tables: BTreeMap<_, _> = tables.map(|table| (table.id, table)).collect();
-    let indexes: BTreeSet<IndexId> = all_indexes().map(|i| i.id).collect();
+    let indexes: BTreeSet<IndexId> = all_indexes()
+        .flat_map(|i| [Some(i.id), i.properties.history])
+        .flatten()
+        .collect();
     let unique = all_indexes().filter_map(|i| i.unique);
     let entries: BTreeSet<CollectionId> = unique.map(|unique| unique.entries).collect();
     for (core, report) in reports.iter().enumerate() {

@@ -607,6 +607,7 @@ impl CopyIn {
         let done = loop {
             self.renew()?;
             let plan = |rows| WritePlan {
+                portion: None,
                 command: Command::Copy,
                 collection: collection.clone(),
                 returning: None,

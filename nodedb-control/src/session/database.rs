@@ -159,6 +159,12 @@ impl Session {
             ),
             ("property graphs", catalog.all_graphs().next().is_some()),
             (
+                "histories and periods",
+                catalog.all_collections().any(|table| {
+                    table.properties.versioning.is_some() || table.properties.period.is_some()
+                }),
+            ),
+            (
                 "undeclared fields of documents",
                 catalog.all_collections().any(has_fields),
             ),

@@ -84,6 +84,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::GetRow;
+use nodedb_query::catalog::SystemTime;
 use nodedb_query::catalog::{ResultColumn, SessionInfo};
 use nodedb_query::plan::{self, Environment, Plan, WritePlan};
 use nodedb_query::{BindContext, Bound};
@@ -187,6 +188,8 @@ impl Session {
             text: settings.text().clone(),
             path: settings.path().clone(),
             row_security: true,
+            system_time: None,
+            acts_for: None,
         };
         let locks = SessionLocks::new(node.clone(), worker.database(), place.id);
         let is_read_only = node.is_following() || settings.follower_reads() != FollowerReads::Off;
@@ -243,6 +246,16 @@ impl Session {
         let row_security = self.settings.has_row_security();
         if self.info.row_security != row_security {
             Arc::make_mut(&mut self.info).row_security = row_security;
+        }
+        let moment = self.settings.system_time();
+        if self.info.system_time.as_ref().map(|set| &*set.moment) != moment {
+            let set = moment.map(|moment| {
+                Arc::new(SystemTime {
+                    moment: moment.to_owned(),
+                    role: self.info.role,
+                })
+            });
+            Arc::make_mut(&mut self.info).system_time = set;
         }
         if self.info.style != *self.settings.style() {
             Arc::make_mut(&mut self.info).style = self.settings.style().clone();
@@ -381,6 +394,7 @@ impl Session {
             style: self.info.style.clone(),
             path: self.info.path.clone(),
             row_security: self.info.row_security,
+            system_time: self.info.system_time.clone(),
             memory,
             query_id: Default::default(),
         };
@@ -614,6 +628,7 @@ impl Session {
             && prepared.style == self.info.style
             && prepared.path == self.info.path
             && prepared.row_security == self.info.row_security
+            && prepared.system_time == self.info.system_time
             && (!shows_settings || prepared.settings_version == self.settings_version)
     }
 

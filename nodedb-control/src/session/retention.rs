@@ -11,6 +11,7 @@
 //!    until the failing rows are isolated.
 //! 3. After a number of failures the job moves to the next table. The pass continues in the next run.
 
+pub mod history;
 mod span;
 
 use std::collections::HashMap;
@@ -163,9 +164,13 @@ impl Pass {
         let is_own = |of: &Collection| of.id == self.table.id;
         let has_own = guards.iter().any(|(of, _)| is_own(of));
         guards.retain(|(of, _)| span.heeds_own_references || !is_own(of));
-        let failure = match self
-            .run_deletion(session, span.deletion(&guards), &span.values())
-            .await
+        let failure = match run_deletion(
+            session,
+            &self.table,
+            span.deletion(&guards),
+            &span.values(),
+        )
+        .await
         {
             Ok(()) if guards.is_empty() => return Ok(true),
             Ok(()) => {
@@ -194,35 +199,6 @@ impl Pass {
         Ok(false)
     }
 
-    /// Runs a `DELETE` in a transaction that locks the table first. The statement has only the table's name, which may
-    /// belong to another table by now, and the retention may have been changed since the pass began.
-    async fn run_deletion(
-        &self,
-        session: &mut Session,
-        deletion: Sql,
-        parameters: &[Value],
-    ) -> Result<()> {
-        session.begin_block(Modes::default())?;
-        let deleted = async {
-            let caller = session.caller([].into(), &session.limits());
-            table::share(&caller, self.table.id).await?;
-            if session.catalog().collection_by_id(self.table.id) != Some(&self.table) {
-                return Err(Failure::new(
-                    SqlState::ObjectInUse,
-                    "the table was changed concurrently",
-                ));
-            }
-            ask(session, deletion, parameters).await
-        };
-        match deleted.await {
-            Ok(_) => session.commit_block().await,
-            Err(failure) => {
-                session.roll_back_block().await;
-                Err(failure)
-            }
-        }
-    }
-
     /// Logs the number of old rows that stay, when it has changed.
     fn log(&mut self) {
         if std::mem::replace(&mut self.logged, self.kept) == self.kept || self.kept == 0 {
@@ -232,6 +208,35 @@ impl Pass {
         let reason = reason.map_or("a foreign key refers to them", Failure::message);
         let (table, rows) = (&self.table.name, self.kept);
         tracing::warn!(%table, rows, reason, "some old rows cannot be deleted");
+    }
+}
+
+/// Runs a `DELETE` in a transaction that locks the table first. The statement has only the table's name, which may
+/// belong to another table by now, and the retention may have been changed since the pass began.
+async fn run_deletion(
+    session: &mut Session,
+    table: &Arc<Collection>,
+    deletion: Sql,
+    parameters: &[Value],
+) -> Result<()> {
+    session.begin_block(Modes::default())?;
+    let deleted = async {
+        let caller = session.caller([].into(), &session.limits());
+        table::share(&caller, table.id).await?;
+        if session.catalog().collection_by_id(table.id) != Some(table) {
+            return Err(Failure::new(
+                SqlState::ObjectInUse,
+                "the table was changed concurrently",
+            ));
+        }
+        ask(session, deletion, parameters).await
+    };
+    match deleted.await {
+        Ok(_) => session.commit_block().await,
+        Err(failure) => {
+            session.roll_back_block().await;
+            Err(failure)
+        }
     }
 }
 

@@ -31,6 +31,7 @@ pub const SERVER_VERSION: &str = concat!("15.0 (NodeDB ", env!("CARGO_PKG_VERSIO
 
 pub(super) const SESSION_USER: &str = "session_authorization";
 const EF_SEARCH: &str = "hnsw.ef_search";
+const SYSTEM_TIME: &str = "system_time";
 const VECTOR_RECALL: &str = "vector_recall";
 /// Settings that applications make up in one session.
 const OWN_MAX: usize = 1000;
@@ -121,6 +122,7 @@ const TABLE: &[Definition] = &[
     setting("standard_conforming_strings", "on", true, Some(on), "Backslashes in plain strings are ordinary."),
     setting("statement_timeout", "0", false, Some(duration), "Longest run of a statement; 0 is no limit."),
     setting("synchronize_seqscans", "off", false, Some(on_or_off), "Scans do not depend on one another."),
+    setting(SYSTEM_TIME, "", false, Some(moment), "A time or a commit at which system-versioned tables are read; the session is read-only then."),
     setting("TimeZone", "UTC", true, Some(style::time_zone), "Time zone of the session."),
     setting("transaction_isolation", "read committed", false, None, "Isolation of the present transaction."),
     setting("transaction_read_only", "off", false, None, "Whether the present transaction is read-only."),
@@ -517,6 +519,14 @@ impl Settings {
             .is_none_or(|value| value == "on")
     }
 
+    /// Of `system_time`, unless it is empty.
+    pub fn system_time(&self) -> Option<&str> {
+        self.values
+            .get(SYSTEM_TIME)
+            .map(String::as_str)
+            .filter(|moment| !moment.is_empty())
+    }
+
     /// Of `client_encoding`.
     pub fn encoding(&self) -> Encoding {
         self.encoding
@@ -786,6 +796,15 @@ fn duration(value: &str) -> Checked {
         ms if ms % 1_000 == 0 => format!("{}s", ms / 1_000),
         ms => format!("{ms}ms"),
     })
+}
+
+/// A timestamp, the number of a commit, or nothing.
+fn moment(value: &str) -> std::result::Result<String, Refusal> {
+    let is_time = || nodedb_types::text::parse(value, &nodedb_types::DataType::TimestampTz).is_ok();
+    match value.is_empty() || value.parse::<i64>().is_ok() || is_time() {
+        true => Ok(value.to_owned()),
+        false => Err(Refusal::Invalid),
+    }
 }
 
 #[cfg(test)]

@@ -220,6 +220,12 @@ impl Session {
             true => self.block.is_read_only,
             false => self.settings.is_read_only(),
         };
+        if self.info.system_time.is_some() {
+            let message = format!("cannot execute {what} while system_time is set");
+            return Err(
+                Failure::new(SqlState::ReadOnly, message).with_hint("Use RESET system_time.")
+            );
+        }
         match is_read_only || self.login.is_read_only {
             false => Ok(()),
             true => Err(Failure::new(

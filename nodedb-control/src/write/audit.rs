@@ -204,6 +204,7 @@ fn object(change: &Change, before: &Snapshot) -> Option<String> {
         | Change::DropFeed(_)
         | Change::ChangeStream(_)
         | Change::MakeHidden(_)
+        | Change::MakeHiddenIndex(_)
         | Change::DropHidden(_) => return None,
     })
 }

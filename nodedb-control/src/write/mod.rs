@@ -14,11 +14,13 @@ pub mod batch;
 mod check_queries;
 pub(crate) mod exclusion;
 mod foreign_key;
+mod history;
 pub mod key_operation;
 pub mod load;
 mod new_rows;
 mod partitions;
 mod pipeline;
+mod portion;
 pub mod row_locks;
 pub mod staged;
 pub(crate) mod topic;
@@ -110,7 +112,7 @@ pub async fn write(
         return Box::pin(staged::autocommit(caller, first, again)).await;
     }
     let mut caller = caller.clone();
-    let shared = table::enter_planned(&caller, first.collection.id).await?;
+    let shared = table::enter_planned(&caller, first.collection.table_id()).await?;
     caller.shared = shared.map(|held| Rc::new(held) as _);
     let takes_conflicts = first.takes_conflicts();
     // With ON CONFLICT a key is there already only if it came since it was looked for, or if the
@@ -149,7 +151,7 @@ pub async fn write(
 /// Takes the shared locks of the tables that a write in a transaction can change. If the catalog has changed, it fails so
 /// that the session binds the statement again. So it must not be called inside a loop that only plans again.
 async fn enter(caller: &StatementContext, plan: &WritePlan) -> Result<()> {
-    table::enter_planned(caller, plan.collection.id).await?;
+    table::enter_planned(caller, plan.collection.table_id()).await?;
     if let WriteSource::Partitions(write) = &plan.source {
         for leaf in write.leaves() {
             table::enter_planned(caller, leaf).await?;

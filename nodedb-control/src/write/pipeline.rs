@@ -3,9 +3,9 @@
 //! | stage | runs | in |
 //! |---|---|---|
 //! | 1. `BEFORE` statement triggers | once for each table and event | [`Pipeline::write`] |
-//! | 2. write, with `BEFORE` row triggers | for each write: the statement, a part of its WITH clause, or a referential action | [`Pipeline::write`] |
+//! | 2. write, with `BEFORE` row triggers and the history | for each write: the statement, a part of its WITH clause, or a referential action | [`Pipeline::write`] |
 //! | 3. unique | for each write, in their order; at once if routines can see the rows | [`Pipeline::finish`] |
-//! | 4. foreign key | the same; referential actions are new writes, which join the queue | [`Pipeline::finish`] |
+//! | 4. foreign key and portion | the same; referential actions and remainders are new writes, which join the queue | [`Pipeline::finish`] |
 //! | 5. audit | the same | [`Pipeline::finish`] |
 //! | 6. `AFTER` triggers | the same, after the checks that are collected so far | [`Pipeline::finish`] |
 //! | 7. checks of foreign keys and exclusion constraints | once, when the queue is empty | [`Pipeline::finish`] |
@@ -28,7 +28,7 @@ use nodedb_types::{Collection, CollectionId, Result};
 
 use super::exclusion;
 use super::tracked::{self, Written};
-use super::{Done, audit, foreign_key, staged, trigger, unique};
+use super::{Done, audit, foreign_key, history, portion, staged, trigger, unique};
 use crate::execute::nested::Writer;
 use crate::transaction::counting::CountedWrite;
 use crate::transaction::{Command, StatementContext};
@@ -108,7 +108,7 @@ impl Pipeline {
     ) -> Result<Done> {
         let (collection, watched) = (plan.collection.clone(), plan.watched.clone());
         let (kind, counted) = (plan.command, CountedWrite::of(&plan));
-        let returning = calling_returning(&plan).cloned();
+        let (returning, portion) = (calling_returning(&plan).cloned(), plan.portion.clone());
         let triggers = plan.triggers.clone().filter(|_| trigger::are_fired(caller));
         if let Some(triggers) = &triggers {
             Box::pin(self.announce(caller, command, &collection, triggers)).await?;
@@ -133,6 +133,9 @@ impl Pipeline {
             (plan, Form::Tracked) => tracked::write(caller, command, plan).await?,
         };
         caller.count_write(counted, done.affected);
+        if !is_indexed && collection.properties.versioning.is_some() {
+            Box::pin(history::record(caller, command, &collection, &changes)).await?;
+        }
         if !is_indexed && caller.routines.is_some() {
             unique::update_all(caller, command, (&collection, &watched), &changes).await?;
             is_indexed = true;
@@ -164,6 +167,7 @@ impl Pipeline {
             changes,
             is_indexed,
             triggers,
+            portion,
         });
         Ok(done)
     }
@@ -198,11 +202,9 @@ impl Pipeline {
 
     /// Writes that fire the same triggers become one, so that these see all rows in their transition tables.
     fn enqueue(&mut self, written: Written) {
-        match self
-            .queue
-            .iter_mut()
-            .find(|waiting| trigger::fire_alike(waiting, &written))
-        {
+        match self.queue.iter_mut().find(|waiting| {
+            trigger::fire_alike(waiting, &written) && waiting.portion == written.portion
+        }) {
             Some(waiting) => {
                 waiting.affected += written.affected;
                 waiting.changes.extend(written.changes);
@@ -221,6 +223,7 @@ impl Pipeline {
             changes: Vec::new(),
             is_indexed: true,
             triggers: None,
+            portion: None,
         };
         Pipeline {
             queue: [written].into(),
@@ -252,6 +255,12 @@ impl Pipeline {
             {
                 exclusions.extend(exclusion::checks(command, &written));
                 foreign_key::enforce(caller, command, &written, &mut checks, &mut self).await?;
+            }
+            if let Some(ends) = &written.portion {
+                Box::pin(portion::insert_remainders(
+                    caller, command, &written, ends, &mut self,
+                ))
+                .await?;
             }
             if table.is_audited && written.affected > 0 {
                 let entry =

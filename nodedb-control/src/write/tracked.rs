@@ -13,7 +13,7 @@ use nodedb_query::plan::trigger::Triggers;
 use nodedb_query::plan::{
     self, Arbiters, Change, CheckQueries, Staged, Taken, WritePlan, WriteSource,
 };
-use nodedb_types::{Collection, Failure, Index, Result};
+use nodedb_types::{Collection, Failure, Index, Result, Value};
 
 use super::row_locks::lock_rows;
 use super::trigger::row_by_row;
@@ -37,6 +37,8 @@ pub(super) struct Written {
     pub is_indexed: bool,
     /// Set if they are to be fired.
     pub triggers: Option<Arc<Triggers>>,
+    /// The ends of `FOR PORTION OF`.
+    pub portion: Option<Box<[Value; 2]>>,
 }
 
 /// Writes the rows of a plan, and returns their changes in its tracked columns.

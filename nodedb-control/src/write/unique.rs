@@ -3,7 +3,10 @@
 //! A unique index has a hidden collection that maps the indexed values to the key of the row. A duplicate value fails as a
 //! duplicate key of that collection.
 
-use nodedb_bridge::plan::{OnConflict, RowAction, RowWrite, WriteBatch};
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use nodedb_bridge::plan::{OnConflict, OutputColumn, RowAction, RowWrite, WriteBatch};
 use nodedb_bridge::request::Op;
 use nodedb_query::plan::{Change, Watched};
 use nodedb_types::{Collection, CollectionId, Index, Result, ShardId, SqlState, Value, key, row};
@@ -115,6 +118,19 @@ pub(crate) async fn put(
     collection: CollectionId,
     writes: Vec<RowWrite>,
 ) -> Result<()> {
+    put_returning(caller, command, collection, writes, None)
+        .await
+        .map(drop)
+}
+
+/// The same, and returns these columns of the written rows in any order.
+pub(super) async fn put_returning(
+    caller: &StatementContext,
+    command: &Command,
+    collection: CollectionId,
+    writes: Vec<RowWrite>,
+    returning: Option<Arc<[OutputColumn]>>,
+) -> Result<Vec<RecordBatch>> {
     let dispatcher = &caller.worker.dispatcher;
     let statement = &caller.within_statement();
     writes
@@ -122,16 +138,17 @@ pub(crate) async fn put(
         .for_each(|write| command.open.write(write.shard));
     let parts = dispatcher.scatter(writes);
     let all = parts.run(Pace::Parallel, async |core, rows| {
+        let mut batches = Vec::new();
         for rows in into_requests(rows, write_bytes) {
             let op = Op::Write(WriteBatch {
                 collection,
                 rows,
-                returning: None,
+                returning: returning.clone(),
             });
             let reader = dispatcher.send(core, statement, op).await;
-            dispatcher.written(reader).await?;
+            batches.extend(dispatcher.written(reader).await?.0);
         }
-        Ok(())
+        Ok(batches)
     });
-    unless_deadlocked(caller, command, all).await.map(drop)
+    Ok(unless_deadlocked(caller, command, all).await?.concat())
 }

@@ -77,6 +77,11 @@ impl Table {
     /// that it took.
     pub fn try_apply(&self, effect: &RowEffect, commit: Commit) -> Result<Result<u32>, PageMiss> {
         let _whole = Critical;
+        let stamped = match self.stamped(effect, commit.commit_ts) {
+            Ok(stamped) => stamped,
+            Err(failure) => return Ok(Err(failure)),
+        };
+        let effect = stamped.as_ref().unwrap_or(effect);
         let surrogate = effect.surrogate;
         let before = self.before(surrogate)?;
         let pinned = self
@@ -100,6 +105,19 @@ impl Table {
         let bytes = effect.after.len() + before.map_or(0, |b| b.len());
         let units = units_of(1, bytes) + (indexes * bytes / INDEX_BYTES_PER_UNIT) as u32;
         Ok(indexed.map(|()| units))
+    }
+
+    /// The effect with its commit timestamp filled in, if it writes a version into the history of a system-versioned table.
+    fn stamped(&self, effect: &RowEffect, commit_ts: CommitTs) -> Result<Option<RowEffect>> {
+        let first = self.collection.borrow().history_columns();
+        let Some(first) = first.filter(|_| effect.op != EventOp::Delete) else {
+            return Ok(None);
+        };
+        let after = nodedb_types::history::stamped(&effect.after, first, commit_ts)?;
+        Ok(after.map(|after| RowEffect {
+            after: after.into(),
+            ..effect.clone()
+        }))
     }
 
     /// A row that was checked before an index was added may be one that the index cannot take. The build then begins

@@ -107,20 +107,18 @@ pub fn policy_condition(
     ))
 }
 
-/// Checks an expression that gives a column of each row its new value.
+/// Checks an expression that gives a column of each row its new value. Returns whether it may give equal rows different ones.
 pub fn check_transform(
     collection: &Arc<Collection>,
     expression: &str,
     context: &BindContext<'_>,
-) -> Result<()> {
+) -> Result<bool> {
     let mut binder = Binder::new(context, &[]);
     let (_, relation) = binder.scan_of(collection)?;
-    match binder
-        .over(collection, &relation, expression)?
-        .has_subquery()
-    {
+    let value = binder.over(collection, &relation, expression)?;
+    match value.has_subquery() {
         true => Err(Failure::unsupported("a subquery in a transform expression")),
-        false => Ok(()),
+        false => Ok(value.is_volatile() || value.calls_routine()),
     }
 }
 

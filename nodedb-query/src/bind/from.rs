@@ -1,6 +1,7 @@
 //! FROM: relations, joins, subqueries, common table expressions and set-returning functions.
 
 use nodedb_sql::extension;
+use nodedb_sql::temporal::Temporal;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 use std::sync::Arc;
@@ -261,6 +262,15 @@ impl Binder<'_> {
                 name,
                 alias,
                 args: None,
+                sample: None,
+                ..
+            } if let Some(temporal) = Temporal::of(factor) => {
+                self.table_at(name, alias.as_ref(), &temporal)?
+            }
+            F::Table {
+                name,
+                alias,
+                args: None,
                 with_hints,
                 version: None,
                 with_ordinality: _,
@@ -275,6 +285,7 @@ impl Binder<'_> {
                 name,
                 alias,
                 args: Some(args),
+                version: None,
                 with_ordinality,
                 sample: None,
                 ..
@@ -332,7 +343,7 @@ impl Binder<'_> {
     }
 
     /// A query that sees only the queries around this one, not its neighbours in FROM.
-    fn isolated<T>(&mut self, f: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+    pub(super) fn isolated<T>(&mut self, f: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         self.seeing(self.from_start, f)
     }
 

@@ -229,6 +229,9 @@ fn check<'r>(rel: &'r Rel, scans: &mut Vec<&'r Scan>, digest: &mut DefaultHasher
     }
     std::mem::discriminant(rel).hash(digest);
     match rel {
+        Rel::Scan(scan) if scan.collection.history_columns().is_some() => {
+            return Err(refused("the history of a table"));
+        }
         Rel::Scan(scan) => scans.push(scan),
         Rel::Filter { .. } | Rel::Project { .. } | Rel::Join { .. } | Rel::Sort { .. } => {}
         Rel::Values { .. } | Rel::Aggregate { sets: None, .. } => {}

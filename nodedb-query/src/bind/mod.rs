@@ -28,6 +28,7 @@ mod from;
 mod gaps;
 mod graph_table;
 mod highlight;
+mod history;
 mod incremental;
 mod lock;
 mod name;
@@ -531,7 +532,7 @@ impl<'a> Binder<'a> {
     }
 
     fn pin(&mut self, collection: &Collection) {
-        let pin = (collection.id, collection.version);
+        let pin = (collection.table_id(), collection.version);
         if !self.schema_versions.contains(&pin) {
             self.schema_versions.push(pin);
             for column in &collection.columns {

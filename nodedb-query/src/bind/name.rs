@@ -232,16 +232,20 @@ impl Binder<'_> {
                 let message = format!("table reference \"{wanted}\" is ambiguous");
                 return Err(self.at(Failure::new(SqlState::AmbiguousAlias, message), span));
             }
-            if system_column::NAMES.contains(&&*name) && scope.find(wanted, &name).is_empty() {
+            let is_system_time = nodedb_types::history::column_named(&name).is_some();
+            if (is_system_time || system_column::NAMES.contains(&&*name))
+                && scope.find(wanted, &name).is_empty()
+            {
                 let owners = scope
                     .relations
                     .iter()
                     .filter(|r| wanted.is_none() || is_called(r));
                 let owners = owners.cloned().collect::<Vec<_>>();
-                let found = self
-                    .system_column(&owners, &name, depth)
-                    .map_err(|f| self.at(f, span))?;
-                if let Some(found) = found {
+                let found = match is_system_time {
+                    true => self.system_time_column(&owners, &name, depth),
+                    false => self.system_column(&owners, &name, depth),
+                };
+                if let Some(found) = found.map_err(|f| self.at(f, span))? {
                     return Ok(found);
                 }
             }

@@ -145,6 +145,13 @@ impl Binder<'_> {
                 continue;
             };
             let bound = self.policy(collection, columns, &condition)?;
+            if self.context.session.system_time.is_some() && bound.calls_routine() {
+                // Its statements would read the past, and allow what was allowed then.
+                return Err(Failure::unsupported(
+                    "a row policy that calls a function while system_time is set",
+                )
+                .with_hint("Use FOR SYSTEM_TIME instead."));
+            }
             match policy.is_permissive {
                 true => permissive.push(bound),
                 false => restrictive.push((Some(policy.name.clone()), bound)),
@@ -408,7 +415,7 @@ impl fmt::Debug for PolicyTest {
 
 /// The rows of a scan for which a condition holds. What the statement says comes to no others, also where the
 /// condition needs more than the row.
-fn under(mut scan: Rel, allowed: Expr) -> Rel {
+pub(super) fn under(mut scan: Rel, allowed: Expr) -> Rel {
     let mut is_plain = !allowed.has_subquery() && !allowed.calls_routine();
     if let Rel::Scan(scan) = &mut scan {
         // What an index says of a row is not in the row.

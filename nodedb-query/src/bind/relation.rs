@@ -62,6 +62,9 @@ impl Binder<'_> {
         }
         if let Some(collection) = self.context.catalog.collection(&relation) {
             self.check_populated(&collection)?;
+            if let Some(versions) = self.implied_versions(&collection)? {
+                return self.history_of(&collection, (name, alias), &versions);
+            }
             let (mut rel, mut relation) = self.collection(collection.clone(), alias)?;
             if let Rel::Scan(scan) = &mut rel {
                 self.add_partitions(scan, &mut relation, is_only)?;
@@ -350,7 +353,14 @@ impl Binder<'_> {
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
         self.pin(&collection);
-        let mut indexes = self.context.catalog.indexes(collection.id);
+        let mut indexes = self.context.catalog.indexes(collection.table_id());
+        if collection.history_columns().is_some() {
+            indexes = indexes
+                .iter()
+                .filter_map(|index| index.of_history(collection.id))
+                .map(Arc::new)
+                .collect();
+        }
         indexes.retain(|index| index.state == IndexState::Public);
         let columns = self.columns_of(&collection);
         let name = alias.map_or_else(|| collection.name.to_string(), |a| fold_case(&a.name));

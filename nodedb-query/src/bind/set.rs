@@ -281,6 +281,9 @@ impl Binder<'_> {
             let relation = self.algorithm_relation(found, name, arguments, alias);
             return relation.map_err(|f| self.at(f, span));
         }
+        if is_built_in && function == super::history::DIFF && !with_ordinality {
+            return self.diff(arguments, alias).map_err(|f| self.at(f, span));
+        }
         if with_ordinality
             && (function == super::cells::ARRAY_CELLS || Populate::named(&function).is_some())
         {

@@ -40,6 +40,8 @@ pub(super) struct Effects {
     /// Some expression calls `pg_notify`.
     pub notifies: bool,
     pub parts: Vec<Part>,
+    /// Set while the element tables of a graph with `FOR SYSTEM_TIME` are bound.
+    pub system_time: Option<super::history::Inherited>,
 }
 
 /// A write of a WITH clause, or a query that is computed once because rows are locked for it.

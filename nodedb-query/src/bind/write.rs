@@ -17,6 +17,7 @@ mod part;
 mod partition;
 mod returning;
 mod target;
+mod temporal;
 mod trigger;
 
 use std::collections::BTreeSet;
@@ -25,6 +26,7 @@ use std::sync::Arc;
 use nodedb_bridge::expression::RowRewrite;
 use nodedb_bridge::plan::{OnConflict, RowAction, RowWrite};
 use nodedb_sql::extension;
+use nodedb_sql::temporal::Temporal;
 use nodedb_types::access::{PolicyCommand, Privilege};
 use nodedb_types::limits::COLUMNS_MAX;
 use nodedb_types::schema::DOCUMENT;
@@ -84,6 +86,8 @@ pub(super) struct WriteTemplate {
     watched: Arc<[usize]>,
     triggers: Option<Arc<Triggers>>,
     kind: WriteKind,
+    /// The ends of `FOR PORTION OF`.
+    portion: Option<[Expr; 2]>,
     /// Set for a partitioned table: the writes that carry this one out.
     partitions: Option<Arc<partition::LeafWrites>>,
 }
@@ -194,6 +198,7 @@ impl Binder<'_> {
         })?;
         queried.add_check_options(Checked::Inserted, &target);
         let template = WriteTemplate {
+            portion: None,
             partitions: None,
             policies: queried.take_policies(Checked::Proposed, policies),
             check_queries: self.check_queries(scan, queried.clone())?,
@@ -246,7 +251,7 @@ impl Binder<'_> {
     }
 
     /// Columns on whose values other keys depend, when a statement changes such a key. `assigned`: columns
-    /// that it changes of rows that are there. Triggers that get rows need all columns.
+    /// that it changes of rows that are there. Triggers that get rows need all columns, and so does a history.
     fn watched(
         &self,
         collection: &Collection,
@@ -254,7 +259,7 @@ impl Binder<'_> {
         command: Command,
         triggers: Option<&Triggers>,
     ) -> Arc<[usize]> {
-        if triggers.is_some_and(Triggers::need_rows) {
+        if triggers.is_some_and(Triggers::need_rows) || collection.properties.versioning.is_some() {
             return (0..collection.columns.len()).collect();
         }
         let catalog = &self.context.catalog;
@@ -332,6 +337,9 @@ impl Binder<'_> {
                 let condition = condition.filter(|_| *alone);
                 *key = condition.and_then(|all| rules::FixedKey::of(scan, &all.conjuncts()));
             }
+        }
+        if template.portion.is_some() {
+            template.watched = (0..target.columns.len()).collect();
         }
         if target.partitions.is_some() {
             template.partitions = Some(self.leaf_writes(&template, target, queried)?);

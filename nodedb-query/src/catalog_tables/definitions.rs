@@ -1,6 +1,7 @@
 //! What `ndb dump` must know about stored definitions.
 //!
 //! * `ndb_view_dependencies`: the views, materialized views and property graphs that each of these reads.
+//! * `ndb_versioned_tables` and `ndb_periods`: system time and valid time.
 //! * `ndb_property_graphs`: each graph with the statement that creates it.
 //! * `ndb_shadowed_definitions`: views and row policies of earlier releases, whose names were stored unresolved, where a
 //!   later column would now capture one. They work, but cannot be dumped.
@@ -9,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nodedb_sql::print;
+use nodedb_types::{Collection, Value};
 
 use super::lookup::collection_oid;
 use super::{NULL, Snapshot, Table, Values, oid, table_of, text};
@@ -21,6 +23,16 @@ pub(super) static TABLES: &[Table] = &[
         "relid, refrelid",
         view_dependencies,
     ),
+    table_of(
+        "ndb_versioned_tables",
+        "relid, schema_name, table_name, since, retention",
+        versioned_tables,
+    ),
+    table_of(
+        "ndb_periods",
+        "relid, schema_name, table_name, period_name, start_column, end_column",
+        periods,
+    ),
     table_of("ndb_shadowed_definitions", "kind, name, relid", shadowed),
     table_of(
         "ndb_property_graphs",
@@ -28,6 +40,60 @@ pub(super) static TABLES: &[Table] = &[
         property_graphs,
     ),
 ];
+
+/// The OID, the schema and the name of a table.
+fn table_columns(table: &Collection) -> Values {
+    vec![
+        super::table_oid(table).into(),
+        table.name.schema().into(),
+        (*table.name).into(),
+    ]
+}
+
+fn versioned_tables(snapshot: &Snapshot) -> Vec<Values> {
+    let row = |table: &Arc<Collection>| {
+        let own = table.properties.versioning.as_ref()?;
+        let retention = own
+            .retention
+            .as_ref()
+            .map_or(Value::Null, |(text, _)| text.as_str().into());
+        Some(
+            [
+                table_columns(table),
+                vec![Value::TimestampTz(own.since_us), retention],
+            ]
+            .concat(),
+        )
+    };
+    snapshot
+        .catalog
+        .collections()
+        .iter()
+        .filter_map(row)
+        .collect()
+}
+
+fn periods(snapshot: &Snapshot) -> Vec<Values> {
+    let row = |table: &Arc<Collection>| {
+        let period = table.properties.period.as_ref()?;
+        let [start, end] = period
+            .columns
+            .map(|at| table.columns[at].name.as_str().into());
+        Some(
+            [
+                table_columns(table),
+                vec![period.name.as_str().into(), start, end],
+            ]
+            .concat(),
+        )
+    };
+    snapshot
+        .catalog
+        .collections()
+        .iter()
+        .filter_map(row)
+        .collect()
+}
 
 fn property_graphs(snapshot: &Snapshot) -> Vec<Values> {
     let roles = snapshot.catalog.roles();

@@ -23,6 +23,7 @@ pub(crate) mod extreme;
 mod fuzzy;
 mod hash;
 pub(crate) mod highlight;
+pub(crate) mod history;
 mod interval;
 mod json;
 mod json_edit;
@@ -408,6 +409,7 @@ static TABLES: &[&[Function]] = &[
     spatial::cell::FUNCTIONS,
     array::FUNCTIONS,
     tile::FUNCTIONS,
+    history::FUNCTIONS,
     record::FUNCTIONS,
     system::FUNCTIONS,
     registry::FUNCTIONS,

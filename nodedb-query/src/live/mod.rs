@@ -122,6 +122,9 @@ fn collect_tables(
         Rel::Scan(scan) if scan.collection.id.is_system() => {
             return Err(Failure::unsupported("a live query of a system table"));
         }
+        Rel::Scan(scan) if scan.collection.history_columns().is_some() => {
+            return Err(Failure::unsupported("a live query of a table's history"));
+        }
         Rel::Virtual { table, .. } => {
             let what = format!("a live query of \"{}\"", table.name);
             return Err(

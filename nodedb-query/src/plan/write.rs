@@ -55,6 +55,8 @@ pub struct WritePlan {
     pub is_conditional_upsert: bool,
     pub check_queries: Option<Box<CheckQueries>>,
     pub triggers: Option<Arc<super::trigger::Triggers>>,
+    /// The ends of `FOR PORTION OF`. The parts of the old rows outside of them are to be inserted again.
+    pub portion: Option<Box<[Value; 2]>>,
 }
 
 impl WritePlan {

@@ -245,6 +245,8 @@ impl Db {
                 user: "ada".to_owned(),
                 role: RoleId::OWNER,
                 row_security: true,
+                system_time: None,
+                acts_for: None,
                 session_user: "ada".to_owned(),
                 database: "nodedb".to_owned(),
                 server_version: "15.0".to_owned(),

@@ -11,12 +11,14 @@ use super::Tag;
 use crate::graph_table::{
     Direction, EdgePattern, ElementPattern, GraphTable, PathMode, PathPattern, Quantifier, Selector,
 };
+use crate::temporal::Temporal;
 
 pub(crate) fn graph_table_argument(table: GraphTable) -> Expr {
     let graph = table.graph.0.iter().filter_map(ObjectNamePart::as_ident);
     tuple([
         Tag::GraphTable.expr(),
         names(graph.cloned()),
+        tuple(table.system_time.map(Temporal::carrier)),
         tuple(table.paths.into_iter().map(path)),
         tuple(table.condition),
         tuple(table.columns.into_iter().map(column)),
@@ -78,12 +80,13 @@ fn column(item: SelectItem) -> Expr {
 
 /// The `GRAPH_TABLE` whose argument an expression is.
 pub fn graph_table(argument: &Expr) -> Option<GraphTable> {
-    let [tag, graph, paths, condition, columns] = items(argument)? else {
+    let [tag, graph, system_time, paths, condition, columns] = items(argument)? else {
         return None;
     };
     Tag::GraphTable.is_expr(tag).then_some(())?;
     Some(GraphTable {
         graph: list(graph, read_name)?.into(),
+        system_time: items(system_time)?.first().and_then(Temporal::read),
         paths: list(paths, read_path)?,
         condition: items(condition)?.first().cloned(),
         columns: list(columns, read_column)?,

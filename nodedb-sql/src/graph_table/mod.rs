@@ -8,11 +8,14 @@ mod print;
 
 use sqlparser::ast::{Expr, Ident, ObjectName, SelectItem};
 
+use crate::temporal::Temporal;
+
 pub(crate) use parse::argument;
 
 #[derive(Debug, Clone)]
 pub struct GraphTable {
     pub graph: ObjectName,
+    pub system_time: Option<Temporal>,
     pub paths: Vec<PathPattern>,
     pub condition: Option<Expr>,
     pub columns: Vec<SelectItem>,

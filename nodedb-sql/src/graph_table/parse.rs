@@ -13,6 +13,7 @@ use super::{
 };
 use crate::extension;
 use crate::grammar::{Grammar, ParseError, ParseResult, is, is_any, unsupported};
+use crate::temporal::Temporal;
 
 /// The argument of `GRAPH_TABLE`, if the parser is at its beginning.
 pub(crate) fn argument(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
@@ -24,7 +25,7 @@ pub(crate) fn argument(parser: &mut Parser) -> Option<Result<Expr, ParserError>>
     while *parser.ahead(end) == Token::Period {
         end += 2;
     }
-    if !is(parser.ahead(end), "match") {
+    if !is_any(parser.ahead(end), "match for") {
         return None;
     }
     Some(match graph_table(parser) {
@@ -41,6 +42,10 @@ pub(crate) fn argument(parser: &mut Parser) -> Option<Result<Expr, ParserError>>
 
 fn graph_table(parser: &mut Parser) -> ParseResult<GraphTable> {
     let graph = parser.qualified_name()?;
+    let system_time = match parser.eat("for system_time as of") {
+        true => crate::temporal::system_time(parser).transpose()?,
+        false => None,
+    };
     parser.need("match")?;
     parser.refuse(&["different edges", "repeatable elements"], " in MATCH")?;
     let paths = parser.list(path)?;
@@ -51,6 +56,7 @@ fn graph_table(parser: &mut Parser) -> ParseResult<GraphTable> {
     parser.need("columns")?;
     Ok(GraphTable {
         graph,
+        system_time: system_time.as_ref().and_then(Temporal::read),
         paths,
         condition,
         columns: parser.in_parentheses(|parser| parser.list(column))?,

@@ -6,7 +6,7 @@ use crate::print::{Print, Printer, clause, when};
 /// What stands between the parentheses of `GRAPH_TABLE`.
 impl Print for GraphTable {
     fn print(&self, out: &mut Printer<'_>) {
-        out.put((&self.graph, " MATCH ", &self.paths));
+        out.put((&self.graph, &self.system_time, " MATCH ", &self.paths));
         out.put(clause(" WHERE ", &self.condition));
         out.put((" COLUMNS (", &self.columns, ")"));
     }

@@ -9,6 +9,7 @@ use sqlparser::ast::{
 use super::expression::starred;
 use super::{Print, Printer, Spaced, Words, clause, items, when};
 use crate::extension::{self, LockStrength};
+use crate::temporal::Temporal;
 
 impl Print for ast::Query {
     fn print(&self, out: &mut Printer<'_>) {
@@ -248,6 +249,7 @@ impl Print for TableFactor {
                 out.put((
                     when(is_only, "ONLY "),
                     name,
+                    Temporal::of(self),
                     arguments,
                     ordinality(&(*with_ordinality && !is_only)),
                 ));

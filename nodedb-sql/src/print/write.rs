@@ -7,6 +7,7 @@ use sqlparser::ast::{
 
 use super::{Print, Printer, Spaced, Words, clause, items, when};
 use crate::extension::{self, Arbiter};
+use crate::temporal::Temporal;
 
 impl Print for ast::Statement {
     fn print(&self, out: &mut Printer<'_>) {
@@ -25,7 +26,16 @@ impl Print for ast::Statement {
             ast::Statement::Delete(delete) => {
                 let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) =
                     &delete.from;
-                out.put(("DELETE FROM ", from, clause(" USING ", &delete.using)));
+                let is_history = from.iter().any(|table| {
+                    matches!(Temporal::of(&table.relation), Some(Temporal::History(_)))
+                });
+                out.put((
+                    "DELETE ",
+                    when(is_history, "HISTORY "),
+                    "FROM ",
+                    from,
+                    clause(" USING ", &delete.using),
+                ));
                 out.put(clause(" WHERE ", &delete.selection));
                 out.put(clause(" RETURNING ", &delete.returning));
             }

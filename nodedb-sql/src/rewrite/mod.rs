@@ -12,6 +12,7 @@ mod window;
 use nodedb_types::budget;
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
+use crate::extension::Tag;
 use crate::grammar::{is, is_any};
 
 /// Changes the tokens around a word, which is the next of the input.
@@ -24,7 +25,7 @@ const REWRITES: &[(&str, Rewrite)] = &[
     ("using", join::using),
     ("join", join::nested),
     ("asof", join::asof),
-    ("for", lock::row_lock),
+    ("for", after_for),
     ("latest", window::latest),
     ("exclude", window::exclusion),
     ("rows range groups", window::quoted_offsets),
@@ -185,4 +186,15 @@ fn only(tokens: &mut Tokens) {
             phrase(crate::extension::ONLY, span),
         );
     }
+}
+
+/// `FOR SYSTEM_TIME …` becomes the one form that sqlparser knows (see [`crate::temporal`]). Anything else may be a lock.
+fn after_for(tokens: &mut Tokens) {
+    if !tokens.sees(1, "system_time") || !is_any(tokens.ahead(2), "as all between from") {
+        return lock::row_lock(tokens);
+    }
+    let span = tokens.span(1);
+    let mut words = phrase("AS OF", span);
+    words.push(TokenWithSpan::new(Tag::Temporal.token(), span));
+    tokens.insert(2, words);
 }

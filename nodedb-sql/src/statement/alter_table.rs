@@ -15,7 +15,7 @@ use super::table::{self, ColumnDefinition, Constraint, Options, phrase_of, put_o
 use crate::grammar::{Grammar, ParseResult};
 use crate::grammar::{invalid, is_any};
 use crate::name::{fold, ident};
-use crate::print::{Name, Print, Printer, clause, when};
+use crate::print::{Literal, Name, Print, Printer, clause, when};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct AlterTable {
@@ -102,6 +102,16 @@ pub enum Operation {
     /// `ATTACH PARTITION`. An index is attached without a bound.
     Attach(ObjectName, Option<Bound<Expr>>),
     Detach(ObjectName),
+    Temporal(TemporalChange),
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum TemporalChange {
+    /// `ADD SYSTEM VERSIONING`, with the table of `USING` and the time of `SINCE`.
+    AddVersioning(Option<(ObjectName, Option<String>)>),
+    DropVersioning,
+    AddPeriod(table::Period),
+    DropPeriod(Ident),
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -220,6 +230,9 @@ fn operation(parser: &mut Parser) -> ParseResult<Operation> {
         return Ok(Operation::Triggers(switch));
     }
     parser.refuse(UNSUPPORTED, " in ALTER TABLE")?;
+    if let Some(change) = temporal_change(parser)? {
+        return Ok(Operation::Temporal(change));
+    }
     if let Some(operation) = property(parser)? {
         return Ok(operation);
     }
@@ -287,6 +300,29 @@ fn operation(parser: &mut Parser) -> ParseResult<Operation> {
         Operation::ResetOptions(parser.in_parentheses(|parser| parser.list(table::option_name))?)
     } else {
         return parser.unexpected("an operation");
+    })
+}
+
+/// A change of system versioning or of a period, if one comes next.
+fn temporal_change(parser: &mut Parser) -> ParseResult<Option<TemporalChange>> {
+    Ok(if parser.eat("add system versioning") {
+        let source = |parser: &mut Parser| {
+            Ok((
+                parser.qualified_name()?,
+                parser.after("since", Grammar::string)?,
+            ))
+        };
+        Some(TemporalChange::AddVersioning(
+            parser.after("using", source)?,
+        ))
+    } else if parser.eat("drop system versioning") {
+        Some(TemporalChange::DropVersioning)
+    } else if parser.eat("add period for") {
+        Some(TemporalChange::AddPeriod(table::period(parser)?))
+    } else {
+        parser
+            .after("drop period for", Grammar::name)?
+            .map(TemporalChange::DropPeriod)
     })
 }
 
@@ -534,12 +570,33 @@ impl Print for Operation {
             }
             Operation::Detach(name) => out.put(("DETACH PARTITION ", name)),
             Operation::Triggers(switch) => out.put(switch),
+            Operation::Temporal(change) => out.put(change),
             Operation::RowSecurity(change) => out.put(phrase_of(&ROW_SECURITY, change)),
             Operation::SetOptions(options) => put_options("SET (", options, out),
             Operation::ResetOptions(names) => {
                 let names: Vec<_> = names.iter().map(|name| Name(name)).collect();
                 out.put(("RESET (", names, ")"));
             }
+        }
+    }
+}
+
+impl Print for TemporalChange {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            TemporalChange::AddVersioning(source) => {
+                out.put("ADD SYSTEM VERSIONING");
+                if let Some((table, since)) = source {
+                    out.put((
+                        " USING ",
+                        table,
+                        since.as_ref().map(|since| (" SINCE ", Literal(since))),
+                    ));
+                }
+            }
+            TemporalChange::DropVersioning => out.put("DROP SYSTEM VERSIONING"),
+            TemporalChange::AddPeriod(period) => out.put(("ADD ", period)),
+            TemporalChange::DropPeriod(name) => out.put(("DROP PERIOD FOR ", name)),
         }
     }
 }

@@ -20,6 +20,7 @@ use crate::extension::{self, Overriding, Tag};
 use crate::grammar::{Grammar, ParseResult, invalid, is_any, unsupported};
 use crate::object::object;
 use crate::query::{of_body, parenthesized};
+use crate::temporal::{self, Temporal};
 
 /// A statement that begins like a query or a write.
 pub(super) fn any(parser: &mut Parser) -> ParseResult<Statement> {
@@ -132,7 +133,18 @@ fn with(parser: &mut Parser) -> ParseResult<ast::With> {
 
 /// The table that is written, and its alias. `ends`: the words that can follow.
 fn target(parser: &mut Parser, ends: &str) -> ParseResult<TableFactor> {
+    target_with(parser, ends, temporal::portion)
+}
+
+/// The same with the clause that `versions` reads after the name.
+fn target_with(
+    parser: &mut Parser,
+    ends: &str,
+    versions: fn(&mut Parser) -> ParseResult<Option<Temporal>>,
+) -> ParseResult<TableFactor> {
     let (name, is_only) = parser.table_name()?;
+    parser.refuse(&["for system_time"], " for the target of a write")?;
+    let version = versions(parser)?.map(Temporal::version);
     let explicit = parser.eat("as");
     let has_alias =
         explicit || matches!(parser.ahead(0), Token::Word(_)) && !is_any(parser.ahead(0), ends);
@@ -147,7 +159,7 @@ fn target(parser: &mut Parser, ends: &str) -> ParseResult<TableFactor> {
         }),
         args: None,
         with_hints: Vec::new(),
-        version: None,
+        version,
         with_ordinality: is_only,
         partitions: Vec::new(),
         json_path: None,
@@ -392,8 +404,20 @@ fn update(parser: &mut Parser) -> ParseResult<ast::Statement> {
 
 fn delete(parser: &mut Parser) -> ParseResult<ast::Statement> {
     let delete_token = keyword(parser, "delete")?;
+    let versions: fn(&mut Parser) -> ParseResult<Option<Temporal>> = match parser.eat("history") {
+        true => |parser| {
+            let before =
+                parser.after("before system_time", |parser| Ok(temporal::moment(parser)?))?;
+            Ok(Some(Temporal::History(before)))
+        },
+        false => temporal::portion,
+    };
     parser.need("from")?;
-    let table = without_joins(target(parser, "using where returning order limit")?);
+    let table = without_joins(target_with(
+        parser,
+        "using where returning order limit",
+        versions,
+    )?);
     Ok(ast::Statement::Delete(ast::Delete {
         delete_token,
         from: ast::FromTable::WithFromKeyword(vec![table]),
@@ -411,7 +435,7 @@ fn delete(parser: &mut Parser) -> ParseResult<ast::Statement> {
 fn merge(parser: &mut Parser) -> ParseResult<ast::Statement> {
     let merge_token = keyword(parser, "merge")?;
     parser.need("into")?;
-    let table = target(parser, "using")?;
+    let table = target_with(parser, "using", |_| Ok(None))?;
     parser.need("using")?;
     let source = match parser.parse_table_and_joins()? {
         single if single.joins.is_empty() => single.relation,

@@ -155,6 +155,8 @@ fn wanted(parser: &mut Parser) -> ParseResult<Wanted> {
     parser.refuse(&["alter system", "set"], " as a privilege")?;
     let privilege = match parser.eat("all privileges") || parser.eat("all") {
         true => None,
+        // A system-versioned table cannot be truncated, so that privilege is the one to erase its history.
+        false if parser.eat("delete history") => Some(Privilege::Truncate),
         false => {
             let name = parser.name()?.value;
             match Privilege::named(&name) {

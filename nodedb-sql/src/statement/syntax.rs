@@ -65,7 +65,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("select", data::any, "SELECT", Data, "Reads rows. `FROM STREAM name` reads a change stream, and `FROM TOPIC name GROUP g` consumes messages."),
     row("insert", data::any, "INSERT", Data, "Adds rows or documents, with `ON CONFLICT` and `RETURNING`."),
     row("update", data::any, "UPDATE", Data, "Changes rows. `UNSET` removes fields of documents."),
-    row("delete", data::any, "DELETE", Data, "Deletes rows."),
+    row("delete", data::any, "DELETE", Data, "Deletes rows. `DELETE HISTORY` erases old versions of a system-versioned table."),
     row("begin", transaction::begin, "BEGIN", Transaction, "Begins a transaction."),
     row("commit", transaction::commit, "COMMIT", Transaction, "Commits the transaction."),
     row("with", data::any, "SELECT", Data, "A query or a write with named subqueries, which may recurse or write."),

@@ -37,6 +37,16 @@ pub struct CreateTable {
     pub with_data: bool,
     pub partition_by: Option<PartitionBy>,
     pub partition_of: Option<PartitionOf>,
+    /// `WITH SYSTEM VERSIONING`.
+    pub is_versioned: bool,
+    pub period: Option<Period>,
+}
+
+/// `PERIOD FOR name (start, end)`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Period {
+    pub name: Ident,
+    pub columns: [Ident; 2],
 }
 
 /// Folded names with their values. A name without a value has `true`.
@@ -101,6 +111,8 @@ pub struct Attributes {
     pub timing: ReferenceTiming,
     /// `NULLS NOT DISTINCT`.
     pub nulls_are_equal: bool,
+    /// The last column of a key is a period or a range, and has `WITHOUT OVERLAPS`.
+    pub is_without_overlaps: bool,
     pub included: Vec<Ident>,
     /// The storage parameters of its index.
     pub options: Options,
@@ -179,6 +191,8 @@ impl CreateTable {
             with_data: true,
             partition_by: None,
             partition_of: None,
+            is_versioned: false,
+            period: None,
             if_not_exists: false,
             columns: Vec::new(),
             likes: Vec::new(),
@@ -280,9 +294,11 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
             .options
             .push(("engine".to_owned(), "document".to_owned()));
     }
+    table.is_versioned = parser.eat("with system versioning");
     table
         .options
         .extend(parser.after("with", options)?.unwrap_or_default());
+    table.is_versioned |= parser.eat("with system versioning");
     parser.eat("without oids");
     table.at_commit = parser.choose(&AT_COMMIT);
     parser.after("tablespace", tablespace)?;
@@ -320,6 +336,10 @@ fn element(parser: &mut Parser, table: &mut CreateTable) -> ParseResult<()> {
             source,
             included,
         });
+    } else if parser.eat("period for") {
+        if table.period.replace(period(parser)?).is_some() {
+            return unsupported("a second period");
+        }
     } else if sees_constraint(parser) {
         let mut constraint = constraint(parser)?;
         // A new table has no rows to check.
@@ -329,6 +349,32 @@ fn element(parser: &mut Parser, table: &mut CreateTable) -> ParseResult<()> {
         table.columns.push(column(parser)?);
     }
     Ok(())
+}
+
+/// What follows `PERIOD FOR`.
+pub(super) fn period(parser: &mut Parser) -> ParseResult<Period> {
+    if parser.sees("system_time") {
+        return Err(implicit_system_time().into());
+    }
+    let name = parser.name()?;
+    match parser.names()?.try_into() {
+        Ok(columns) => Ok(Period { name, columns }),
+        Err(_) => invalid("a period has two columns"),
+    }
+}
+
+fn implicit_system_time() -> Failure {
+    Failure::unsupported("declaring the columns of system time")
+        .with_hint("A table WITH SYSTEM VERSIONING has the columns row_start and row_end.")
+}
+
+/// The columns of a primary key or a unique constraint.
+fn key_columns(parser: &mut Parser, attributes: &mut Attributes) -> ParseResult<Vec<Ident>> {
+    parser.in_parentheses(|parser| {
+        let columns = parser.list(Grammar::name)?;
+        attributes.is_without_overlaps = parser.eat("without overlaps");
+        Ok(columns)
+    })
 }
 
 /// `(name [=] value, name, …)`.
@@ -397,6 +443,8 @@ pub(super) fn clauses(parser: &mut Parser, name: &Ident) -> ParseResult<Vec<Colu
                 .sees("(")
                 .then(|| parser.in_parentheses(sequence::options));
             ColumnClause::Identity(identity, options.transpose()?.unwrap_or_default())
+        } else if parser.sees("generated always as row") {
+            return Err(implicit_system_time().into());
         } else if parser.eat("generated always as") {
             let value = parser.in_parentheses(Grammar::expr)?;
             if !parser.eat("stored") {
@@ -473,8 +521,17 @@ fn constraint_body(
                 index: parser.name()?,
                 is_primary,
             },
-            false if is_primary => ConstraintKind::PrimaryKey(columns(parser)?),
-            false => ConstraintKind::Unique(columns(parser)?),
+            false => {
+                let columns = match of {
+                    Some(column) => vec![column.clone()],
+                    None => key_columns(parser, &mut attributes)?,
+                };
+                if is_primary {
+                    ConstraintKind::PrimaryKey(columns)
+                } else {
+                    ConstraintKind::Unique(columns)
+                }
+            }
         }
     } else if parser.eat("exclude") {
         ConstraintKind::Exclude(Exclude {
@@ -634,10 +691,12 @@ impl Print for CreateTable {
             for like in self.likes.iter().rev() {
                 elements.insert(like.position, like);
             }
+            elements.extend(self.period.iter().map(|period| period as &dyn Print));
             elements.extend(self.constraints.iter().map(|c| c as &dyn Print));
             out.put((" (", elements, ")"));
         }
         out.put(clause(" PARTITION BY ", &self.partition_by));
+        out.put(when(self.is_versioned, " WITH SYSTEM VERSIONING"));
         put_options(" WITH (", &self.options, out);
         out.put(
             self.at_commit
@@ -647,6 +706,13 @@ impl Print for CreateTable {
             clause(" AS ", &self.query),
             when(!self.with_data, " WITH NO DATA"),
         ));
+    }
+}
+
+impl Print for Period {
+    fn print(&self, out: &mut Printer<'_>) {
+        let [start, end] = &self.columns;
+        out.put(("PERIOD FOR ", &self.name, (" (", start, ", ", end, ")")));
     }
 }
 
@@ -702,10 +768,9 @@ impl Constraint {
 
     fn put(&self, names_columns: bool, out: &mut Printer<'_>) {
         out.put(self.name.as_ref().map(|name| ("CONSTRAINT ", name, " ")));
-        let (list, attributes) = (
-            |columns| names_columns.then_some((" (", columns, ")")),
-            &self.attributes,
-        );
+        let attributes = &self.attributes;
+        let overlaps = when(attributes.is_without_overlaps, " WITHOUT OVERLAPS");
+        let list = |columns| names_columns.then_some((" (", columns, overlaps, ")"));
         match &self.kind {
             ConstraintKind::Check(condition) => out.put(("CHECK (", condition, ")")),
             ConstraintKind::PrimaryKey(columns) => out.put(("PRIMARY KEY", list(columns))),

@@ -21,7 +21,7 @@ use crate::catalog::{Snapshot, consumer, system};
 use crate::ddl::change::{self, DdlContext};
 use crate::ddl::index::entries;
 use crate::ddl::stop::Stop;
-use crate::ddl::table::rewrite;
+use crate::ddl::table::{history, rewrite};
 use crate::ddl::{namespace, object, role, sequence};
 use crate::persist::store;
 
@@ -70,8 +70,15 @@ pub(super) async fn copy(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop)
     for table in &tables {
         let mut new = Collection::clone(table);
         new.properties.first_id = Some(table.first_id());
+        if let Some(versioning) = &mut new.properties.versioning {
+            versioning.history = history::new_id(ddl, stop).await?;
+        }
         let new = rewrite::create_hidden(ddl, new, stop).await?;
         stop.unless(copy_rows(ddl, table, &new)).await??;
+        if let (Some(old), Some(new)) = (table.history(), new.history()) {
+            history::create(ddl, &new).await?;
+            stop.unless(copy_rows(ddl, &old, &new)).await??;
+        }
         copies.insert(table.id, new);
     }
     let id_of = |old: CollectionId| copies.get(&old).map_or(old, |new| new.id);

@@ -17,7 +17,7 @@ use nodedb_query::{BindContext, denied};
 use nodedb_sql::build::Sql;
 use nodedb_sql::name;
 use nodedb_sql::sql;
-use nodedb_sql::statement::alter_table::{ColumnChange, Operation};
+use nodedb_sql::statement::alter_table::{ColumnChange, Operation, TemporalChange};
 use nodedb_sql::statement::table::{Constraint, ConstraintKind};
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
 use nodedb_types::arrow_map::value_at;
@@ -26,7 +26,9 @@ use nodedb_types::schema::{Check, EXPIRES_AT, Reference};
 use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState};
 
 use super::readers::{NewName, Readers};
-use super::{columns, constraint, create, definition, rename, rewrite, timeseries};
+use super::{
+    columns, constraint, create, definition, history, period, rename, rewrite, timeseries,
+};
 use crate::catalog::dependency::{self, Address};
 use crate::catalog::pending::Change;
 use crate::catalog::snapshot::SessionCatalog;
@@ -178,7 +180,18 @@ async fn carry_out(
     let catalog = ddl.catalog();
     match operation {
         Operation::AddConstraint(constraint) => {
-            add(ddl, &catalog, collection, constraint, stop).await
+            for constraint in period::without_overlaps(&collection, constraint)? {
+                let catalog = ddl.catalog();
+                add(
+                    ddl,
+                    &catalog,
+                    catalog.require(&collection.name)?.clone(),
+                    constraint,
+                    stop,
+                )
+                .await?;
+            }
+            Ok(Outcome::Done)
         }
         Operation::DropConstraint {
             name,
@@ -276,6 +289,9 @@ async fn carry_out(
             )
             .await
         }
+        Operation::Temporal(change) => Box::pin(change_temporal(ddl, &collection, change, stop))
+            .await
+            .map(|()| Outcome::Done),
         Operation::Triggers(switch) => crate::ddl::trigger::switch(ddl, collection, &switch).await,
         Operation::RowSecurity(change) => policy::switch(ddl, &collection, change).await,
         Operation::SetOptions(given) => {
@@ -299,13 +315,31 @@ async fn carry_out(
     }
 }
 
+async fn change_temporal(
+    ddl: &DdlContext,
+    table: &Arc<Collection>,
+    change: TemporalChange,
+    stop: &mut Stop,
+) -> Result<()> {
+    match change {
+        TemporalChange::AddVersioning(source) => history::add(ddl, table, source, stop).await,
+        TemporalChange::DropVersioning => history::remove(ddl, table).await,
+        TemporalChange::AddPeriod(new) => period::add(ddl, table, &new).await,
+        TemporalChange::DropPeriod(name) => period::remove(ddl, table, &name::fold(&name)?).await,
+    }
+}
+
 async fn set_options(
     ddl: &DdlContext,
     collection: &Arc<Collection>,
     given: options::Given,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let changed = definition::with_options(collection, given)?;
+    let retention = given.history_retention.clone();
+    let mut changed = definition::with_options(collection, given)?;
+    if let Some(retention) = retention {
+        history::set_retention(ddl, &mut changed, retention)?;
+    }
     if changed.key != collection.key {
         ddl.check_definitions(&changed)?;
         change_key(ddl, collection, changed, stop).await?;
@@ -392,6 +426,8 @@ impl DdlContext {
     pub(super) fn fit_to_engine(&self, changed: &mut Collection) -> Result<()> {
         timeseries::check(changed)?;
         super::embedding::fit(changed)?;
+        history::check(changed)?;
+        period::check(changed)?;
         key_value::drop_void_ttl(changed);
         let catalog = self.catalog();
         crate::catalog::type_use::qualify_table(&catalog, changed);
@@ -414,6 +450,9 @@ impl DdlContext {
         self.write(system::COLLECTIONS, vec![row]).await?;
         if let Some(old) = self.catalog().collection_by_id(changed.id) {
             self.redefine(old.of_cores(), changed.of_cores()).await?;
+            if let (Some(old), Some(new)) = (old.history(), changed.history()) {
+                self.redefine(old.of_cores(), new.of_cores()).await?;
+            }
             if !stream_history::has_same_columns(old, &changed) {
                 stream_history::record(self, old.id, old.id, TableEvent::Reset).await?;
             }

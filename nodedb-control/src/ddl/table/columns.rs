@@ -118,6 +118,7 @@ pub async fn add(
     ddl.check_definitions(&changed)?;
     let of_rows = ddl.bind(|context| nodedb_query::is_default_volatile(&changed, at, context));
     let is_volatile = has_sequence || of_rows?;
+    super::history::refuse_volatile(collection, is_volatile)?;
     // Rows that the transaction has written itself do not get what the definition says.
     let is_written = ddl.command.open.has_table_lock(collection.id, false);
     if changed.key != collection.key {
@@ -570,7 +571,9 @@ async fn set_type(
     }
     if let Some(using) = &using {
         let text = stored_expression(&ddl.catalog().with_routine_schemas(using)?)?;
-        ddl.bind(|context| nodedb_query::check_transform(collection, &text, context))?;
+        let is_volatile =
+            ddl.bind(|context| nodedb_query::check_transform(collection, &text, context))?;
+        super::history::refuse_volatile(collection, is_volatile)?;
         let query = sql!(
             "SELECT {} FROM {} LIMIT 0",
             Sql::expression(using),

@@ -187,6 +187,12 @@ pub fn collection_as(
         clauses: Vec::new(),
     };
     create.columns = names.map(int).collect();
+    let is_versioned = create.is_versioned
+        || create
+            .options
+            .iter()
+            .any(|(name, _)| name == super::history::RETENTION);
+    refuse(is_versioned, "system versioning in CREATE TABLE AS")?;
     let mut collection = defined(&create, catalog)?;
     for (column, shown) in collection.columns.iter_mut().zip(shown) {
         column.data_type = match shown.data_type {

@@ -154,6 +154,8 @@ fn bind(
         text: Default::default(),
         path: Arc::default(),
         row_security: true,
+        system_time: None,
+        acts_for: None,
     };
     let context = BindContext {
         catalog: Arc::new(SessionCatalog {

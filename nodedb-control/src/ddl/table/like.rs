@@ -207,6 +207,7 @@ impl Copied<'_> {
             }),
         };
         let attributes = Attributes {
+            is_without_overlaps: false,
             is_not_valid: false,
             timing: exclusion
                 .map(|exclusion| exclusion.timing)

@@ -35,6 +35,8 @@ pub struct Given {
     /// Whether writes of the table's rows are in the audit log.
     pub is_audited: Option<bool>,
     pub engine: Option<Engine>,
+    /// `history_retention`. `RESET` gives it no value.
+    pub history_retention: Option<Option<String>>,
     /// The engine is `array`, whose tables are columnar.
     pub is_array: bool,
     /// Options of the engine with their values, in the order of their names. Those that `RESET` names are
@@ -87,6 +89,7 @@ fn read<'a>(
                 return Err(invalid(message));
             }
             ("engine", None) => {}
+            (super::history::RETENTION, _) => given.history_retention = Some(value.cloned()),
             ("engine", Some(name)) => {
                 given.engine = Some(engine_of(name)?);
                 given.is_array = name == ARRAY;

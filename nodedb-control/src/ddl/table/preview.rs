@@ -12,6 +12,7 @@ use futures::StreamExt;
 use nodedb_query::Trial;
 use nodedb_sql::build::Sql;
 use nodedb_sql::name;
+use nodedb_sql::statement::alter_table::TemporalChange;
 use nodedb_sql::statement::alter_table::{ColumnChange, Operation};
 use nodedb_sql::statement::table::{ColumnDefinition, Constraint, ConstraintKind};
 use nodedb_sql::{print, sql};
@@ -143,6 +144,12 @@ impl Subject<'_> {
             }
             Operation::SetOptions(given) => by_options(options::set(given, collection.engine)?),
             Operation::ResetOptions(names) => by_options(options::reset(names, collection.engine)?),
+            Operation::Temporal(TemporalChange::AddVersioning(_)) => {
+                Ok(Prediction::of(Effect::Written))
+            }
+            Operation::Temporal(TemporalChange::AddPeriod(_)) => {
+                Err(Failure::unsupported("EXPLAIN of ADD PERIOD"))
+            }
             Operation::ValidateConstraint(name) => self.validation(&name::fold(name)?).await,
             Operation::Attach(..)
             | Operation::Detach(_)
@@ -158,6 +165,7 @@ impl Subject<'_> {
             | Operation::Rename(_)
             | Operation::RenameConstraint { .. }
             | Operation::Triggers(_)
+            | Operation::Temporal(_)
             | Operation::RowSecurity(_) => Ok(Prediction::of(Effect::Untouched)),
         }
     }

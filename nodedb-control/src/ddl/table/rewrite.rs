@@ -25,7 +25,7 @@ use nodedb_types::{
 };
 use sqlparser::ast;
 
-use super::materialized;
+use super::{history, materialized};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, system};
 use crate::ddl::change::{self, DdlContext, Outcome};
@@ -112,6 +112,12 @@ pub(super) async fn rebuild(
     }
     let catalog = ddl.catalog();
     new.properties.first_id = Some(old.first_id());
+    if let Some(versioning) = &mut new.properties.versioning {
+        if !has_rows {
+            return Err(history::cannot_truncate(old));
+        }
+        versioning.history = history::new_id(ddl, stop).await?;
+    }
     let new = create_hidden(ddl, Collection { id: old.id, ..new }, stop).await?;
     if has_rows {
         let node = &ddl.worker().node;
@@ -125,7 +131,7 @@ pub(super) async fn rebuild(
         );
         let filled = stop.unless(async {
             match rows {
-                Rows::Copied(values) => fill(ddl, old, &new, values, &job).await,
+                Rows::Copied(values) => fill(ddl, (old, &Sql::default()), &new, values, &job).await,
                 _ => {
                     let report = |done| job.report(0, done, done);
                     materialized::fill(ddl, &new, report).await.map(drop)
@@ -136,6 +142,9 @@ pub(super) async fn rebuild(
         job.finish(filled.as_ref().map(|_| ()));
         filled?;
         deferred.forget_writes(new.id);
+        if let Rows::Copied(values) = rows {
+            Box::pin(history::rewrite(ddl, old, &new, values, stop)).await?;
+        }
     }
     let event = match has_rows {
         true => TableEvent::Reset,
@@ -167,10 +176,10 @@ pub(in crate::ddl) async fn create_hidden(
     Ok(new)
 }
 
-/// Copies the rows, as the change's transaction sees them.
-async fn fill(
+/// Copies the rows, as the change's transaction sees them. `rest`: what follows the old table in the query.
+pub(super) async fn fill(
     ddl: &DdlContext,
-    old: &Collection,
+    (old, rest): (&Collection, &Sql),
     new: &Collection,
     values: &Values,
     job: &Job,
@@ -230,12 +239,13 @@ async fn fill(
         ),
     };
     let insert = sql!(
-        "INSERT INTO {} {} OVERRIDING SYSTEM VALUE SELECT {} FROM {} AS {}",
-        Sql::relation(&old.name),
+        "INSERT INTO {} {} OVERRIDING SYSTEM VALUE SELECT {} FROM {} AS {} {}",
+        Sql::relation(&new.name),
         columns,
         Sql::list(values.iter().map(|(_, value)| value.clone())),
         Sql::relation(&old.name.beside(SOURCE)),
         Sql::name(&old.name),
+        rest,
     );
     let insert = insert.tree()?;
     let run_as = RunAs::role_of(&ddl.caller);
@@ -286,6 +296,7 @@ pub(super) async fn copy(
         };
         done += rows.len() as u64;
         caller.wait_for_sequences().await?;
+        let rows = history::write_pending(&caller, new, rows).await?;
         let written = autocommit(&caller, new.id, rows).await;
         written.map_err(|failure| not_unique(&new.key_name(), failure))?;
         report(done);
@@ -468,6 +479,9 @@ pub async fn lock_to_truncate(
     let mut tables: Vec<CollectionId> = Vec::new();
     let may = |table: &Collection| {
         table.require_table()?;
+        if table.properties.versioning.is_some() {
+            return Err(history::cannot_truncate(table));
+        }
         let may = table.access.allows(ObjectKind::Table, &ddl.who());
         match may.has(Privilege::Truncate) {
             true => Ok(()),

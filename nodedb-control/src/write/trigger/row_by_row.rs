@@ -308,7 +308,7 @@ impl Writer<'_> {
         self.stage(writer, staged).await
     }
 
-    /// Writes one row and its unique entries.
+    /// Writes one row, its unique entries and its versions.
     async fn stage(&mut self, caller: &StatementContext, staged: Staged) -> Result<()> {
         let command = caller.require_command()?;
         if let Some(checks) = self.plan.checks {
@@ -324,6 +324,13 @@ impl Writer<'_> {
             (&self.plan.target.collection, self.plan.watched),
             &staged.changes,
         )
+        .await?;
+        Box::pin(crate::write::history::record(
+            caller,
+            command,
+            &self.plan.target.collection,
+            &staged.changes,
+        ))
         .await?;
         self.changes.extend(staged.changes);
         self.count(staged.affected, staged.returning)

@@ -77,7 +77,12 @@ impl Binder<'_> {
         if self.effects.locks_rows {
             return Err(Failure::unsupported("a locking clause with GRAPH_TABLE"));
         }
-        let graph = self.property_graph(&written.graph)?;
+        let mut graph = self.property_graph(&written.graph)?;
+        graph.system_time = written
+            .system_time
+            .as_ref()
+            .map(|at| self.inherited(at))
+            .transpose()?;
         let pattern = Pattern::new(written, &graph.definition)?;
         let mut branches = pattern.branches(&graph.definition)?;
         let is_possible = !branches.is_empty();

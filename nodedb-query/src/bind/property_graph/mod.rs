@@ -23,6 +23,7 @@ pub use define::graph_of;
 pub(super) struct NamedGraph {
     pub definition: Arc<PropertyGraph>,
     queries: Vec<ElementQuery>,
+    pub system_time: Option<super::history::Inherited>,
 }
 
 /// One read of an element table. The expressions are over the columns of `rel`.
@@ -67,6 +68,7 @@ impl Binder<'_> {
         self.depend_on(name);
         Ok(NamedGraph {
             queries: definition.element_queries()?,
+            system_time: None,
             definition,
         })
     }
@@ -82,7 +84,14 @@ impl Binder<'_> {
         let query = &graph.queries[element];
         let names = &graph.definition.elements[element].properties;
         self.in_graph(&graph.definition, |binder| {
-            let (rel, relation) = binder.table(&query.table, query.alias.as_ref())?;
+            let asked = graph
+                .system_time
+                .clone()
+                .or_else(|| binder.effects.system_time.clone());
+            let around = std::mem::replace(&mut binder.effects.system_time, asked);
+            let table = binder.table(&query.table, query.alias.as_ref());
+            binder.effects.system_time = around;
+            let (rel, relation) = table?;
             let identity = relation.scan.as_ref().map(|scan| scan.identity[3]);
             binder.over_element(relation, |binder| {
                 let mut columns = |key: &[ast::Expr]| -> Result<Vec<Expr>> {

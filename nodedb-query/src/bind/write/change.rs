@@ -29,12 +29,22 @@ impl Binder<'_> {
             Some(&update.assignments),
         );
         self.scopes.pop();
-        let (rel, mut assignments, scope) = bound?;
+        let (mut rel, mut assignments, scope) = bound?;
         let others = self.joined_columns(&scope);
         let alone = from.is_empty();
-        let assigned = assignments.iter().flatten().map(|(column, _)| *column);
-        let changed: Vec<usize> = assigned.clone().collect();
+        let changed: Vec<usize> = assignments
+            .iter()
+            .flatten()
+            .map(|(column, _)| *column)
+            .collect();
         self.may_write_target(&target, Privilege::Update, &changed)?;
+        let portion = self.portion(
+            &target,
+            Temporal::of(&update.table.relation),
+            &mut rel,
+            assignments.as_mut(),
+        )?;
+        let assigned = assignments.iter().flatten().map(|(column, _)| *column);
         let generated = self.generated_of(&scan.collection, &target.table)?;
         let mut assigned = with_generated(assigned.collect(), &generated, scan);
         // The row triggers of a partitioned table are fired by its partitions.
@@ -64,7 +74,7 @@ impl Binder<'_> {
         );
         let checks = self.checks_of(&scan.collection, &target.table)?;
         let (returning, columns) = self.returning(update.returning.as_deref(), scope, scan)?;
-        let mut rel = rel;
+
         let command = PolicyCommand::Update;
         self.read_through_views(&target);
         let policies = self.as_writer_of(&target, |binder| {
@@ -83,6 +93,7 @@ impl Binder<'_> {
             key: None,
         };
         let template = WriteTemplate {
+            portion,
             partitions: None,
             policies,
             check_queries: self.check_queries(scan, queried.clone())?,
@@ -115,15 +126,30 @@ impl Binder<'_> {
         if !table.joins.is_empty() {
             return Err(Failure::unsupported("a join as the target of DELETE"));
         }
-        let target = self.target_factor(&table.relation, Command::Delete)?;
+        let temporal = Temporal::of(&table.relation);
+        let mut target = self.target_factor(&table.relation, Command::Delete)?;
+        let mut erasable = None;
+        if let Some(Temporal::History(before)) = &temporal {
+            target = self.history_target(&target)?;
+            erasable = Some(self.erasable(&target.scan, before.as_ref())?);
+        }
         let scan = &target.scan;
         let using = delete.using.as_deref().unwrap_or_default();
         self.scopes.push(target.scope());
         let bound = self.change(&target, using, delete.selection.as_ref(), None);
         self.scopes.pop();
-        let (rel, assignments, scope) = bound?;
+        let (mut rel, assignments, scope) = bound?;
         let others = self.joined_columns(&scope);
-        self.may_write_target(&target, Privilege::Delete, &[])?;
+        match erasable {
+            Some(predicate) => {
+                rel = Rel::Filter {
+                    input: Box::new(rel),
+                    predicate,
+                }
+            }
+            None => self.may_write_target(&target, Privilege::Delete, &[])?,
+        }
+        let portion = self.portion(&target, temporal, &mut rel, None)?;
         let alone = using.is_empty();
         let checks = Vec::new();
         let triggers = self.triggers(&scan.collection, &[Event::Delete], &[], false)?;
@@ -134,7 +160,7 @@ impl Binder<'_> {
             triggers.as_deref(),
         );
         let (returning, columns) = self.returning(delete.returning.as_deref(), scope, scan)?;
-        let mut rel = rel;
+
         self.read_through_views(&target);
         self.as_writer_of(&target, |binder| {
             binder.guard_target(&mut rel, scan, PolicyCommand::Delete)
@@ -148,6 +174,7 @@ impl Binder<'_> {
             key: None,
         };
         let template = WriteTemplate {
+            portion,
             partitions: None,
             policies: Vec::new(),
             check_queries: None,

@@ -24,7 +24,9 @@ impl WriteTemplate {
             .partitions
             .iter()
             .flat_map(|leaves| leaves.collections());
-        std::iter::once(self.collection.id).chain(leaves).collect()
+        std::iter::once(self.collection.table_id())
+            .chain(leaves)
+            .collect()
     }
 
     pub(in crate::bind) fn watched(&self) -> Arc<[usize]> {
@@ -228,7 +230,11 @@ impl WriteTemplate {
         arbiters: Option<Arbiters>,
         given: &Given<'_>,
     ) -> Result<Plan> {
+        let portion = self.portion.as_ref().map(|[start, end]| {
+            Ok::<_, Failure>(Box::new([given.value(start)?, given.value(end)?]))
+        });
         Ok(Plan::Write(Box::new(WritePlan {
+            portion: portion.transpose()?,
             triggers: self
                 .triggers
                 .as_ref()

@@ -65,7 +65,7 @@ impl Bound {
         }
     }
 
-    /// Whether it is a write that fires triggers or routes rows to partitions. The rows that its [`RowMaker`] makes are then
+    /// Whether it is a write that fires triggers, keeps a history or routes rows to partitions. The rows that its [`RowMaker`] makes are then
     /// not completed or checked, and must be written by [`Bound::plan_rows`].
     pub fn holds_rows(&self) -> bool {
         matches!(&self.template, Template::Write(write) if write.holds_rows())
@@ -97,6 +97,7 @@ impl Bound {
         let given = Given::new(&[], environment);
         match &write.partitions {
             Some(leaves) => write.over_partitions(leaves, &given, Some(batches)),
+            None if write.triggers.is_none() => write.with_input(batches, &given),
             None => write.row_by_row(&write.checks(&given)?, &given, Some(batches)),
         }
     }
@@ -122,7 +123,9 @@ fn no_insert() -> Failure {
 
 impl WriteTemplate {
     fn holds_rows(&self) -> bool {
-        self.triggers.is_some() || self.partitions.is_some()
+        self.triggers.is_some()
+            || self.partitions.is_some()
+            || self.collection.properties.versioning.is_some()
     }
 
     /// Rows that are made here do not pass these queries.

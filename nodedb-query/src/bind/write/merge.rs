@@ -357,6 +357,7 @@ impl Binder<'_> {
         };
         let checks = self.checks_of(&collection, &relation)?;
         let template = WriteTemplate {
+            portion: None,
             partitions: None,
             policies: Vec::new(),
             check_queries: None,

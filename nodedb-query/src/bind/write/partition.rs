@@ -324,6 +324,7 @@ impl Binder<'_> {
             (!own.all.is_empty()).then(|| Arc::new(own))
         });
         let mut write = WriteTemplate {
+            portion: None,
             command,
             collection: table.clone(),
             returning: of
@@ -478,6 +479,7 @@ impl WriteTemplate {
         let plan = write_of(self.plan(WriteSource::Partitions(Box::new(write)), None, given)?)?;
         // All of these are about rows, which are the leaves'.
         Ok(Plan::Write(Box::new(WritePlan {
+            portion: None,
             returning: None,
             check_queries: None,
             watched: [].into(),

@@ -18,6 +18,7 @@ use sqlparser::ast;
 
 use crate::bind::aggregate::Grouping;
 use crate::bind::from::named;
+use crate::bind::history::not_versioned;
 use crate::bind::name::{
     NamedColumn, NamedRelation, Scope, fold_case, name_parts, schema_and_name,
 };
@@ -300,6 +301,24 @@ impl Binder<'_> {
             (target.relation.name, target.relation.schema) = (alias, None);
         }
         Ok(target)
+    }
+
+    /// The history of a target, in its place. Fails with 42809 if it has none, and with 42501 unless the role may erase it.
+    pub(super) fn history_target(&mut self, of: &Target) -> Result<Target> {
+        let table = &of.scan.collection;
+        let history = table.history().filter(|_| !of.is_view());
+        let history = Arc::new(history.ok_or_else(|| not_versioned(&of.relation.name))?);
+        self.may_write(table, Privilege::Truncate, &[])?;
+        let (scan, mut relation) = self.scan_of(&history)?;
+        (relation.name, relation.schema) = (of.relation.name.clone(), of.relation.schema.clone());
+        self.reads(Relation::Table(table.clone()), &scan.columns, true);
+        Ok(Target {
+            scan,
+            table: relation.clone(),
+            relation,
+            views: Vec::new(),
+            instead: None,
+        })
     }
 
     /// `None` if there is no table or view of this name.
@@ -624,6 +643,7 @@ fn single_table(select: &ast::Select) -> Option<(&ast::ObjectName, Option<&ast::
                         name,
                         alias,
                         args: None,
+                        version: None,
                         ..
                     },
                 joins,

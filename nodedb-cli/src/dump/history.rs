@@ -1,0 +1,91 @@
+//! The periods of a dump, and the histories of its system-versioned tables.
+//!
+//! A table is loaded as a plain one. Its versions go into a temporary table, from which `ADD SYSTEM VERSIONING USING` takes
+//! them. That comes before the definitions that may read the past.
+
+use std::io::Write;
+
+use anyhow::Result;
+use tokio_postgres::Client;
+
+use super::schema::Table;
+use super::{Dump, ask, copy_rows, literal};
+
+const TABLE: &str = "quote_ident(schema_name) || '.' || quote_ident(table_name)";
+const OWN_COLUMNS: [(&str, &str); 6] = [
+    ("row_start", "timestamptz"),
+    ("row_end", "timestamptz"),
+    ("row_start_commit", "bigint"),
+    ("row_end_commit", "bigint"),
+    ("row_start_role", "text"),
+    ("row_end_role", "text"),
+];
+
+/// Writes them for those of `tables` that have any. It runs in the transaction that has read the rows.
+pub async fn write(
+    client: &Client,
+    dump: &Dump,
+    tables: &[Table],
+    out: &mut impl Write,
+) -> Result<()> {
+    let find = |name: &str| tables.iter().find(|table| table.name == name);
+    let versioned =
+        format!("SELECT {TABLE}, since, retention FROM pg_catalog.ndb_versioned_tables ORDER BY 1");
+    for row in ask(client, &versioned).await? {
+        let Some(Table { name, columns, .. }) = find(row.text(0)) else {
+            continue;
+        };
+        if dump.postgres {
+            eprintln!("left out: the history of table {name}");
+            continue;
+        }
+        let data = columns.join(", ");
+        let declared = OWN_COLUMNS
+            .map(|(column, of)| format!("NULL::{of} AS {column}"))
+            .join(", ");
+
+        writeln!(
+            out,
+            "CREATE TEMPORARY TABLE ndb_versions AS SELECT {data}, {declared} FROM {name} WITH NO DATA;"
+        )?;
+        let own = OWN_COLUMNS.map(|(column, _)| column).join(", ");
+        copy_rows(
+            client,
+            &format!("(SELECT {data}, {own} FROM {name} FOR SYSTEM_TIME ALL)"),
+            "ndb_versions",
+            out,
+        )
+        .await?;
+        writeln!(
+            out,
+            "ALTER TABLE {name} ADD SYSTEM VERSIONING USING ndb_versions SINCE {};",
+            literal(row.text(1))
+        )?;
+        if let Some(retention) = row.field(2) {
+            writeln!(
+                out,
+                "ALTER TABLE {name} SET (history_retention = {});",
+                literal(retention)
+            )?;
+        }
+        writeln!(out, "DROP TABLE ndb_versions;\n")?;
+    }
+    Ok(())
+}
+
+/// Makes periods of their check constraints, once these exist.
+pub async fn periods(client: &Client, dump: &Dump, tables: &[Table]) -> Result<String> {
+    let query = format!(
+        "SELECT {TABLE}, quote_ident(period_name), quote_ident(start_column), quote_ident(end_column) FROM pg_catalog.ndb_periods ORDER BY 1"
+    );
+    let mut out = String::new();
+    for row in ask(client, &query).await?.iter().filter(|_| !dump.postgres) {
+        let [table, name, start, end] = [0, 1, 2, 3].map(|at| row.text(at));
+        if tables.iter().any(|known| known.name == table) {
+            out += &format!(
+                "ALTER TABLE {table} DROP CONSTRAINT {name}, ADD PERIOD FOR {name} ({start}, {end});\n\n"
+            );
+        }
+    }
+    Ok(out)
+}

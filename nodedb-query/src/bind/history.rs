@@ -1,0 +1,543 @@
+//! Reads of the past: `FOR SYSTEM_TIME`, the setting `system_time`, the columns `row_start` and so on, and `diff`.
+//!
+//! The history has every version of a row and every index of its table ([`nodedb_types::history`]). So the past is one scan
+//! of it, under a condition on the time that stands where row policies do. Counts and rankings are then within the rows
+//! of that moment. Today's columns, privileges and policies apply to all versions.
+
+use std::sync::Arc;
+
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
+use nodedb_sql::temporal::Temporal;
+use nodedb_types::access::{ObjectKind, PolicyCommand, Privilege};
+use nodedb_types::datetime::Interval;
+use nodedb_types::history::{
+    COLUMNS, END, END_COMMIT, OPEN, START, START_COMMIT, Versioning, column_named,
+};
+use nodedb_types::{Collection, DataType, Failure, Result, RoleId, SqlState, Value};
+use sqlparser::ast;
+use sqlparser::tokenizer::Span;
+
+use super::name::{NamedColumn, NamedRelation, schema_and_name};
+use super::permit::{Relation, denied};
+use super::policy::under;
+use super::{Binder, from, type_of};
+use crate::expr::{CompareOp, Expr};
+use crate::function::history::KEPT_MOMENT;
+use crate::rel::{Rel, Scan, Subquery, SubqueryKind};
+
+pub(super) const DIFF: &str = "diff";
+
+/// A bound `FOR SYSTEM_TIME`. A moment is a `timestamptz`, or the `bigint` of a commit.
+#[derive(Clone, Default)]
+pub(super) struct Versions {
+    /// What the start of a version must satisfy.
+    start: Option<(CompareOp, Expr)>,
+    /// Versions that have ended by this moment are left out.
+    ended_by: Option<Expr>,
+    /// It asks for the rows of one moment, which must all be kept.
+    is_moment: bool,
+    /// Versions that are valid at this moment are left out. It is bound twice, like each moment that is compared twice,
+    /// because a subquery cannot stand in two places.
+    except: Option<[Expr; 2]>,
+    /// That the ends of a range are in order.
+    order: Option<Expr>,
+}
+
+/// Versions that a graph or the session asks of all tables that are read for it.
+#[derive(Clone)]
+pub(super) struct Inherited {
+    versions: Versions,
+    /// The role that has asked.
+    role: RoleId,
+}
+
+/// The 42809 for a relation without a history.
+pub(super) fn not_versioned(name: &str) -> Failure {
+    Failure::new(
+        SqlState::WrongObjectType,
+        format!("\"{name}\" is not a system-versioned table"),
+    )
+}
+
+/// One of [`COLUMNS`] in a scan of a history.
+fn version_column(scan: &Scan, at: usize, outer: bool) -> Result<Expr> {
+    let first = scan
+        .collection
+        .history_columns()
+        .ok_or_else(|| Failure::internal("a scan of no history"))?;
+    Ok(Expr::Column {
+        id: scan.columns[first + at],
+        data_type: COLUMNS[at].1,
+        outer,
+    })
+}
+
+impl Binder<'_> {
+    /// `table FOR SYSTEM_TIME …`.
+    pub(super) fn table_at(
+        &mut self,
+        name: &ast::ObjectName,
+        alias: Option<&ast::TableAlias>,
+        temporal: &Temporal,
+    ) -> Result<(Rel, NamedRelation)> {
+        let (schema, written, span) = schema_and_name(name)?;
+        let is_cte = schema.is_none() && self.ctes.iter().any(|cte| cte.name == written);
+        let found = self
+            .context
+            .catalog
+            .collection(&self.relation_name(schema.as_deref(), &written));
+        let Some(table) = found.filter(|_| !is_cte) else {
+            // If there is no such relation at all, that is the error.
+            self.table(name, alias)?;
+            return Err(self.at(not_versioned(&written), span));
+        };
+        schema
+            .map(|schema| self.may_use(&schema))
+            .transpose()
+            .map_err(|f| self.at(f, span))?;
+        let versions = self.isolated(|binder| binder.bind_versions(temporal))?;
+        self.history_of(&table, (name, alias), &versions)
+            .map_err(|f| self.at(f, span))
+    }
+
+    pub(super) fn bind_versions(&mut self, temporal: &Temporal) -> Result<Versions> {
+        let (from, op, to) = match temporal {
+            Temporal::All => return Ok(Versions::default()),
+            Temporal::AsOf(at) | Temporal::AsOfExcept(at, _) => (at, CompareOp::LtEq, at),
+            Temporal::Between(from, to) => (from, CompareOp::LtEq, to),
+            Temporal::FromTo(from, to) => (from, CompareOp::Lt, to),
+            Temporal::History(_) | Temporal::Portion(..) => {
+                return Err(Failure::internal("a clause of a write in FROM"));
+            }
+        };
+        let mut versions = Versions {
+            start: Some((op, self.moment(to)?)),
+            ended_by: Some(self.moment(from)?),
+            is_moment: matches!(temporal, Temporal::AsOf(_) | Temporal::AsOfExcept(..)),
+            ..Versions::default()
+        };
+        if let Temporal::AsOfExcept(_, other) = temporal {
+            versions.except = Some([self.moment(other)?, self.moment(other)?]);
+        } else if !versions.is_moment {
+            let (from, to) = (self.moment(from)?, self.moment(to)?);
+            if from.data_type() != to.data_type() {
+                return Err(Failure::new(
+                    SqlState::DatatypeMismatch,
+                    "FOR SYSTEM_TIME needs two times or two commits",
+                ));
+            }
+            versions.order = Some(self.compare(op, from, to)?);
+        }
+        Ok(versions)
+    }
+
+    /// A value that is the same for all rows. It sees no column of its own query.
+    pub(super) fn fixed_value(
+        &mut self,
+        written: &ast::Expr,
+        clause: &'static str,
+    ) -> Result<Expr> {
+        self.scopes.push(Default::default());
+        let around = std::mem::replace(&mut self.clause, super::Clause::Named(clause));
+        let bound = self.without_sets(|binder| binder.expr(written));
+        self.clause = around;
+        self.scopes.pop();
+        match bound? {
+            e if e.is_volatile() => Err(Failure::unsupported(format!(
+                "a volatile function in {clause}"
+            ))),
+            e => Ok(e),
+        }
+    }
+
+    fn moment(&mut self, written: &ast::Expr) -> Result<Expr> {
+        let e = self.fixed_value(written, "FOR SYSTEM_TIME")?;
+        let to = match type_of(&e).map(|of| of.unrounded()) {
+            Some(DataType::Int2 | DataType::Int4 | DataType::Int8) => DataType::Int8,
+            None | Some(DataType::Date | DataType::Timestamp | DataType::TimestampTz) => {
+                DataType::TimestampTz
+            }
+            Some(other) => {
+                let message = format!(
+                    "a system time must be a timestamp or a bigint, not type {}",
+                    other.plain_name()
+                );
+                return Err(Failure::new(SqlState::DatatypeMismatch, message));
+            }
+        };
+        self.coerce(e, to)
+    }
+
+    /// The clause of a graph, for the tables of its elements.
+    pub(super) fn inherited(&mut self, temporal: &Temporal) -> Result<Inherited> {
+        let versions = self.isolated(|binder| binder.bind_versions(temporal))?;
+        let is_plain = |at: &Expr| !at.has_subquery() && at.columns().is_empty();
+        if !versions.is_moment || !versions.ended_by.as_ref().is_some_and(is_plain) {
+            return Err(Failure::unsupported("this FOR SYSTEM_TIME for a graph")
+                .with_hint("Use AS OF with a constant, a parameter or a function of them."));
+        }
+        Ok(Inherited {
+            versions,
+            role: self.who().role,
+        })
+    }
+
+    /// The versions that a table without a clause of its own is read in. `None`: the current rows.
+    pub(super) fn implied_versions(&mut self, table: &Collection) -> Result<Option<Versions>> {
+        // What a policy reads decides who may see a row today.
+        if !self.guarding.is_empty() {
+            return Ok(None);
+        }
+        let session = self.context.session;
+        let of_session = session.system_time.as_ref();
+        let of_session = of_session
+            .filter(|_| self.effects.is_statement && table.properties.versioning.is_some());
+        let Inherited { versions, role } = match (self.effects.system_time.clone(), of_session) {
+            (Some(of_graph), _) => of_graph,
+            (None, None) => return Ok(None),
+            (None, Some(setting)) => {
+                let at = setting
+                    .moment
+                    .parse::<i64>()
+                    .map_or_else(|_| Sql::string(&setting.moment), Sql::integer);
+                Inherited {
+                    versions: self.bind_versions(&Temporal::AsOf(at.expr()?))?,
+                    role: setting.role,
+                }
+            }
+        };
+        // A view or a function that lends its owner's rights shows the present. Its past may have been taken away on purpose.
+        let asker = self.context.catalog.authority(role);
+        let is_guarded =
+            table.policies.is_enabled && table.policies.hold_for(&table.access, &asker);
+        let may_read = table
+            .access
+            .allows(ObjectKind::Table, &asker)
+            .has(Privilege::Select)
+            && !is_guarded;
+        match role == self.who().role || may_read {
+            true => Ok(Some(versions)),
+            false => Err(denied("table", &table.name)
+                .with_detail("The past of a table is not shown with the rights of a view's or a function's owner.")),
+        }
+    }
+
+    /// Some versions of a table's rows.
+    pub(super) fn history_of(
+        &mut self,
+        table: &Arc<Collection>,
+        (name, alias): (&ast::ObjectName, Option<&ast::TableAlias>),
+        versions: &Versions,
+    ) -> Result<(Rel, NamedRelation)> {
+        let (Some(history), Some(versioning)) = (table.history(), &table.properties.versioning)
+        else {
+            return Err(not_versioned(&table.name));
+        };
+        if self.effects.locks_rows {
+            return Err(Failure::unsupported(
+                "a locking clause with FOR SYSTEM_TIME",
+            ));
+        }
+        let (mut rel, mut relation) = self.collection(Arc::new(history), alias)?;
+        self.note_relation((name, alias), &table.name, &mut relation)?;
+        let scan = relation
+            .scan
+            .clone()
+            .ok_or_else(|| Failure::internal("a history that is no scan"))?;
+        self.reads(Relation::Table(table.clone()), &scan.columns, false);
+        let in_time = self.time_conditions(&scan, versioning, versions.clone())?;
+        // A moment from an outer row is an ordinary condition, which the planner makes a join of.
+        let (correlated, mut allowed): (Vec<_>, Vec<_>) = in_time
+            .into_iter()
+            .partition(|e| e.any(|e| matches!(e, Expr::Column { outer: true, .. })));
+        if self.is_guarded(table) {
+            allowed.extend(
+                self.allowed(table, &scan.columns, PolicyCommand::Select)?
+                    .conjuncts(),
+            );
+        }
+        if !allowed.is_empty() {
+            rel = under(rel, Expr::all(allowed));
+        }
+        if !correlated.is_empty() {
+            rel = Rel::Filter {
+                input: Box::new(rel),
+                predicate: Expr::all(correlated),
+            };
+        }
+        Ok((rel, relation))
+    }
+
+    fn time_conditions(
+        &mut self,
+        scan: &Scan,
+        versioning: &Versioning,
+        versions: Versions,
+    ) -> Result<Vec<Expr>> {
+        let mut all = Vec::from_iter(versions.order);
+        if let Some((op, mut moment)) = versions.start {
+            if versions.is_moment {
+                moment = self.kept(moment, versioning)?;
+            }
+            all.push(self.compare_version(scan, START, op, moment)?);
+        }
+        if let Some(moment) = versions.ended_by {
+            all.push(self.compare_version(scan, END, CompareOp::Gt, moment)?);
+        }
+        if let Some([first, second]) = versions.except {
+            let is_later = self.compare_version(scan, START, CompareOp::Gt, first)?;
+            all.push(Expr::Or(vec![
+                is_later,
+                self.compare_version(scan, END, CompareOp::LtEq, second)?,
+            ]));
+        }
+        Ok(all)
+    }
+
+    /// Compares the [`START`] or the [`END`] of a version with a time or a commit.
+    fn compare_version(
+        &mut self,
+        scan: &Scan,
+        at: usize,
+        op: CompareOp,
+        moment: Expr,
+    ) -> Result<Expr> {
+        let at = if moment.data_type() == DataType::Int8 {
+            at + START_COMMIT
+        } else {
+            at
+        };
+        self.compare(op, version_column(scan, at, false)?, moment)
+    }
+
+    /// A moment that fails with 72000 if it is before the history that is kept.
+    fn kept(&mut self, mut moment: Expr, versioning: &Versioning) -> Result<Expr> {
+        let span = Span::empty();
+        if let Some((_, micros)) = versioning.retention {
+            let retention = Expr::Constant(
+                Value::Interval(Interval {
+                    months: 0,
+                    days: 0,
+                    micros,
+                }),
+                DataType::Interval,
+            );
+            // Not now(): the start of a long transaction is too early.
+            let now = self.call("statement_timestamp", Vec::new(), span)?;
+            let horizon = self.call("-", vec![now, retention], span)?;
+            moment = self.call(KEPT_MOMENT, vec![moment, horizon], span)?;
+        }
+        if versioning.since_us > i64::MIN {
+            let since = Expr::Constant(
+                Value::TimestampTz(versioning.since_us),
+                DataType::TimestampTz,
+            );
+            moment = self.call(KEPT_MOMENT, vec![moment, since], span)?;
+        }
+        Ok(moment)
+    }
+
+    /// The conditions of the versions that `DELETE HISTORY` may erase.
+    pub(super) fn erasable(&mut self, scan: &Scan, before: Option<&ast::Expr>) -> Result<Expr> {
+        let open = Expr::Constant(Value::Int8(OPEN), DataType::Int8);
+        let mut all = vec![self.compare_version(scan, END, CompareOp::Lt, open)?];
+        if let Some(before) = before {
+            let before = self.seeing(0, |binder| binder.moment(before))?;
+            all.push(self.compare_version(scan, END, CompareOp::Lt, before)?);
+        }
+        Ok(Expr::all(all))
+    }
+
+    /// `row_start` or its like, if one of these relations is system-versioned. They are in the scope at `depth`.
+    pub(super) fn system_time_column(
+        &mut self,
+        relations: &[NamedRelation],
+        name: &str,
+        depth: usize,
+    ) -> Result<Option<Expr>> {
+        let has_versions = |table: &Collection| {
+            table.properties.versioning.is_some() || table.history_columns().is_some()
+        };
+        let with_scan = relations
+            .iter()
+            .filter_map(|relation| Some((relation, relation.scan.as_deref()?)));
+        let mut owners = with_scan.filter(|(_, scan)| has_versions(&scan.collection));
+        let (Some(at), Some((relation, scan))) = (column_named(name), owners.next()) else {
+            return Ok(None);
+        };
+        if owners.next().is_some() {
+            return Err(Failure::new(
+                SqlState::AmbiguousColumn,
+                format!("column reference \"{name}\" is ambiguous"),
+            ));
+        }
+        // It needs the privilege to read the whole table.
+        self.names_all(&relation.columns);
+        match scan.collection.history() {
+            None => version_column(scan, at, depth > 0).map(Some),
+            Some(history) => self.of_current_version(scan, history, at).map(Some),
+        }
+    }
+
+    /// One of [`COLUMNS`] for the rows of the table itself, as a subquery of its history.
+    fn of_current_version(&mut self, rows: &Scan, history: Collection, at: usize) -> Result<Expr> {
+        let (rel, relation) = self.collection(Arc::new(history), None)?;
+        let scan = relation
+            .scan
+            .ok_or_else(|| Failure::internal("a history that is no scan"))?;
+        let open = Expr::Constant(Value::Int8(OPEN), DataType::Int8);
+        let mut same = vec![self.compare(
+            CompareOp::Eq,
+            version_column(&scan, END_COMMIT, false)?,
+            open,
+        )?];
+        for key in &rows.collection.key {
+            let data_type = rows.collection.columns[*key].data_type.unrounded();
+            let of_row = Expr::Column {
+                id: rows.columns[*key],
+                data_type,
+                outer: true,
+            };
+            same.push(self.compare(
+                CompareOp::Eq,
+                Expr::column(scan.columns[*key], data_type),
+                of_row,
+            )?);
+        }
+        let (id, input) = (
+            self.column_id(),
+            Box::new(Rel::Filter {
+                input: Box::new(rel),
+                predicate: Expr::all(same),
+            }),
+        );
+        Ok(Expr::Subquery(Box::new(Subquery {
+            kind: SubqueryKind::Scalar,
+            rel: Rel::Project {
+                input,
+                expressions: vec![(id, version_column(&scan, at, false)?)],
+            },
+            columns: vec![(id, COLUMNS[at].1)],
+            operand: None,
+        })))
+    }
+
+    /// `diff(table, from, to)`: the rows that differ between two moments.
+    pub(super) fn diff(
+        &mut self,
+        arguments: &[ast::FunctionArg],
+        alias: Option<&ast::TableAlias>,
+    ) -> Result<(Rel, NamedRelation)> {
+        if self.resolver.is_some() {
+            // The table's name in it would not follow a rename.
+            return Err(Failure::unsupported("diff() in a definition"));
+        }
+        let (name, from, to) = diff_arguments(arguments)?;
+        let (schema, written, _) = schema_and_name(&name)?;
+        let found = self
+            .context
+            .catalog
+            .collection(&self.relation_name(schema.as_deref(), &written));
+        let table = found.ok_or_else(|| self.no_table(&name, &written))?;
+        let query = self.inner(&diff_query(&table, from, to)?)?;
+        let column = |(id, own): &(_, crate::catalog::ResultColumn)| NamedColumn {
+            name: own.name.clone(),
+            id: *id,
+            data_type: own.data_type,
+        };
+        let relation = from::named(
+            DIFF.to_owned(),
+            query.columns.iter().map(column).collect(),
+            alias,
+        )?;
+        Ok((query.rel, relation))
+    }
+}
+
+/// The table, as a name or as a text, and the two moments.
+fn diff_arguments(
+    arguments: &[ast::FunctionArg],
+) -> Result<(ast::ObjectName, &ast::Expr, &ast::Expr)> {
+    let plain = arguments.iter().map(|argument| match argument {
+        ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e)) => Some(e),
+        _ => None,
+    });
+    let wrong = || {
+        Failure::new(
+            SqlState::UndefinedFunction,
+            "diff needs the name of a table and two moments",
+        )
+    };
+    let Some([table, from, to]) = plain
+        .collect::<Option<Vec<_>>>()
+        .and_then(|all| <[_; 3]>::try_from(all).ok())
+    else {
+        return Err(wrong());
+    };
+    let parts = match table {
+        ast::Expr::Identifier(name) => vec![name.clone()],
+        ast::Expr::CompoundIdentifier(parts) => parts.clone(),
+        ast::Expr::Value(literal) if let ast::Value::SingleQuotedString(text) = &literal.value => {
+            let (schema, name) = crate::catalog::relation_name(text)?;
+            schema
+                .iter()
+                .chain([&name])
+                .map(|part| nodedb_sql::name::ident(part))
+                .collect()
+        }
+        _ => return Err(wrong()),
+    };
+    Ok((parts.into(), from, to))
+}
+
+/// Joins the versions that are valid at only one of two moments.
+fn diff_query(table: &Collection, from: &ast::Expr, to: &ast::Expr) -> Result<ast::Query> {
+    let names = table.key.iter().map(|at| &table.columns[*at].name);
+    let key = Sql::list(names.map(|name| sql!("{}, v.{}", Sql::string(name), Sql::name(name))));
+    let mut row = sql!("pg_catalog.to_jsonb(v.*)");
+    if table.document().is_some() {
+        row = sql!("(v.document || ({} - 'document'))", row);
+    }
+    let side = sql!(
+        "SELECT pg_catalog.jsonb_build_object({}) AS key, {} AS data FROM {} AS v",
+        key,
+        row,
+        Sql::relation(&table.name)
+    );
+    let mut tree = sql!(
+        "SELECT coalesce(n.key, o.key) AS key, \
+         CASE WHEN o.key IS NULL THEN 'insert' WHEN n.key IS NULL THEN 'delete' ELSE 'update' END AS change, \
+         {}(coalesce(o.data, pg_catalog.jsonb_build_object()), coalesce(n.data, pg_catalog.jsonb_build_object())) AS fields, o.data AS old_row, n.data AS new_row \
+         FROM ({}) AS o FULL JOIN ({}) AS n ON o.key = n.key WHERE o.data IS DISTINCT FROM n.data",
+        sql!("pg_catalog.{}", Sql::name(crate::function::history::CHANGED_FIELDS)),
+        side,
+        side,
+    )
+    .tree()?;
+    let malformed = || Failure::internal("the query of diff has another shape");
+    let ast::Statement::Query(query) = &mut tree else {
+        return Err(malformed());
+    };
+    let sides = first_item(query).ok_or_else(malformed)?;
+    let sides = std::iter::once(&mut sides.relation)
+        .chain(sides.joins.iter_mut().map(|join| &mut join.relation));
+    for (side, (at, other)) in sides.zip([(from, to), (to, from)]) {
+        let ast::TableFactor::Derived { subquery, .. } = side else {
+            return Err(malformed());
+        };
+        if let ast::TableFactor::Table { version, .. } =
+            &mut first_item(subquery).ok_or_else(malformed)?.relation
+        {
+            *version = Some(Temporal::AsOfExcept(at.clone(), other.clone()).version());
+        }
+    }
+    Ok((**query).clone())
+}
+
+fn first_item(query: &mut ast::Query) -> Option<&mut ast::TableWithJoins> {
+    match &mut *query.body {
+        ast::SetExpr::Select(select) => select.from.first_mut(),
+        _ => None,
+    }
+}

@@ -1,0 +1,207 @@
+//! System-versioned tables (SQL:2011): the layout of their history.
+//!
+//! The history is a hidden collection with every version of every row, the current ones included (decision 0047). Its
+//! definition is derived from the table's and is not stored. Both have the same column positions: the table reserves
+//! those of [`COLUMNS`] as dropped columns.
+//!
+//! The key of a version is the key of its row, followed by [`VERSION`]. That is 0 for the current version, and its
+//! `row_start_commit` for an ended one. A version is on the shard of its row, so both commit together.
+//!
+//! A transaction does not know its commit timestamp while it writes. It writes [`PENDING_US`] and [`PENDING_COMMIT`],
+//! and the core replaces them when it applies the row ([`stamped`]). The WAL has the placeholders.
+
+use crate::failure::Result;
+use crate::id::{CollectionId, CommitTs};
+use crate::properties::TableProperties;
+use crate::row::RowView;
+use crate::schema::{Collection, Column, Index};
+use crate::value::DataType;
+
+/// The columns that a version has beside those of its row. No user can create or name the last one.
+pub const COLUMNS: [(&str, DataType); 7] = [
+    ("row_start", DataType::TimestampTz),
+    ("row_end", DataType::TimestampTz),
+    ("row_start_commit", DataType::Int8),
+    ("row_end_commit", DataType::Int8),
+    ("row_start_role", DataType::Text(None)),
+    ("row_end_role", DataType::Text(None)),
+    ("", DataType::Int8),
+];
+
+/// Positions in [`COLUMNS`]. That of each end follows that of its start.
+pub const START: usize = 0;
+pub const END: usize = 1;
+pub const START_COMMIT: usize = 2;
+pub const END_COMMIT: usize = 3;
+pub const START_ROLE: usize = 4;
+pub const END_ROLE: usize = 5;
+pub const VERSION: usize = 6;
+
+/// The end of a current version, as a time (`infinity`) and as a commit.
+pub const OPEN: i64 = i64::MAX;
+/// The time of a change that is not committed: 9999-12-31 23:59:59.999999 UTC.
+pub const PENDING_US: i64 = 253_402_300_799_999_999;
+pub const PENDING_COMMIT: i64 = i64::MAX - 1;
+
+/// Bytes of [`VERSION`] in a key.
+pub(crate) const VERSION_KEY_BYTES: usize = 9;
+
+/// What `WITH SYSTEM VERSIONING` adds to a table's definition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Versioning {
+    pub history: CollectionId,
+    /// The position of the first of [`COLUMNS`].
+    pub first: usize,
+    /// The history is complete from this time on, in microseconds since 1970. `i64::MIN` if it always was.
+    pub since_us: i64,
+    /// `history_retention` as it was written, and in microseconds.
+    pub retention: Option<(String, i64)>,
+}
+
+impl Versioning {
+    /// The earliest time whose rows are all kept at `now_us`.
+    pub fn horizon_us(&self, now_us: i64) -> i64 {
+        let kept = self
+            .retention
+            .as_ref()
+            .map(|(_, span)| now_us.saturating_sub(*span));
+        self.since_us.max(kept.unwrap_or(i64::MIN))
+    }
+}
+
+/// The position in [`COLUMNS`] of a name that statements can use.
+pub fn column_named(name: &str) -> Option<usize> {
+    COLUMNS[..VERSION].iter().position(|(own, _)| *own == name)
+}
+
+impl Collection {
+    /// The history of a system-versioned table. It has the table's name, privileges and policies, and no constraints.
+    pub fn history(&self) -> Option<Collection> {
+        let versioning = self.properties.versioning.as_ref()?;
+        let mut history = Collection {
+            id: versioning.history,
+            checks: Vec::new(),
+            references: Vec::new(),
+            triggers: Vec::new(),
+            properties: TableProperties {
+                first_id: Some(self.first_id()),
+                history_of: Some(self.id),
+                ..TableProperties::default()
+            },
+            ..self.clone()
+        };
+        for (at, column) in history.columns.iter_mut().enumerate() {
+            // A version may be older than the constraint.
+            column.not_null = self.is_key(at);
+        }
+        for (column, (name, data_type)) in
+            history.columns[versioning.first..].iter_mut().zip(COLUMNS)
+        {
+            *column = Column {
+                is_hidden: true,
+                ..Column::new(name, data_type)
+            };
+        }
+        history.key.push(versioning.first + VERSION);
+        Some(history)
+    }
+
+    /// If this is a history: the position of the first of [`COLUMNS`]. Cores know it, too.
+    #[inline]
+    pub fn history_columns(&self) -> Option<usize> {
+        let last = *self.key.last()?;
+        let column = &self.columns[last];
+        (column.name.is_empty() && column.data_type == DataType::Int8).then(|| last - VERSION)
+    }
+
+    /// The id by which it is locked and found in the catalog: for a history, that of its table.
+    pub fn table_id(&self) -> CollectionId {
+        self.properties.history_of.unwrap_or(self.id)
+    }
+}
+
+impl Index {
+    /// Its counterpart on the history of its table, which enforces nothing.
+    pub fn of_history(&self, history: CollectionId) -> Option<Index> {
+        let mut index = Index {
+            id: self.properties.history?,
+            collection: history,
+            unique: None,
+            ..self.clone()
+        };
+        index.properties.exclusion = None;
+        Some(index)
+    }
+}
+
+/// An encoded version with its placeholders replaced. `None` if it has none. `first`: see
+/// [`Collection::history_columns`]. Fails with XX001 for a malformed row.
+pub fn stamped(row: &[u8], first: usize, commit_ts: CommitTs) -> Result<Option<Vec<u8>>> {
+    let (view, mut stamped) = (RowView::new(row)?, None);
+    let (time, commit) = (
+        (PENDING_US, commit_ts.unix_us()),
+        (PENDING_COMMIT, commit_ts.0 as i64),
+    );
+    for (column, (pending, value)) in [
+        (START, time),
+        (END, time),
+        (START_COMMIT, commit),
+        (END_COMMIT, commit),
+    ] {
+        if let Some(bytes) = view
+            .column_bytes(first + column)?
+            .filter(|bytes| **bytes == pending.to_le_bytes())
+        {
+            let offset = bytes.as_ptr().addr() - row.as_ptr().addr();
+            stamped.get_or_insert_with(|| row.to_vec())[offset..][..bytes.len()]
+                .copy_from_slice(&value.to_le_bytes());
+        }
+    }
+    Ok(stamped)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Value, key, row};
+
+    #[test]
+    fn only_placeholders_are_stamped() {
+        let types: Vec<_> = [DataType::Int8]
+            .into_iter()
+            .chain(COLUMNS.map(|(_, of)| of))
+            .collect();
+        let version = |end_us, end_commit| {
+            let times = [
+                Value::TimestampTz(5),
+                Value::TimestampTz(end_us),
+                Value::Int8(6),
+                Value::Int8(end_commit),
+            ];
+            let values = [
+                &[Value::Int8(PENDING_COMMIT)][..],
+                &times,
+                &[Value::Null, Value::Null, Value::Int8(6)],
+            ];
+            row::encode(&values.concat(), &types).expect("a row")
+        };
+        let commit_ts = CommitTs::at_unix_us(1_000_123);
+        let ended = version(1_000_123, commit_ts.0 as i64);
+        assert_eq!(
+            stamped(&version(PENDING_US, PENDING_COMMIT), 1, commit_ts),
+            Ok(Some(ended.clone()))
+        );
+        assert_eq!(stamped(&ended, 1, commit_ts), Ok(None));
+        assert_eq!(
+            key::of_all(&[Value::Int8(6)]).map(|key| key.len()),
+            Ok(VERSION_KEY_BYTES)
+        );
+    }
+
+    #[test]
+    fn a_commit_timestamp_keeps_its_microsecond() {
+        for us in 1_798_000_000_000_000..1_798_000_000_002_000 {
+            assert_eq!(CommitTs::at_unix_us(us).unix_us(), us);
+        }
+    }
+}
