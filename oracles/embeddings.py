@@ -197,6 +197,11 @@ def requests_and_dead_letters(node, _):
                 + expect("Retry-After is obeyed", second - first >= 1, True)
                 + expect("without a vector", wrong_rows(rows, True), [("text 7", None)])
                 + expect("dead letters", [row[-1] for row in run(node.server, "SHOW DEAD LETTERS FOR notes.v")], [{"key": {"a": "a", "b": 7}}]))
+    endpoint.requests.clear()
+    run(node.server, "UPDATE notes SET body = body WHERE b = 7", "WAIT FOR CONSUMER notes.v")
+    for _ in range(2):
+        run(node.server, "UPDATE notes SET v = NULL WHERE b = 1", "WAIT FOR CONSUMER notes.v")
+    problems += expect("only what has become pending is sent", [request["input"] for *_, request in endpoint.requests], [["text 1"]] * 2)
     refused.clear()
     rows = run(node.server, "ALTER CONSUMER notes.v RETRY DEAD LETTERS", "SELECT body, v::text FROM notes")
     return problems + expect("after a retry", wrong_rows(rows, True), [])
@@ -240,6 +245,9 @@ def queries(node, options):
     fused = "SELECT id FROM many ORDER BY rrf(v <-> embed('plain', 'text 8'), v <=> embed('plain', 'text 8')) DESC LIMIT 1"
     problems += expect("rrf", run(node.server, fused), [(8,)])
     problems += expect("for each row", run(node.server, "SELECT count(*) FROM many WHERE id < 5 AND v = embed('plain', body)"), [(4,)])
+    endpoint.requests.clear()
+    best = "SELECT id FROM (VALUES ('text 3'), ('text 4')) q (x), LATERAL (SELECT id FROM many WHERE id < 50 ORDER BY v <-> embed('plain', x) LIMIT 1) z"
+    problems += expect("for each outer row", (run(node.server, best + " ORDER BY id"), len(endpoint.requests)), ([(3,), (4,)], 2))
     answers = [(500, {}, ""), (None, {}, "")]
     endpoint.decide = lambda _: answers.pop() if answers else None
     problems += expect("after failures", wrong_rows(run(node.server, "SELECT 'x', embed('plain', 'x')::text"), True), [])
@@ -249,6 +257,27 @@ def queries(node, options):
     problems += expect("a timeout", failure_of(node.server, "SET statement_timeout = 200", "SELECT embed('plain', 'x')"), "57014")
     run(node.server, "DROP TABLE many")
     return problems
+
+
+def memory_of_requests(node, options):
+    """Requests to an endpoint that hangs count against the memory limit."""
+    has_ended = threading.Event()
+    endpoint, small = Endpoint(lambda _: not has_ended.wait() or None), Server(options.ndb, f"{node.folder}/small", 1, ALLOW + ["--memory", "256MB"])
+    try:
+        columns = ", ".join(f"ADD v{at} vector(3) EMBED (body) USING hole" for at in range(40))
+        run(small, endpoint.model("hole", ", timeout_ms = 600000"), "CREATE TABLE wide (id int PRIMARY KEY, body text)",
+            "INSERT INTO wide SELECT g, repeat('x', 1000000) || g FROM generate_series(1, 4) g", f"ALTER TABLE wide {columns}")
+        deadline, is_refused = time.monotonic() + 60, False
+        while not is_refused and len(endpoint.requests) < 40 and time.monotonic() < deadline:
+            time.sleep(0.1)
+            try:
+                is_refused = run(small, "SELECT count(*) > 0 FROM ndb_consumers WHERE last_error LIKE '%memory%'") == [(True,)]
+            except psycopg.errors.OutOfMemory:
+                is_refused = True
+        return expect("some requests wait for memory", is_refused, True)
+    finally:
+        has_ended.set()
+        small.kill()
 
 
 def copies_and_secrets(node, options):
@@ -272,7 +301,8 @@ def copies_and_secrets(node, options):
             problems += expect(f"{name}: vectors", wrong_rows(rows, True), [("text 2", "[1,2,3]")])
         finally:
             copy.kill()
-    for wrong in ("CREATE MODEL m WITH (api_key = '{}')", "CREATE MODEL m WITH (api_key '{}')", "CREATE MODEL m WITH (api_key = '{}", "ALTER MODEL picky SET (batch_size = '{}')"):
+    for wrong in ("CREATE MODEL m WITH (api_key = '{}')", "CREATE MODEL m WITH (api_key '{}')", "CREATE MODEL m WITH (api_key = '{}", "ALTER MODEL picky SET (batch_size = '{}')",
+                  "CREATE OR REPLACE MODEL m WITH (api_key = '{}')"):
         problems += expect(f"refused: {wrong}", bool(failure_of(node.server, wrong.format(KEY))), True)
     statistics = "SELECT query FROM pg_stat_statements"
     shown = str([run(node.server, query) for query in ("TABLE ndb_audit", "SHOW MODELS", "TABLE ndb_consumers", statistics)])
@@ -335,7 +365,7 @@ def main():
     parser.add_argument("--cluster", action="store_true", help="also run in a cluster")
     parser.add_argument("--local", action="store_true", help="test the local provider instead")
     options = parser.parse_args()
-    checks = [under_kills, requests_and_dead_letters, text_changes_during_call, queries, copies_and_secrets] + [in_a_cluster] * options.cluster
+    checks = [under_kills, requests_and_dead_letters, text_changes_during_call, queries, memory_of_requests, copies_and_secrets] + [in_a_cluster] * options.cluster
     node, results = Node(options.ndb), []
     try:
         for check in [local_provider] if options.local else checks:

@@ -64,6 +64,19 @@ pub trait Catalog: Send + Sync {
     /// The indexes of a collection, in every state.
     fn indexes(&self, collection: CollectionId) -> Vec<Arc<Index>>;
 
+    /// The same for a table or for its history.
+    fn indexes_of(&self, collection: &Collection) -> Vec<Arc<Index>> {
+        let all = self.indexes(collection.table_id());
+        match collection.history_columns() {
+            None => all,
+            Some(_) => all
+                .iter()
+                .filter_map(|index| index.of_history(collection.id))
+                .map(Arc::new)
+                .collect(),
+        }
+    }
+
     /// Columns of a collection that foreign keys refer to.
     fn referred(&self, collection: CollectionId) -> BTreeSet<usize>;
 

@@ -262,7 +262,7 @@ impl Lines<'_> {
         // What was looked at would tell how many rows policies hide.
         let who = self.catalog.who();
         let runs = runs.filter(|_| !collection.policies.hold_for(&collection.access, &who));
-        let indexes = self.catalog.indexes(collection.id);
+        let indexes = self.catalog.indexes_of(collection);
         let name_of = |id| index_name(&indexes, id);
         let shown = |id: IndexId, op: &IndexOp| {
             let found = indexes.iter().find(|i| i.id == id);

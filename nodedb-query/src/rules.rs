@@ -707,7 +707,12 @@ pub(crate) fn extra_rank(scan: &Scan, extra: &Extra) -> Result<Option<IndexRank>
         return Ok(None);
     };
     if scan.is_fenced {
-        let what = "the score of a text search under a row policy that needs more than the row";
+        let what = match scan.collection.history_columns() {
+            None => "the score of a text search under a row policy that needs more than the row",
+            Some(_) => {
+                "the score of a text search under a system time or a row policy with a subquery or a call"
+            }
+        };
         return Err(Failure::unsupported(what));
     }
     let mut rank = (contract.rank)(&scan.collection, &extra.index, &extra_call(extra))?;

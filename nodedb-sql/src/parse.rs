@@ -336,8 +336,18 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let of_model = model
         .into_iter()
         .flat_map(|about| [find(about, "("), find(about, "'")]);
+    // Also in a statement whose first words are mistyped.
+    let is_given = |end: &usize| {
+        text[*end..]
+            .trim_start()
+            .trim_start_matches('=')
+            .trim_start()
+            .starts_with(['\'', '$'])
+    };
+    let key = std::iter::successors(find(0, "api_key"), |end| find(*end, "api_key")).find(is_given);
     match of_webhook
         .chain(of_model)
+        .chain([key])
         .chain([password, find(0, "whsec_")])
         .flatten()
         .min()

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::account::Charge;
 use nodedb_types::limits::{EMBEDDING_TEXT_BYTES_MAX, WEBHOOK_RETRY_AFTER_SECONDS_MAX};
 use nodedb_types::{Failure, Result, SqlState, budget, vector};
 use serde::Deserialize;
@@ -118,6 +119,12 @@ impl Embedder {
         if options.send_dimensions {
             body["dimensions"] = json!(options.dimensions);
         }
+        let answer_bytes_max =
+            texts.len() * options.dimensions as usize * ELEMENT_BYTES + ENVELOPE_BYTES;
+        let body = std::mem::take(&mut body).to_string();
+        // The client has a copy of the body. An endpoint that hangs keeps both for long.
+        let mut memory = Charge::new(worker.node.account());
+        memory.add(2 * body.capacity() + answer_bytes_max)?;
         let key = options
             .api_key
             .iter()
@@ -125,10 +132,8 @@ impl Embedder {
         let request = Request {
             url: options.url.as_deref().unwrap_or_default(),
             headers: &Vec::from_iter(key),
-            body: Some(&body.to_string()),
-            answer_bytes_max: Some(
-                texts.len() * options.dimensions as usize * ELEMENT_BYTES + ENVELOPE_BYTES,
-            ),
+            body: Some(&body),
+            answer_bytes_max: Some(answer_bytes_max),
         };
         let outbound = worker.node.sessions.consumers.outbound()?;
         let client = self.client.get_or_insert_with(|| outbound.client());

@@ -91,6 +91,11 @@ impl Inner {
         self.statement_us.get()
     }
 
+    /// When the outermost statement began.
+    pub fn statement_start_us(&self) -> i64 {
+        self.statement_us.get()
+    }
+
     /// The limits of the outermost statement, while a routine runs.
     pub fn limits(&self) -> Option<Deadline> {
         let levels = self.levels.borrow();

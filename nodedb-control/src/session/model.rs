@@ -2,8 +2,10 @@
 //!
 //! Every role sees which models there are. Only the owner sees a URL, and only a superuser can ask for a key.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
+use nodedb_bridge::account::Charge;
 use nodedb_query::catalog::ResultColumn;
 use nodedb_types::access::{Authority, Grant};
 use nodedb_types::acl::AclItem;
@@ -18,6 +20,9 @@ use crate::node::model::Embedder;
 
 /// `embed()` fails instead of waiting longer than this for an endpoint that has sent `Retry-After`.
 const PAUSE_MS_MAX: u64 = 5_000;
+
+/// A session forgets the vectors that it has kept when they take more.
+const KEPT_BYTES_MAX: usize = 1 << 20;
 
 const COLUMNS: [(&str, DataType); 11] = [
     ("name", TEXT),
@@ -37,8 +42,11 @@ const COLUMNS: [(&str, DataType); 11] = [
 #[derive(Default)]
 pub(super) struct Calls {
     embedder: Embedder,
-    /// The last call, since a query often repeats it.
-    last: Option<(Arc<Model>, String, Value)>,
+    /// The statement's start and the model of the last call.
+    of: Option<(i64, Arc<Model>)>,
+    /// The vectors of that statement and model by their texts, since a join repeats its calls.
+    vectors: HashMap<String, Value>,
+    memory: Option<Charge>,
 }
 
 impl Session {
@@ -50,14 +58,30 @@ impl Session {
             return Ok(Value::Null);
         }
         let mut calls = self.inner.model_calls.take();
-        let vector = match calls.last.take() {
-            Some((known, of, vector)) if known == model && of == text => vector,
-            _ => {
-                self.embed_with_retries(&mut calls.embedder, &model, text)
-                    .await?
-            }
-        };
-        calls.last = Some((model, text.to_owned(), vector.clone()));
+        let of = Some((self.inner.statement_start_us(), model.clone()));
+        if calls.of != of
+            || calls
+                .memory
+                .as_ref()
+                .is_some_and(|own| own.bytes() > KEPT_BYTES_MAX)
+        {
+            (calls.of, calls.vectors, calls.memory) = (of, HashMap::new(), None);
+        }
+        if !calls.vectors.contains_key(text) {
+            let vector = self
+                .embed_with_retries(&mut calls.embedder, &model, text)
+                .await?;
+            let memory = calls
+                .memory
+                .get_or_insert_with(|| Charge::new(self.worker.node.account()));
+            memory.add(
+                text.len()
+                    + model.options.dimensions as usize * size_of::<f32>()
+                    + size_of::<(String, Value)>(),
+            )?;
+            calls.vectors.insert(text.to_owned(), vector);
+        }
+        let vector = calls.vectors[text].clone();
         self.inner.model_calls.set(calls);
         Ok(vector)
     }

@@ -261,6 +261,8 @@ impl Binder<'_> {
             rel = under(rel, Expr::all(allowed));
         }
         if !correlated.is_empty() {
+            // Scores would count the versions of all moments.
+            rel.scans_mut(&mut |own| own.is_fenced |= own.id == scan.id);
             rel = Rel::Filter {
                 input: Box::new(rel),
                 predicate: Expr::all(correlated),

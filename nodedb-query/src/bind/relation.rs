@@ -353,14 +353,7 @@ impl Binder<'_> {
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
         self.pin(&collection);
-        let mut indexes = self.context.catalog.indexes(collection.table_id());
-        if collection.history_columns().is_some() {
-            indexes = indexes
-                .iter()
-                .filter_map(|index| index.of_history(collection.id))
-                .map(Arc::new)
-                .collect();
-        }
+        let mut indexes = self.context.catalog.indexes_of(&collection);
         indexes.retain(|index| index.state == IndexState::Public);
         let columns = self.columns_of(&collection);
         let name = alias.map_or_else(|| collection.name.to_string(), |a| fold_case(&a.name));

@@ -255,7 +255,7 @@ impl Lines<'_> {
                     && let Order::Rank(spec) = &query.order
                     && let Some(index) = spec.index
                 {
-                    let indexes = self.catalog.indexes(scan.collection.id);
+                    let indexes = self.catalog.indexes_of(&scan.collection);
                     let index = index_name(&indexes, index);
                     self.detail(depth, format!("Order: ranked by {index}"));
                 }

@@ -36,6 +36,13 @@ pub async fn run(ddl: &DdlContext, statement: ModelStatement, stop: &mut Stop) -
             let before = changed.options.clone();
             configure(ddl, &mut changed.options, &given, stop).await?;
             check_same_vectors(ddl, &name, &before, &changed.options)?;
+            let keeps_key =
+                before.api_key.is_some() && given.iter().all(|(name, _)| name != "api_key");
+            if keeps_key && before.url != changed.options.url && !ddl.who().is_superuser {
+                // The new endpoint would get a key that the owner may not know.
+                return Err(invalid("a new url needs api_key again")
+                    .with_hint("Give the key, or '' for none."));
+            }
             replace(ddl, changed).await?;
         }
         Action::Rename(to) => {

@@ -3,6 +3,8 @@
 //! An embedding names its columns by position and its model by id, so renames do not concern it. Its consumer is in
 //! `session::consumer::embedding`.
 
+use std::sync::Arc;
+
 use nodedb_query::array::is_array;
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::model::Embed;
@@ -84,6 +86,19 @@ pub async fn add(
         source,
         model: model.id,
     });
+    let reads = ddl.bind(|context| nodedb_query::reads_of(&Arc::new(changed.clone()), context))?;
+    let all = &changed.properties.embeddings;
+    let mut texts_read = all
+        .iter()
+        .filter_map(|own| reads.generated.get(&own.source))
+        .flatten();
+    if let Some(own) = texts_read.find_map(|at| all.iter().find(|own| own.column == *at)) {
+        let message = format!(
+            "an embedded text cannot be generated from column \"{}\", which has an embedding",
+            changed.columns[own.column].name
+        );
+        return Err(Failure::new(SqlState::InvalidObjectDefinition, message));
+    }
     ddl.replace(changed).await?;
     consumer::create(ddl, id, &[table], Start::AfterCommit, stop).await?;
     // Its lag counts from now.

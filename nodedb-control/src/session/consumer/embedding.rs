@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::ArrayRef;
+use nodedb_bridge::account::Charge;
 use nodedb_query::plan::Plan;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -227,7 +228,7 @@ impl Target {
 pub struct Filler {
     id: CollectionId,
     embedder: Embedder,
-    /// The vectors of the last batch, by their texts. If that is repeated in parts, the model is not asked again.
+    /// The vectors of a batch that is not written yet, by their texts. If that is repeated in parts, the model is not asked again.
     vectors: BTreeMap<String, Vec<f32>>,
     /// The last failure was the model's, and had nothing to do with the texts.
     is_model_down: bool,
@@ -273,6 +274,8 @@ impl Handler for Filler {
     type Source = PendingRows;
 
     const ON_FAILURE: OnFailure = OnFailure::IsolateEvent;
+    // The NULL in the row says the same.
+    const NEEDS_DEAD_LETTERS: bool = false;
 
     fn source(&self, from: Position) -> PendingRows {
         PendingRows::new(from)
@@ -286,10 +289,11 @@ impl Handler for Filler {
             .model_of(&target.embedding)?
             .options
             .texts_max();
-        let (mut rows, mut bytes, mut count) = (Vec::new(), 0, 0);
-        while count < events.len().min(texts_max) && bytes < EMBEDDING_REQUEST_BYTES {
+        let (mut rows, mut memory, mut count) =
+            (Vec::new(), Charge::new(session.worker.node.account()), 0);
+        while count < events.len().min(texts_max) && memory.bytes() < EMBEDDING_REQUEST_BYTES {
             if let Some(text) = target.read(session, &events[count]).await? {
-                bytes += text.len();
+                memory.add(text.len())?;
                 rows.push((&events[count], text));
             }
             count += 1;
@@ -304,6 +308,7 @@ impl Handler for Filler {
             .iter()
             .map(|(row, text)| (*row, &**text, &*self.vectors[text]));
         target.write(session, complete).await?;
+        self.vectors.clear();
         Ok(Applied::Events(count))
     }
 

@@ -111,6 +111,8 @@ trait Handler {
     type Source: Source;
 
     const ON_FAILURE: OnFailure;
+    /// Whether it stops when it has too many dead letters. Otherwise it goes on without further ones.
+    const NEEDS_DEAD_LETTERS: bool = true;
 
     /// Its events from this position on.
     fn source(&self, from: Position) -> Self::Source;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use futures::future::{Either, select};
 use nodedb_bridge::account;
+use nodedb_types::limits::DEAD_LETTERS_MAX;
 use nodedb_types::limits::{
     CONSUMER_BACKOFF_MS_MAX, CONSUMER_BACKOFF_MS_MIN, CONSUMER_SAVE_BYTES,
     DEAD_LETTER_SHOWN_BYTES_MAX,
@@ -300,12 +301,16 @@ impl<H: Handler> Runner<H> {
     /// Makes dead letters of the first events.
     async fn set_aside(&mut self, count: usize, failure: &Failure) -> Result<()> {
         let row = stored::load(&self.worker, self.consumer.id).await?;
-        let (last, now_us) = (
-            row.unwrap_or_default().last_letter,
-            self.worker.node.clock.time().unix_us(),
-        );
+        let row = row.unwrap_or_default();
+        let is_full = row.letters as usize + count > DEAD_LETTERS_MAX as usize;
+        let kept = if is_full && !H::NEEDS_DEAD_LETTERS {
+            0
+        } else {
+            count
+        };
+        let (last, now_us) = (row.last_letter, self.worker.node.clock.time().unix_us());
         let mut letters = Vec::new();
-        for (event, number) in self.batch.events[..count].iter().zip(1..) {
+        for (event, number) in self.batch.events[..kept].iter().zip(1..) {
             let letter = self.handler.dead_letter(event)?;
             let is_shown = letter.shown.len() <= DEAD_LETTER_SHOWN_BYTES_MAX;
             let shown = is_shown

@@ -70,6 +70,19 @@ fn left_by(change: &TableChange, embedding: &Embedding) -> Result<Option<Pending
     {
         return Ok(None);
     }
+    if let Some(old) = event.before.as_deref().map(RowView::new).transpose()? {
+        let is_same = |at: usize| {
+            old.column_bytes(at)
+                .is_ok_and(|own| row.column_bytes(at) == Ok(own))
+        };
+        // It was pending with this text before, and is on its way or was refused.
+        if is_same(embedding.column)
+            && is_same(embedding.source)
+            && table.key.iter().all(|at| is_same(*at))
+        {
+            return Ok(None);
+        }
+    }
     let key = table.key.iter().map(|at| Ok(value(*at)?.to_owned()));
     Ok(Some(Pending {
         commit_ts: change.commit_ts,
