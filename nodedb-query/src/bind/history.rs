@@ -278,20 +278,24 @@ impl Binder<'_> {
         versions: Versions,
     ) -> Result<Vec<Expr>> {
         let mut all = Vec::from_iter(versions.order);
-        if let Some((op, mut moment)) = versions.start {
-            if versions.is_moment {
-                moment = self.kept(moment, versioning)?;
-            }
-            all.push(self.compare_version(scan, START, op, moment)?);
+        let mut compare = |at, op, moment| {
+            let moment = if versions.is_moment {
+                self.kept(moment, versioning)?
+            } else {
+                moment
+            };
+            self.compare_version(scan, at, op, moment)
+        };
+        if let Some((op, moment)) = versions.start {
+            all.push(compare(START, op, moment)?);
         }
         if let Some(moment) = versions.ended_by {
-            all.push(self.compare_version(scan, END, CompareOp::Gt, moment)?);
+            all.push(compare(END, CompareOp::Gt, moment)?);
         }
         if let Some([first, second]) = versions.except {
-            let is_later = self.compare_version(scan, START, CompareOp::Gt, first)?;
             all.push(Expr::Or(vec![
-                is_later,
-                self.compare_version(scan, END, CompareOp::LtEq, second)?,
+                compare(START, CompareOp::Gt, first)?,
+                compare(END, CompareOp::LtEq, second)?,
             ]));
         }
         Ok(all)
@@ -330,14 +334,11 @@ impl Binder<'_> {
             let horizon = self.call("-", vec![now, retention], span)?;
             moment = self.call(KEPT_MOMENT, vec![moment, horizon], span)?;
         }
-        if versioning.since_us > i64::MIN {
-            let since = Expr::Constant(
-                Value::TimestampTz(versioning.since_us),
-                DataType::TimestampTz,
-            );
-            moment = self.call(KEPT_MOMENT, vec![moment, since], span)?;
-        }
-        Ok(moment)
+        let since = Expr::Constant(
+            Value::TimestampTz(versioning.since_us),
+            DataType::TimestampTz,
+        );
+        self.call(KEPT_MOMENT, vec![moment, since], span)
     }
 
     /// The conditions of the versions that `DELETE HISTORY` may erase.

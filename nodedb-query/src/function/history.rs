@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use nodedb_types::history::{PENDING_COMMIT, PENDING_US};
 use nodedb_types::json::Json;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{CommitTs, DataType, Failure, Result, SqlState, Value, text};
@@ -23,7 +24,11 @@ fn kept(values: &[Value]) -> Result<Value> {
         other => return Err(wrong_arguments(other)),
     };
     if at_us >= horizon {
-        return Ok(values[0].clone());
+        // Later ones would be after the end of current versions, or show versions that are not committed.
+        return Ok(match values[0] {
+            Value::Int8(commit) => Value::Int8(commit.min(PENDING_COMMIT - 1)),
+            _ => Value::TimestampTz(at_us.min(PENDING_US - 1)),
+        });
     }
     let mut detail = "The table's history begins at ".to_owned();
     text::format(&values[1], &mut detail);

@@ -658,6 +658,9 @@ async fn set_type(
     }
     let catalog = ddl.catalog();
     let now = catalog.require(&collection.name)?;
+    if now.is_key(at) {
+        Box::pin(super::history::check_keys(ddl, now)).await?;
+    }
     for index in catalog.indexes_of(now.id) {
         crate::write::exclusion::check_all(&ddl.reader(), now, index).await?;
     }

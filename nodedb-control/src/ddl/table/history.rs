@@ -10,7 +10,9 @@ use nodedb_query::array::is_array;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::statement::table::CreateTable;
-use nodedb_types::history::{self, COLUMNS, OPEN, VERSION, Versioning, column_named};
+use nodedb_types::history::{
+    self, COLUMNS, OPEN, PENDING_COMMIT, PENDING_US, VERSION, Versioning, column_named,
+};
 use nodedb_types::{
     Collection, CollectionId, CommitTs, DataType, Engine, Failure, Index, RelationName, Result,
     SqlState, Value, text,
@@ -67,8 +69,24 @@ pub async fn add(
     rewrite::check_snapshot(ddl)?;
     // The table is locked, so all its rows are older.
     let now = ddl.worker().node.clock.next();
+    let published = ddl.worker().catalog.load();
+    let known = published
+        .all_collections()
+        .find(|known| known.first_id() == table.first_id());
+    let is_written = known.is_some_and(|known| {
+        [known.id, table.id]
+            .iter()
+            .any(|id| ddl.command.open.has_table_lock(*id, false))
+    });
     let (since_us, given) = match source {
-        None => (now.unix_us(), None),
+        None if is_written => {
+            // Its versions would start before the rows were committed.
+            return Err(Failure::unsupported(
+                "ADD SYSTEM VERSIONING in a transaction that has written or indexed the table",
+            )
+            .with_hint("Commit first."));
+        }
+        None => (known.map_or(i64::MIN, |_| now.unix_us()), None),
         Some((name, since)) => {
             let since = since
                 .map(|since| text::parse(&since, &DataType::TimestampTz))
@@ -92,7 +110,14 @@ pub async fn add(
         let kept = table.kept().filter(|at| !table.columns[*at].is_generated);
         Values::from_iter(kept.map(|at| (at, of(relation, &table.columns[at].name))))
     };
-    let mut starts = [time(now.unix_us()), Sql::integer(now.0), sql!("NULL::text")];
+    let mut starts = match known {
+        Some(_) => [time(now.unix_us()), Sql::integer(now.0), sql!("NULL::text")],
+        None => [
+            time(PENDING_US),
+            Sql::integer(PENDING_COMMIT),
+            Sql::string(&ddl.caller.info.user),
+        ],
+    };
     let mut join = Sql::default();
     if let Some(given) = &given {
         let mut ended = data(&given.name);
@@ -336,6 +361,32 @@ pub(super) async fn rewrite(
     })
 }
 
+/// Fails with 23505 if a new type of a key column has merged rows that existed at the same time.
+pub(super) async fn check_keys(ddl: &DdlContext, table: &Collection) -> Result<()> {
+    let key = Sql::list(
+        table
+            .key
+            .iter()
+            .map(|at| Sql::name(&table.columns[*at].name)),
+    );
+    let query = sql!(
+        "SELECT 1 FROM (SELECT row_end_commit > lead(row_start_commit) OVER (PARTITION BY {} ORDER BY row_start_commit) AS is_wrong \
+         FROM {} FOR SYSTEM_TIME ALL) AS v WHERE is_wrong LIMIT 1",
+        key,
+        Sql::relation(&table.name)
+    );
+    if table.properties.versioning.is_none() || ddl.first_row(&table.name, &query).await?.is_none()
+    {
+        return Ok(());
+    }
+    let message = format!(
+        "two rows in the history of table \"{}\" would have the same key",
+        table.name
+    );
+    Err(Failure::new(SqlState::UniqueViolation, message)
+        .with_hint("DELETE HISTORY erases old versions."))
+}
+
 /// Writes the copies of versions that the transaction has made, and returns the other rows. These versions must get the
 /// timestamp of its own commit, so they cannot be committed beside it.
 pub(super) async fn write_pending(
@@ -416,7 +467,10 @@ pub(super) fn check(table: &Collection) -> Result<()> {
             matches!(table.engine, Engine::Kv | Engine::Timeseries),
             "a table with the engine kv or timeseries",
         ),
-        (!table.has_primary_key(), "a table without a primary key"),
+        (
+            !table.has_primary_key(),
+            "a table without a primary key, or with a changing one,",
+        ),
     ];
     if let Some((_, what)) = rules.iter().find(|(is_broken, _)| *is_broken) {
         return Err(Failure::unsupported(format!("system versioning of {what}")));
