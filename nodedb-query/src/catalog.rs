@@ -459,18 +459,10 @@ pub struct SessionInfo {
     pub path: Arc<SearchPath>,
     /// Row policies leave rows out; if not, a statement fails where they would.
     pub row_security: bool,
-    pub system_time: Option<Arc<SystemTime>>,
+    /// The setting `system_time`, a timestamp or the number of a commit.
+    pub system_time: Option<Arc<str>>,
     /// Set in a nested statement that runs as another role: the role of the statement that has caused it.
     pub acts_for: Option<String>,
-}
-
-/// The setting `system_time`: the moment at which system-versioned tables are read.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct SystemTime {
-    /// A timestamp, or the number of a commit.
-    pub moment: String,
-    /// The role that has set it.
-    pub role: RoleId,
 }
 
 /// Whether PostgreSQL has an operator class of this name for B-tree, hash or BRIN indexes.

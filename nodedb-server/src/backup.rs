@@ -131,8 +131,8 @@ pub enum Moment {
     Newest,
     /// Everything up to this commit.
     Commit(CommitTs),
-    /// Everything up to the end of this millisecond since 1970.
-    Time(u64),
+    /// Everything up to the end of this microsecond since 1970, or of the millisecond if it is a whole one.
+    Time(i64),
 }
 
 impl Moment {
@@ -142,16 +142,24 @@ impl Moment {
             return Ok(Moment::Commit(CommitTs(commit)));
         }
         let micros = parse_timestamptz(text)?;
-        Ok(Moment::Time(micros.max(0) as u64 / 1000))
+        Ok(Moment::Time(micros.max(0)))
     }
 
     fn commit(self, newest: CommitTs) -> CommitTs {
         match self {
             Moment::Newest => newest,
             Moment::Commit(commit) => commit,
-            // Nothing is known of the rest of the last millisecond.
-            Moment::Time(ms) if ms == newest.unix_ms() => newest,
-            Moment::Time(ms) => CommitTs((ms << 16) | 0xffff),
+            Moment::Time(us) => {
+                let end =
+                    CommitTs::at_unix_us(us.saturating_add(if us % 1000 == 0 { 1000 } else { 1 }));
+                let last = CommitTs(end.0 - 1);
+                // Nothing is known of the rest of the last millisecond.
+                if last.unix_ms() == newest.unix_ms() {
+                    last.min(newest)
+                } else {
+                    last
+                }
+            }
         }
     }
 }
@@ -230,6 +238,7 @@ mod tests {
             CommitTs(1500 << 16 | 0xffff)
         );
         assert_eq!(commit("1970-01-01T02:00:05+02:00"), newest);
+        assert_eq!(commit("1970-01-01 00:00:01.500007Z").unix_us(), 1_500_007);
         assert_eq!(Moment::Newest.commit(newest), newest);
         assert!(Moment::parse("yesterday evening").is_err());
     }

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use nodedb_sql::name;
+use nodedb_sql::query::names_in;
+use nodedb_sql::statement::alter_table::ColumnChange;
 use nodedb_sql::statement::alter_table::Operation;
 use nodedb_sql::statement::alter_table::{AlterTable, RelationKind};
 use nodedb_sql::statement::grant::Owned;
@@ -304,6 +306,7 @@ async fn alter_table(ddl: &DdlContext, altered: AlterTable, stop: &mut Stop) -> 
         }
         _ => {}
     }
+    refuse_chained_types(&altered.operations)?;
     let mut notices = Vec::new();
     for operation in altered.operations {
         let outcome = match operation {
@@ -340,6 +343,32 @@ async fn alter_table(ddl: &DdlContext, altered: AlterTable, stop: &mut Stop) -> 
         notices.extend(outcome?.into_notices());
     }
     Ok(Outcome::noted(notices))
+}
+
+/// Fails with 0A000 if a `USING` reads a column that an earlier operation has converted. It would get the new value here, and
+/// the old one in PostgreSQL.
+fn refuse_chained_types(operations: &[Operation]) -> Result<()> {
+    let mut converted = Vec::new();
+    for operation in operations {
+        if let Operation::AlterColumn {
+            name,
+            change: ColumnChange::SetType { using, .. },
+        } = operation
+        {
+            if using
+                .iter()
+                .flat_map(names_in)
+                .any(|read| converted.contains(&read))
+            {
+                return Err(Failure::unsupported(
+                    "USING with a column whose type the same statement changes before",
+                )
+                .with_hint("Change one column in each statement."));
+            }
+            converted.push(name::fold(name)?);
+        }
+    }
+    Ok(())
 }
 
 async fn change_sequence(

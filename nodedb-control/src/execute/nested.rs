@@ -273,6 +273,10 @@ impl RunAs {
     /// The caller's session, with this role as `current_user`.
     fn session_info(&self, catalog: &Snapshot, caller: &StatementContext) -> Arc<SessionInfo> {
         let mut info = caller.info.clone();
+        if info.system_time.is_some() {
+            // Constraints that are deferred until after the SET are about the present.
+            Arc::make_mut(&mut info).system_time = None;
+        }
         if let Some(role) = catalog.role_by_id(self.role).filter(|r| r.id != info.role) {
             let info = Arc::make_mut(&mut info);
             let before = std::mem::replace(&mut info.user, role.name.to_string());

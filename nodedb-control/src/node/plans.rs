@@ -12,7 +12,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
-use nodedb_query::catalog::SystemTime;
 use nodedb_query::catalog::{CatalogType, ResultColumn, SessionInfo};
 use nodedb_query::{Bound, VariableUse, Variables};
 use nodedb_sql::statement::ExplainOptions;
@@ -75,7 +74,7 @@ pub struct Prepared {
     pub style: Style,
     pub path: Arc<SearchPath>,
     pub row_security: bool,
-    pub system_time: Option<Arc<SystemTime>>,
+    pub system_time: Option<Arc<str>>,
     /// Of what it was bound to, if that is large.
     pub memory: Option<Charge>,
     /// Its id in `pg_stat_statements`, once it has been measured.
@@ -203,7 +202,7 @@ struct Key {
     style: Style,
     path: Arc<SearchPath>,
     row_security: bool,
-    system_time: Option<Arc<SystemTime>>,
+    system_time: Option<Arc<str>>,
 }
 
 struct Entry {

@@ -6,6 +6,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_types::Collection;
 use nodedb_types::role::Right;
 use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState};
 
@@ -81,9 +82,17 @@ async fn advance(worker: &Worker, cluster: &Cluster, closed: CommitTs) -> Result
     outdated.0 = None;
     node.catalogs.replace(catalogs, |catalog, before| {
         // A rewritten table has its rows from before its commit, and an older snapshot must not read it.
-        let all = catalog.all_collections().map(|collection| collection.id);
-        let new: Vec<_> = all
-            .filter(|id| before.collection_by_id(*id).is_none())
+        // So has a new history.
+        let history =
+            |table: &Collection| table.properties.versioning.as_ref().map(|own| own.history);
+        let is_new = |table: &&Arc<Collection>| {
+            let old = before.collection_by_id(table.id);
+            old.is_none_or(|old| history(table).is_some() && history(table) != history(old))
+        };
+        let new: Vec<_> = catalog
+            .all_collections()
+            .filter(is_new)
+            .map(|table| table.id)
             .collect();
         catalog.succeeding(before).with_filled(&new, closed)
     });

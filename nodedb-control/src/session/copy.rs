@@ -714,7 +714,7 @@ impl CopyIn {
         Err(Failure::new(
             SqlState::ProgramLimitExceeded,
             format!(
-                "COPY into a table with triggers, partitions or a foreign key to itself takes at most {max} bytes"
+                "COPY into a table with triggers, partitions, a history or a foreign key to itself takes at most {max} bytes"
             ),
         )
         .with_hint("Load the rows in several statements."))

@@ -209,8 +209,8 @@ impl Session {
                 .and(Settings::canonical_name(name))?,
         };
         let value = settings.get(&name)?;
-        // It could lock others out, or give them another role.
-        if name == "session_authorization"
+        // It could lock others out, give them another role, or make their dumps hold past rows.
+        if ["session_authorization", "system_time"].contains(&name.as_str())
             || name == "role" && matches!(statement, SchemaStatement::Database(_))
         {
             return Err(Failure::unsupported(format!(

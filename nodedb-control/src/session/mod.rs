@@ -84,7 +84,6 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::GetRow;
-use nodedb_query::catalog::SystemTime;
 use nodedb_query::catalog::{ResultColumn, SessionInfo};
 use nodedb_query::plan::{self, Environment, Plan, WritePlan};
 use nodedb_query::{BindContext, Bound};
@@ -248,14 +247,8 @@ impl Session {
             Arc::make_mut(&mut self.info).row_security = row_security;
         }
         let moment = self.settings.system_time();
-        if self.info.system_time.as_ref().map(|set| &*set.moment) != moment {
-            let set = moment.map(|moment| {
-                Arc::new(SystemTime {
-                    moment: moment.to_owned(),
-                    role: self.info.role,
-                })
-            });
-            Arc::make_mut(&mut self.info).system_time = set;
+        if self.info.system_time.as_deref() != moment {
+            Arc::make_mut(&mut self.info).system_time = moment.map(Arc::from);
         }
         if self.info.style != *self.settings.style() {
             Arc::make_mut(&mut self.info).style = self.settings.style().clone();

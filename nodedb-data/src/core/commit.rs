@@ -518,7 +518,7 @@ impl State {
             }
             WorkKind::Finished(transaction, Outcome::Committed(_)) => {
                 let parts = transaction.parts();
-                let (owner, actor) = (&transaction.owner, transaction.actor);
+                let (owner, actor) = (&transaction.owner, transaction.actor.get());
                 self.apply_rows(owner, actor, &parts, &work.ticket.lsns)
                     .await?;
                 transaction.note_finished();

@@ -147,7 +147,11 @@ impl State {
             let account = statement.account.clone();
             Rc::new(Transaction::open(txn, statement.actor, account))
         };
-        open.entry(txn).or_insert_with(new).clone()
+        let transaction = open.entry(txn).or_insert_with(new);
+        if transaction.actor.get() == nodedb_types::ActorId::SYSTEM {
+            transaction.actor.set(statement.actor);
+        }
+        transaction.clone()
     }
 
     pub fn writer<'a>(

@@ -69,7 +69,8 @@ enum Stage {
 pub struct Transaction {
     pub id: TxnId,
     pub owner: Rc<IntentOwner>,
-    pub actor: ActorId,
+    /// [`ActorId::SYSTEM`] while only a rollback to a savepoint has reached this core.
+    pub actor: Cell<ActorId>,
     stage: Cell<Stage>,
     /// The clock when it voted.
     prepare_ts: Cell<CommitTs>,
@@ -175,7 +176,7 @@ impl Transaction {
         Transaction {
             id,
             owner: IntentOwner::new(Some(id)),
-            actor,
+            actor: Cell::new(actor),
             stage: Cell::new(Stage::Staging),
             prepare_ts: Cell::default(),
             staged: RefCell::default(),
@@ -336,7 +337,7 @@ impl Transaction {
             Draft {
                 commit_ts,
                 txn: self.id,
-                actor: self.actor,
+                actor: self.actor.get(),
                 ..Draft::new(kind, prepared.shard, payload)
             }
         };
@@ -633,7 +634,11 @@ impl State {
         }
         let mut drafts = self.drafts(&parts, statement).await;
         if !is_alone {
-            drafts.push(self.decision(prepare.txn, &prepare.participants, transaction.actor)?);
+            drafts.push(self.decision(
+                prepare.txn,
+                &prepare.participants,
+                transaction.actor.get(),
+            )?);
         }
         self.reserve(drafts.iter().map(Draft::bytes).sum()).await?;
         // From here to the append one turn.
@@ -657,7 +662,7 @@ impl State {
         self.enter(owner);
         let what = WorkKind::Rows {
             owner: owner.clone(),
-            actor: transaction.actor,
+            actor: transaction.actor.get(),
             parts,
             decides: (!is_alone).then_some(prepare.txn),
         };

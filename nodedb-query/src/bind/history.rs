@@ -9,12 +9,12 @@ use std::sync::Arc;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::temporal::Temporal;
-use nodedb_types::access::{ObjectKind, PolicyCommand, Privilege};
+use nodedb_types::access::PolicyCommand;
 use nodedb_types::datetime::Interval;
 use nodedb_types::history::{
-    COLUMNS, END, END_COMMIT, OPEN, START, START_COMMIT, Versioning, column_named,
+    COLUMNS, END, OPEN, START, START_COMMIT, VERSION, Versioning, column_named,
 };
-use nodedb_types::{Collection, DataType, Failure, Result, RoleId, SqlState, Value};
+use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
@@ -48,8 +48,8 @@ pub(super) struct Versions {
 #[derive(Clone)]
 pub(super) struct Inherited {
     versions: Versions,
-    /// The role that has asked.
-    role: RoleId,
+    /// [`Effects::lending_views`](super::with::Effects::lending_views) where it was asked.
+    lending_views: usize,
 }
 
 /// The 42809 for a relation without a history.
@@ -179,7 +179,7 @@ impl Binder<'_> {
         }
         Ok(Inherited {
             versions,
-            role: self.who().role,
+            lending_views: self.effects.lending_views,
         })
     }
 
@@ -193,33 +193,36 @@ impl Binder<'_> {
         let of_session = session.system_time.as_ref();
         let of_session = of_session
             .filter(|_| self.effects.is_statement && table.properties.versioning.is_some());
-        let Inherited { versions, role } = match (self.effects.system_time.clone(), of_session) {
+        let Inherited {
+            versions,
+            lending_views,
+        } = match (self.effects.system_time.clone(), of_session) {
             (Some(of_graph), _) => of_graph,
             (None, None) => return Ok(None),
-            (None, Some(setting)) => {
-                let at = setting
-                    .moment
+            // The routine may be called by a policy or a view, or have its owner's rights.
+            (None, Some(_)) if self.notes.variables.is_some() => {
+                let what = format!(
+                    "reading table \"{}\" in a function while system_time is set",
+                    table.name
+                );
+                return Err(Failure::unsupported(what).with_hint("Use FOR SYSTEM_TIME instead."));
+            }
+            (None, Some(moment)) => {
+                let at = moment
                     .parse::<i64>()
-                    .map_or_else(|_| Sql::string(&setting.moment), Sql::integer);
+                    .map_or_else(|_| Sql::string(moment), Sql::integer);
                 Inherited {
                     versions: self.bind_versions(&Temporal::AsOf(at.expr()?))?,
-                    role: setting.role,
+                    lending_views: 0,
                 }
             }
         };
-        // A view or a function that lends its owner's rights shows the present. Its past may have been taken away on purpose.
-        let asker = self.context.catalog.authority(role);
-        let is_guarded =
-            table.policies.is_enabled && table.policies.hold_for(&table.access, &asker);
-        let may_read = table
-            .access
-            .allows(ObjectKind::Table, &asker)
-            .has(Privilege::Select)
-            && !is_guarded;
-        match role == self.who().role || may_read {
+        // Such a view may decide by this table who sees its rows, and former members must not see them.
+        match self.effects.lending_views == lending_views {
             true => Ok(Some(versions)),
-            false => Err(denied("table", &table.name)
-                .with_detail("The past of a table is not shown with the rights of a view's or a function's owner.")),
+            false => Err(denied("table", &table.name).with_detail(
+                "The past of a table is not shown with the rights of a view's owner.",
+            )),
         }
     }
 
@@ -389,11 +392,11 @@ impl Binder<'_> {
         let scan = relation
             .scan
             .ok_or_else(|| Failure::internal("a history that is no scan"))?;
-        let open = Expr::Constant(Value::Int8(OPEN), DataType::Int8);
+        let current = Expr::Constant(Value::Int8(0), DataType::Int8);
         let mut same = vec![self.compare(
             CompareOp::Eq,
-            version_column(&scan, END_COMMIT, false)?,
-            open,
+            version_column(&scan, VERSION, false)?,
+            current,
         )?];
         for key in &rows.collection.key {
             let data_type = rows.collection.columns[*key].data_type.unrounded();

@@ -145,13 +145,7 @@ impl Binder<'_> {
                 continue;
             };
             let bound = self.policy(collection, columns, &condition)?;
-            if self.context.session.system_time.is_some() && bound.calls_routine() {
-                // Its statements would read the past, and allow what was allowed then.
-                return Err(Failure::unsupported(
-                    "a row policy that calls a function while system_time is set",
-                )
-                .with_hint("Use FOR SYSTEM_TIME instead."));
-            }
+
             match policy.is_permissive {
                 true => permissive.push(bound),
                 false => restrictive.push((Some(policy.name.clone()), bound)),

@@ -102,10 +102,14 @@ impl Binder<'_> {
         let reads = std::mem::take(&mut self.reads);
         let path = std::mem::take(&mut self.path);
         let policy_reads = self.policy_reads.take();
+        let lends =
+            usize::from(!view.options.is_invoker() && !view.access.is_owned_by(&self.who()));
+        self.effects.lending_views += lends;
         let around = self.view.replace(view.clone());
         let bind = |binder: &mut Self| binder.seeing(0, bind);
         let bound = self.existing(|binder| binder.nested(bind));
         self.view = around;
+        self.effects.lending_views -= lends;
         self.policy_reads = policy_reads;
         self.path = path;
         self.reads = reads;

@@ -40,6 +40,8 @@ pub(super) struct Effects {
     /// Some expression calls `pg_notify`.
     pub notifies: bool,
     pub parts: Vec<Part>,
+    /// The views around what is bound that read with the rights of another role.
+    pub lending_views: usize,
     /// Set while the element tables of a graph with `FOR SYSTEM_TIME` are bound.
     pub system_time: Option<super::history::Inherited>,
 }

@@ -11,13 +11,13 @@ use nodedb_protocol::outbound::Http;
 use nodedb_types::Result;
 use tokio::sync::Mutex;
 
-use super::sentence::FILES;
+use super::sentence::{FILES, file_bytes_max};
 use super::{blocking, unusable};
 
 const HUB: &str = "https://huggingface.co";
 /// The publisher of a model whose name has none.
 const PUBLISHER: &str = "sentence-transformers";
-const FILE_BYTES_MAX: usize = 2 << 30;
+
 const FILE_WAIT: Duration = Duration::from_secs(600);
 const REDIRECTS_MAX: usize = 5;
 
@@ -76,7 +76,7 @@ async fn get(http: &Http, mut url: String, file: &str) -> Result<Vec<u8>> {
             url: &url,
             headers: &[],
             body: None,
-            answer_bytes_max: Some(FILE_BYTES_MAX),
+            answer_bytes_max: Some(file_bytes_max(file)),
         };
         let answer = client
             .send(&request)

@@ -41,8 +41,22 @@ pub struct SentenceModel {
     normalizes: bool,
 }
 
+/// Attention takes memory in the square of the tokens.
+const TOKENS_MAX: usize = 4096;
+
+/// The most bytes of one of a model's files.
+pub fn file_bytes_max(file: &str) -> usize {
+    if file == WEIGHTS { 2 << 30 } else { 64 << 20 }
+}
+
 fn read(folder: &Path, file: &str) -> Result<Vec<u8>> {
-    std::fs::read(folder.join(file)).map_err(|error| unusable(format!("{file}: {error}")))
+    let (path, failed) = (folder.join(file), |error| {
+        unusable(format!("{file}: {error}"))
+    });
+    match std::fs::metadata(&path).map_err(failed)?.len() > file_bytes_max(file) as u64 {
+        true => Err(unusable(format!("{file} is too large"))),
+        false => std::fs::read(path).map_err(failed),
+    }
 }
 
 fn read_json<T: DeserializeOwned>(folder: &Path, file: &str) -> Result<T> {
@@ -96,7 +110,10 @@ impl SentenceModel {
         }
         let config: super::bert::Config = serde_json::from_value(config).map_err(unusable)?;
         let mut sentences: Sentences = read_json(folder, SENTENCES)?;
-        sentences.max_seq_length = sentences.max_seq_length.min(config.max_position_embeddings);
+        sentences.max_seq_length = sentences
+            .max_seq_length
+            .min(config.max_position_embeddings)
+            .min(TOKENS_MAX);
         if sentences.max_seq_length < 2 {
             return Err(unusable("it takes no tokens"));
         }

@@ -1,5 +1,7 @@
 //! The safetensors format: the length of a JSON header, that header, and the little-endian elements of all tensors.
 
+use std::cell::Cell;
+
 use nodedb_types::{Failure, Result};
 use serde::Deserialize;
 use serde_json::Value as Json;
@@ -9,6 +11,8 @@ use super::unusable;
 pub struct Weights<'a> {
     header: Json,
     data: &'a [u8],
+    /// Bytes that tensors may still take. Tensors that share their bytes could make a small file fill the memory.
+    unused: Cell<usize>,
 }
 
 #[derive(Deserialize)]
@@ -27,6 +31,7 @@ impl<'a> Weights<'a> {
         Ok(Weights {
             header: serde_json::from_slice(header).map_err(unusable)?,
             data,
+            unused: Cell::new(data.len()),
         })
     }
 
@@ -52,6 +57,12 @@ impl<'a> Weights<'a> {
         let bytes = bytes
             .filter(|bytes| tensor.shape == shape && Some(bytes.len()) == length)
             .ok_or_else(wrong)?;
+        self.unused.set(
+            self.unused
+                .get()
+                .checked_sub(bytes.len())
+                .ok_or_else(|| unusable("its tensors overlap"))?,
+        );
         Ok(bytes
             .as_chunks()
             .0

@@ -406,8 +406,10 @@ fn delete(parser: &mut Parser) -> ParseResult<ast::Statement> {
     let delete_token = keyword(parser, "delete")?;
     let versions: fn(&mut Parser) -> ParseResult<Option<Temporal>> = match parser.eat("history") {
         true => |parser| {
-            let before =
-                parser.after("before system_time", |parser| Ok(temporal::moment(parser)?))?;
+            let before = parser.after("before", |parser| {
+                parser.need("system_time")?;
+                Ok(temporal::moment(parser)?)
+            })?;
             Ok(Some(Temporal::History(before)))
         },
         false => temporal::portion,

@@ -147,7 +147,11 @@ impl RowType {
     /// The visible columns of a table.
     pub fn of_table(table: &Collection) -> Result<RowType> {
         let columns = table.shown().map(|(_, c)| (c.name.clone(), c.data_type));
-        RowType::registered(oid::of_type(table.id), Some(&table.name), in_order(columns))
+        RowType::registered(
+            oid::of_type(table.table_id()),
+            Some(&table.name),
+            in_order(columns),
+        )
     }
 
     pub fn of_view(view: &View) -> Result<RowType> {

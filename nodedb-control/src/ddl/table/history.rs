@@ -97,13 +97,13 @@ pub async fn add(
                 i64::MIN
             };
             (
-                since_us,
+                since_us.min(now.unix_us()),
                 Some(given_versions(ddl, table, &name, now, stop).await?),
             )
         }
     };
     let changed = with_history(ddl, table, since_us, stop).await?;
-    let new = as_table(&changed)?;
+    let new = as_table(&changed, table.columns.len())?;
     let first = table.columns.len();
     let of = |relation: &str, name: &str| sql!("{}.{}", Sql::name(relation), Sql::name(name));
     let data = |relation: &str| {
@@ -204,19 +204,21 @@ async fn given_versions(
     let is_valid = sql!(
         "row_start <= least(row_end, {}) AND row_start_commit BETWEEN 1 AND least(row_end_commit, {}) \
          AND (row_end <= {} AND row_end_commit <= {} OR row_end = {} AND row_end_commit = {}) \
-         AND row_end <= coalesce(lead(row_start) OVER (PARTITION BY {} ORDER BY row_start_commit), row_end)",
+         AND row_start_commit < row_end_commit AND row_end <= coalesce(lead(row_start) OVER later, row_end) \
+         AND row_end_commit <= coalesce(lead(row_start_commit) OVER later, row_end_commit)",
         now_us,
         now,
         now_us,
         now,
         open_us,
-        open,
-        key
+        open
     );
     let query = sql!(
-        "SELECT 1 FROM (SELECT {} AS is_valid FROM {}) AS v WHERE is_valid IS NOT TRUE LIMIT 1",
+        "SELECT 1 FROM (SELECT {} AS is_valid FROM {} WINDOW later AS (PARTITION BY {} ORDER BY row_start_commit)) AS v \
+         WHERE is_valid IS NOT TRUE LIMIT 1",
         is_valid,
-        Sql::relation(&name)
+        Sql::relation(&name),
+        key
     );
     if of.has_primary_key() && ddl.first_row(&name, &query).await?.is_some() {
         return Err(Failure::new(SqlState::InvalidParameterValue, format!("table \"{name}\" has invalid versions"))
@@ -294,8 +296,12 @@ fn history_of(table: &Collection) -> Result<Collection> {
 
 /// The history of a table as an ordinary table, for the statement that fills or reads it. The names of its own columns are
 /// not those of a document's fields.
-fn as_table(table: &Collection) -> Result<Collection> {
+fn as_table(table: &Collection, old_columns: usize) -> Result<Collection> {
     let mut history = history_of(table)?;
+    // A version may be older than the constraints of a domain. A new column needs its domain's default.
+    for column in &mut history.columns[..old_columns] {
+        column.domain = None;
+    }
     let first = history.history_columns().unwrap_or_default();
     for column in &mut history.columns[first..][..COLUMNS.len()] {
         column.is_hidden = false;
@@ -342,16 +348,12 @@ pub(super) async fn rewrite(
     };
     create(ddl, &history_of(new)?).await?;
     ddl.note(Change::DropHidden(versioning.history));
-    let (from, mut values) = (as_table(old)?, values.clone());
+    let (from, mut values) = (as_table(old, 0)?, values.clone());
     values.extend(rewrite::same(
         &from,
         (versioning.first..).take(COLUMNS.len()),
     ));
-    let mut to = as_table(new)?;
-    // A version may be older than the constraints of a domain.
-    for column in &mut to.columns[..from.columns.len()] {
-        column.domain = None;
-    }
+    let to = as_table(new, old.columns.len())?;
     let copied = copy(ddl, (&from, &Sql::default()), &to, &values, stop).await;
     copied.map_err(|failure| match failure.is_of_values() {
         true => failure.with_hint(

@@ -135,7 +135,7 @@ impl State {
         match outcome {
             Outcome::Committed(ts) => {
                 transaction.owner.set_phase(Phase::Decided(ts));
-                let (owner, actor) = (&transaction.owner, transaction.actor);
+                let (owner, actor) = (&transaction.owner, transaction.actor.get());
                 self.apply_rows(owner, actor, &parts, &[]).await?;
             }
             Outcome::Aborted => {

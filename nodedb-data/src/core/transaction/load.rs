@@ -371,7 +371,7 @@ impl State {
         }
         let size = loaded.size.take();
         let id = TxnId(self.clock.next().0);
-        let chunk = Rc::new(Transaction::chunk(id, transaction.actor, parts));
+        let chunk = Rc::new(Transaction::chunk(id, transaction.actor.get(), parts));
         self.transactions.borrow_mut().insert(id, chunk.clone());
         loaded.chunks.borrow_mut().push(LoadChunk {
             transaction: chunk.clone(),

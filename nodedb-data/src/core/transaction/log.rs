@@ -105,7 +105,7 @@ impl State {
         self.spend(1).await;
         let mut draft = Draft {
             txn: transaction.id,
-            actor: transaction.actor,
+            actor: transaction.actor.get(),
             schema: part.schema,
             collection: part.table.id,
             ..Draft::new(RecordKind::Prepare, part.table.shard, payload)

@@ -3,6 +3,7 @@
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::schedule;
+use nodedb_types::Value;
 use nodedb_types::trigger::Timing;
 
 use super::conflict::Action;
@@ -231,7 +232,14 @@ impl WriteTemplate {
         given: &Given<'_>,
     ) -> Result<Plan> {
         let portion = self.portion.as_ref().map(|[start, end]| {
-            Ok::<_, Failure>(Box::new([given.value(start)?, given.value(end)?]))
+            match [given.value(start)?, given.value(end)?] {
+                ends if ends.iter().any(Value::is_null) => Err(Failure::new(
+                    SqlState::NullValueNotAllowed,
+                    "the ends of FOR PORTION OF must not be null",
+                )
+                .with_hint("Use '-infinity' or 'infinity'.")),
+                ends => Ok(Box::new(ends)),
+            }
         });
         Ok(Plan::Write(Box::new(WritePlan {
             portion: portion.transpose()?,

@@ -34,6 +34,18 @@ impl Binder<'_> {
             );
             return Err(Failure::new(SqlState::UndefinedObject, message));
         };
+        if self
+            .context
+            .catalog
+            .referred(table.id)
+            .iter()
+            .any(|at| period.columns.contains(at))
+        {
+            // Its actions would take a row that is only cut for one that is gone.
+            return Err(Failure::unsupported(
+                "FOR PORTION OF a period whose columns a foreign key refers to",
+            ));
+        }
         let mut bound = |written: &ast::Expr, at: usize| {
             let value = self.seeing(0, |binder| binder.fixed_value(written, "FOR PORTION OF"))?;
             if value.has_subquery() || value.calls_routine() {
