@@ -103,14 +103,7 @@ pub async fn add(
         }
     };
     let changed = with_history(ddl, table, since_us, stop).await?;
-    let new = as_table(&changed, table.columns.len())?;
-    let first = table.columns.len();
-    let of = |relation: &str, name: &str| sql!("{}.{}", Sql::name(relation), Sql::name(name));
-    let data = |relation: &str| {
-        let kept = table.kept().filter(|at| !table.columns[*at].is_generated);
-        Values::from_iter(kept.map(|at| (at, of(relation, &table.columns[at].name))))
-    };
-    let mut starts = match known {
+    let starts = match known {
         Some(_) => [time(now.unix_us()), Sql::integer(now.0), sql!("NULL::text")],
         None => [
             time(PENDING_US),
@@ -118,8 +111,30 @@ pub async fn add(
             Sql::string(&ddl.caller.info.user),
         ],
     };
+    fill(ddl, (table, &changed), given.as_deref(), starts, stop).await?;
+    // An older snapshot does not see the versions.
+    ddl.note(Change::FillCollection(table.id));
+    publish(ddl, changed, stop).await
+}
+
+/// Writes the first versions of a table that gets a history. `starts`: the time, the commit and the role of rows that have no
+/// current version in `given`.
+async fn fill(
+    ddl: &DdlContext,
+    (table, changed): (&Collection, &Collection),
+    given: Option<&Collection>,
+    mut starts: [Sql; 3],
+    stop: &mut Stop,
+) -> Result<()> {
+    let first = table.columns.len();
+    let new = as_table(changed, first)?;
+    let of = |relation: &str, name: &str| sql!("{}.{}", Sql::name(relation), Sql::name(name));
+    let data = |relation: &str| {
+        let kept = table.kept().filter(|at| !table.columns[*at].is_generated);
+        Values::from_iter(kept.map(|at| (at, of(relation, &table.columns[at].name))))
+    };
     let mut join = Sql::default();
-    if let Some(given) = &given {
+    if let Some(given) = given {
         let mut ended = data(&given.name);
         let names = COLUMNS[..VERSION]
             .iter()
@@ -166,10 +181,7 @@ pub async fn add(
         Sql::integer(0),
     ];
     current.extend((first..).zip(own));
-    copy(ddl, (table, &join), &new, &current, stop).await?;
-    // An older snapshot does not see the versions.
-    ddl.note(Change::FillCollection(table.id));
-    publish(ddl, changed, stop).await
+    copy(ddl, (table, &join), &new, &current, stop).await
 }
 
 fn time(unix_us: i64) -> Sql {
@@ -254,7 +266,7 @@ async fn with_history(
 
 /// Stores a definition from [`with_history`], and gives the history the table's indexes.
 async fn publish(ddl: &DdlContext, table: Collection, stop: &mut Stop) -> Result<()> {
-    let _lock = stop.unless(ddl.worker().node.changes.lock()).await?;
+    let lock = stop.unless(ddl.worker().node.changes.lock()).await?;
     for index in ddl.catalog().indexes_by_age(table.id) {
         let (mut index, job) = (Index::clone(index), change::index_job(&ddl.caller, index));
         let built = change::build_on_history(ddl, &table, &index, &job, stop).await;
@@ -262,7 +274,7 @@ async fn publish(ddl: &DdlContext, table: Collection, stop: &mut Stop) -> Result
         index.properties.history = built?;
         ddl.replace_index(index).await?;
     }
-    drop(_lock);
+    drop(lock);
     ddl.replace(table).await
 }
 

@@ -4,14 +4,7 @@ use super::*;
 
 impl Binder<'_> {
     pub(in crate::bind) fn update(&mut self, update: &ast::Update) -> Result<BoundWrite> {
-        if update.or.is_some()
-            || update.output.is_some()
-            || update.limit.is_some()
-            || !update.order_by.is_empty()
-            || !update.table.joins.is_empty()
-        {
-            return Err(Failure::unsupported("a clause of another SQL dialect"));
-        }
+        refuse_update_clauses(update)?;
         let target = self.target_factor(&update.table.relation, Command::Update)?;
         let scan = &target.scan;
         let from = match &update.from {
@@ -74,7 +67,6 @@ impl Binder<'_> {
         );
         let checks = self.checks_of(&scan.collection, &target.table)?;
         let (returning, columns) = self.returning(update.returning.as_deref(), scope, scan)?;
-
         let command = PolicyCommand::Update;
         self.read_through_views(&target);
         let policies = self.as_writer_of(&target, |binder| {
@@ -223,5 +215,17 @@ impl Binder<'_> {
         // What RETURNING may name: the target, then what it is joined with.
         let scope = self.scopes.last().cloned().unwrap_or_default();
         Ok((rel, assignments, scope))
+    }
+}
+
+fn refuse_update_clauses(update: &ast::Update) -> Result<()> {
+    let is_foreign = update.or.is_some()
+        || update.output.is_some()
+        || update.limit.is_some()
+        || !update.order_by.is_empty()
+        || !update.table.joins.is_empty();
+    match is_foreign {
+        true => Err(Failure::unsupported("a clause of another SQL dialect")),
+        false => Ok(()),
     }
 }
