@@ -20,6 +20,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("nodedb-event", &["nodedb-types", "nodedb-bridge"]),
     ("nodedb-cluster", &["nodedb-types", "nodedb-bridge"]),
     ("nodedb-sql", &["nodedb-types"]),
+    ("nodedb-sync", &[]),
     (
         "nodedb-query",
         &["nodedb-types", "nodedb-bridge", "nodedb-sql"],
@@ -31,6 +32,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "nodedb-bridge",
             "nodedb-sql",
             "nodedb-query",
+            "nodedb-sync",
         ],
     ),
     (
@@ -84,6 +86,7 @@ const NOT_REACHED: &[(&str, &[&str])] = &[
     ("nodedb-types", &["datafusion", "sqlparser", "tokio"]),
     ("nodedb-bridge", &["datafusion", "sqlparser", "tokio"]),
     ("nodedb-data", &["datafusion", "sqlparser", "tokio"]),
+    ("nodedb-sync", &["arrow", "sqlparser", "tokio"]),
     ("nodedb-event", &["datafusion", "sqlparser"]),
     ("nodedb-client", &["datafusion", "sqlparser"]),
 ];

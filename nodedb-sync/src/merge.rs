@@ -1,0 +1,164 @@
+//! The merge rules, and the stamps of a row that they need.
+//!
+//! Replicas learn of each other only through the server. So the version vector of a change has two entries, however many
+//! replicas there are: the server's version of the row ([`Change::seen`]), and the replica's own changes, which it has all
+//! seen. A stored write that this vector does not cover is *concurrent* with the change.
+//!
+//! 1. A change replaces the fields that it has seen.
+//! 2. Of two concurrent writes of a field, the one with the greater time wins, then the one with the greater replica id.
+//! 3. Additions to a counter all count. Concurrent inserts of one key merge like updates, and their counters add.
+//! 4. A deletion wins over concurrent updates, also when the key has been inserted again since.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Change, Op};
+
+/// A column, by a number that a rename does not change.
+pub type Field = usize;
+
+/// Who wrote a field, and when.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Stamp {
+    #[serde(rename = "t")]
+    pub time_us: u64,
+    /// The version that the write gave to the row.
+    #[serde(rename = "v")]
+    pub version: u64,
+    /// Empty for the server's own writes.
+    #[serde(rename = "r", default, skip_serializing_if = "String::is_empty")]
+    pub replica: String,
+    #[serde(rename = "u")]
+    pub role: u32,
+}
+
+/// What the server knows of the writes of one key. The default stands for a row that is older than sync.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Stamps {
+    #[serde(rename = "v")]
+    version: u64,
+    /// The version that the last insert gave to the row.
+    #[serde(rename = "c")]
+    created: u64,
+    /// It is a tombstone.
+    #[serde(rename = "d", default, skip_serializing_if = "std::ops::Not::not")]
+    is_deleted: bool,
+    /// The last write of each field. No field is in two of them.
+    #[serde(rename = "w")]
+    writes: Vec<(Vec<Field>, Stamp)>,
+}
+
+/// What becomes of one field that a change sets.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    /// The change has seen the stored value.
+    Replaces,
+    /// The stored value is of this concurrent write, and loses.
+    Wins(Stamp),
+    Loses,
+}
+
+/// What the server does for a change.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Action {
+    Insert,
+    /// With an outcome for each of the fields that it sets.
+    Update(Vec<Outcome>),
+    /// With the concurrent writes that are lost.
+    Delete(Vec<(Field, Stamp)>),
+    /// The update loses to a deletion.
+    Lose,
+    /// The update has no row, and no tombstone says why.
+    Refuse,
+    /// The deletion has happened already.
+    Nothing,
+}
+
+impl Stamps {
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    pub fn is_deleted(&self) -> bool {
+        self.is_deleted
+    }
+
+    pub fn of(&self, field: Field) -> Option<&Stamp> {
+        let mut all = self.writes.iter();
+        all.find(|(fields, _)| fields.contains(&field))
+            .map(|(_, stamp)| stamp)
+    }
+
+    /// Decides on a change of `replica`. `exists`: whether the table has the row. `fields`: those that the change sets.
+    pub fn merge(&self, exists: bool, replica: &str, change: &Change, fields: &[Field]) -> Action {
+        let is_concurrent =
+            |stamp: &&Stamp| stamp.replica != replica && stamp.version > change.seen.unwrap_or(0);
+        let was_deleted = change.seen.is_some_and(|seen| seen < self.created);
+        match change.op {
+            Op::Insert if !exists => Action::Insert,
+            Op::Update if was_deleted || !exists && self.is_deleted => Action::Lose,
+            Op::Update if !exists => Action::Refuse,
+            Op::Delete if was_deleted || !exists => Action::Nothing,
+            Op::Delete => {
+                let lost = self
+                    .writes
+                    .iter()
+                    .filter(|(_, stamp)| is_concurrent(&stamp));
+                Action::Delete(
+                    lost.flat_map(|(fields, stamp)| fields.iter().map(|at| (*at, stamp.clone())))
+                        .collect(),
+                )
+            }
+            Op::Insert | Op::Update => {
+                let outcome = |field: &Field| match self.of(*field).filter(is_concurrent) {
+                    None => Outcome::Replaces,
+                    Some(old) if (change.time_us, replica) > (old.time_us, &*old.replica) => {
+                        Outcome::Wins(old.clone())
+                    }
+                    Some(_) => Outcome::Loses,
+                };
+                Action::Update(fields.iter().map(outcome).collect())
+            }
+        }
+    }
+
+    fn advance(&mut self, at_least_us: u64) {
+        self.version = at_least_us.max(self.version + 1);
+    }
+
+    /// Notes that the row is new. No field has a stamp until it is written.
+    pub fn insert(&mut self, now_us: u64) {
+        self.advance(now_us);
+        (self.created, self.is_deleted, self.writes) = (self.version, false, Vec::new());
+    }
+
+    /// Makes it a tombstone.
+    pub fn delete(&mut self, now_us: u64) {
+        self.advance(now_us);
+        (self.is_deleted, self.writes) = (true, Vec::new());
+    }
+
+    /// Notes a write. `pushed`: its replica and time, or `None` for a write of the server, which has seen all others.
+    pub fn write(&mut self, fields: &[Field], pushed: Option<(&str, u64)>, role: u32, now_us: u64) {
+        let (replica, time_us) = pushed.unwrap_or_default();
+        self.advance(now_us.max(time_us));
+        self.is_deleted = false;
+        self.writes.retain_mut(|(own, _)| {
+            own.retain(|field| !fields.contains(field));
+            !own.is_empty()
+        });
+        if !fields.is_empty() {
+            let time_us = if pushed.is_some() {
+                time_us
+            } else {
+                self.version
+            };
+            let stamp = Stamp {
+                time_us,
+                version: self.version,
+                replica: replica.to_owned(),
+                role,
+            };
+            self.writes.push((fields.to_vec(), stamp));
+        }
+    }
+}

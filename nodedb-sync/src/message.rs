@@ -1,0 +1,321 @@
+//! The bodies of `POST /v1/sync/push` and `POST /v1/sync/pull`, and of their replies.
+//!
+//! Requests refuse unknown members. Replies ignore them, so that a newer server can add some.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::{
+    BUCKETS_MAX, CLOCK_AHEAD_US_MAX, Error, NUMBER_MAX, Object, PULL_TABLES_MAX, PULL_WAIT_MS_MAX,
+    PUSH_CHANGES_MAX, REPLICA_ID_BYTES_MAX, VALUE_DEPTH_MAX,
+};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Op {
+    Insert,
+    Update,
+    Delete,
+}
+
+/// One write of one row.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Change {
+    /// Ascends within its replica, possibly with gaps.
+    pub number: u64,
+    /// As SQL names it, with or without its schema.
+    pub table: String,
+    /// The columns of the primary key.
+    pub key: Object,
+    pub op: Op,
+    #[serde(default, skip_serializing_if = "Object::is_empty")]
+    pub set: Object,
+    /// What an update adds to counters.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub add: BTreeMap<String, i64>,
+    /// Hybrid time: the replica's clock, or more if it has seen a later write of the row.
+    pub time_us: u64,
+    /// The server's version of the row that the writer had. `None` if the row came from its own insert.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seen: Option<u64>,
+}
+
+impl Change {
+    /// Fails with 22023 if its parts contradict each other, and with 22008 if its time is too far after `now_us`.
+    pub fn check(&self, now_us: u64) -> Result<(), Error> {
+        let mut names = self.set.keys().chain(self.add.keys());
+        if let Some(name) = names.find(|name| self.key.contains_key(*name)) {
+            return Err(Error::invalid(format!(
+                "a change cannot assign the key column \"{name}\""
+            )));
+        }
+        if let Some(name) = self.add.keys().find(|name| self.set.contains_key(*name)) {
+            return Err(Error::invalid(format!(
+                "a change cannot both set and add to column \"{name}\""
+            )));
+        }
+        let problem = match (self.op, self.set.is_empty(), self.add.is_empty()) {
+            _ if self.key.is_empty() => Some("a change needs a key"),
+            (Op::Update, true, true) => Some("an update needs a column"),
+            (Op::Insert | Op::Delete, _, false) => Some("only an update can add to a counter"),
+            (Op::Delete, false, _) => Some("a deletion cannot set a column"),
+            _ => None,
+        };
+        if let Some(problem) = problem {
+            return Err(Error::invalid(problem));
+        }
+        match self.time_us > now_us.saturating_add(CLOCK_AHEAD_US_MAX) {
+            true => Err(Error::new(
+                "22008",
+                "the time of the change is too far ahead of the server's clock",
+            )),
+            false => Ok(()),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PushRequest {
+    pub replica: String,
+    /// The replica knows the outcomes up to this number, so the server forgets their refusals.
+    #[serde(default)]
+    pub confirmed: u64,
+    /// Values are strings in PostgreSQL's text format, also those of JSON columns.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub text: bool,
+    pub changes: Vec<Change>,
+}
+
+impl PushRequest {
+    /// Fails with 22023 or 54000 if the request as a whole is wrong.
+    pub fn check(&self) -> Result<(), Error> {
+        check_replica(&self.replica)?;
+        if self.changes.len() > PUSH_CHANGES_MAX {
+            return Err(Error::new(
+                "54000",
+                format!("a push can have at most {PUSH_CHANGES_MAX} changes"),
+            ));
+        }
+        let mut last = 0;
+        for change in &self.changes {
+            if change.number <= last || change.number > NUMBER_MAX {
+                return Err(Error::invalid(
+                    "the numbers of changes must ascend, from 1 to below 2^53",
+                ));
+            }
+            last = change.number;
+        }
+        Ok(())
+    }
+}
+
+/// Why a change has had no effect.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Refusal {
+    pub number: u64,
+    /// The SQLSTATE.
+    pub code: String,
+    pub message: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct PushReply {
+    /// The changes up to this number are merged or refused.
+    pub applied: u64,
+    /// All refusals that the replica has not confirmed.
+    pub refused: Vec<Refusal>,
+    /// The server's clock.
+    pub time_us: u64,
+}
+
+/// The rows and columns of one table that a replica keeps.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Subscription {
+    pub table: String,
+    /// A SQL condition, in which `$1`, `$2`, … are `params`.
+    #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
+    pub condition: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub params: Vec<Value>,
+    /// `None` for all that the role may read. The key is always included.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub columns: Option<Vec<String>>,
+}
+
+/// A [`Subscription`], and what the replica has of it.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PullTable {
+    pub table: String,
+    #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
+    pub condition: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub params: Vec<Value>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub columns: Option<Vec<String>>,
+    /// One for each bucket of keys, see [`crate::digest`]. None if it has no rows, or if the request has a position.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub digests: Vec<u64>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PullRequest {
+    pub replica: String,
+    /// The reply repeats it.
+    #[serde(default)]
+    pub request: u64,
+    /// That of the last reply. Another number at the server is news.
+    #[serde(default)]
+    pub applied: u64,
+    /// How long the server waits for news.
+    #[serde(default)]
+    pub wait_ms: u32,
+    /// That of the last reply. It stands for the digests, once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position: Option<String>,
+    /// Asks for values as strings in PostgreSQL's text format.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub text: bool,
+    pub tables: Vec<PullTable>,
+}
+
+impl PullRequest {
+    /// Fails with 22023 or 54000 beyond the limits.
+    pub fn check(&self) -> Result<(), Error> {
+        check_replica(&self.replica)?;
+        if self.wait_ms > PULL_WAIT_MS_MAX {
+            return Err(Error::invalid(format!(
+                "wait_ms must be at most {PULL_WAIT_MS_MAX}"
+            )));
+        }
+        if self.tables.len() > PULL_TABLES_MAX {
+            return Err(Error::new(
+                "54000",
+                format!("a pull can have at most {PULL_TABLES_MAX} tables"),
+            ));
+        }
+        match self
+            .tables
+            .iter()
+            .any(|table| table.digests.len() > BUCKETS_MAX)
+        {
+            true => Err(Error::new(
+                "54000",
+                format!("a table can have at most {BUCKETS_MAX} digests"),
+            )),
+            false => Ok(()),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Column {
+    pub name: String,
+    /// As SQL writes it.
+    #[serde(rename = "type")]
+    pub data_type: String,
+}
+
+/// The columns of a table that a replica gets.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Schema {
+    pub key: Vec<String>,
+    pub columns: Vec<Column>,
+    pub counters: Vec<String>,
+}
+
+/// A row as the server has it.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Row {
+    pub key: Object,
+    /// With the columns of the key.
+    pub values: Object,
+    /// Grows with each write, and is at least the time of each. 0 if the row has not been written since sync was enabled.
+    pub version: u64,
+    pub hash: u64,
+}
+
+/// What turns a copy into the present rows. The members are applied in their order.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct Difference {
+    pub table: String,
+    pub schema: Schema,
+    /// Buckets whose rows are all discarded.
+    pub cleared: Vec<usize>,
+    pub removed: Vec<Object>,
+    pub rows: Vec<Row>,
+}
+
+impl Difference {
+    pub fn is_empty(&self) -> bool {
+        self.cleared.is_empty() && self.removed.is_empty() && self.rows.is_empty()
+    }
+}
+
+/// All of it is from one snapshot of the server.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct PullReply {
+    pub request: u64,
+    /// `None` if the server does not know the position of the request. The reply then says nothing else.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position: Option<String>,
+    /// The rows include the replica's changes up to this number, and no later ones.
+    pub applied: u64,
+    pub refused: Vec<Refusal>,
+    pub time_us: u64,
+    /// In the order of the request.
+    pub tables: Vec<Difference>,
+}
+
+/// Fails with 22023 unless it can be the id of a replica.
+pub fn check_replica(id: &str) -> Result<(), Error> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    match (1..=REPLICA_ID_BYTES_MAX).contains(&id.len()) && id.bytes().all(is_plain) {
+        true => Ok(()),
+        false => Err(Error::invalid(format!(
+            "a replica id has 1 to {REPLICA_ID_BYTES_MAX} letters, digits, dashes and underscores"
+        ))),
+    }
+}
+
+/// Whether a value is nested too deeply for a message.
+pub fn is_too_deep(value: &Value) -> bool {
+    fn exceeds(value: &Value, depth: usize) -> bool {
+        match value {
+            Value::Array(all) => depth == 0 || all.iter().any(|one| exceeds(one, depth - 1)),
+            Value::Object(all) => depth == 0 || all.values().any(|one| exceeds(one, depth - 1)),
+            _ => false,
+        }
+    }
+    exceeds(value, VALUE_DEPTH_MAX)
+}
+
+/// The number of JSON values in a value that is not too deep.
+pub(crate) fn size(value: &Value) -> usize {
+    1 + match value {
+        Value::Array(all) => all.iter().map(size).sum(),
+        Value::Object(all) => all.values().map(size).sum(),
+        _ => 0,
+    }
+}
+
+/// The JSON of a message or a record.
+pub fn to_json(message: &impl Serialize) -> String {
+    serde_json::to_string(message).expect("all maps have strings as keys")
+}
+
+/// The text that identifies a key: its JSON, with the members in the order of their names.
+pub fn key_text(key: &Object) -> String {
+    match key.len() {
+        1 => to_json(key),
+        _ => to_json(&BTreeMap::from_iter(key)),
+    }
+}

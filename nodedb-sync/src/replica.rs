@@ -1,0 +1,630 @@
+//! A replica: a copy of the server's rows, and the changes that the copy does not include yet.
+//!
+//! Readers see the copy with the pending changes on top. A change has these steps:
+//!
+//! 1. [`Replica::write`] makes it pending.
+//! 2. Each push sends it until a reply acknowledges it. If it was refused, it is taken back by forgetting it.
+//! 3. A pull brings rows that include it, and it is forgotten.
+//!
+//! After each call the host stores [`Effects::records`] atomically. It sends no later request until they are durable.
+//! Otherwise a crash could lose a refusal, or give one number to two changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::digest::{bucket, buckets_for, digests};
+use crate::message::size;
+use crate::{
+    CHANGE_BYTES_MAX, CHANGE_VALUES_MAX, CLOCK_AHEAD_US_MAX, Change, Difference, Error, NUMBER_MAX,
+    Object, Op, PULL_WAIT_MS_MAX, PUSH_BYTES, PUSH_CHANGES_MAX, PullReply, PullRequest, PullTable,
+    PushReply, PushRequest, Refusal, Row, Schema, Subscription, check_replica, is_too_deep,
+    key_text, to_json,
+};
+
+/// The version of the records.
+const FORMAT: u32 = 1;
+
+/// A write as the application gives it.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Edit {
+    pub op: Op,
+    #[serde(default)]
+    pub set: Object,
+    #[serde(default)]
+    pub add: BTreeMap<String, i64>,
+}
+
+/// A change that was taken back.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Refused {
+    pub change: Change,
+    pub refusal: Refusal,
+}
+
+/// What the host has to do.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct Effects {
+    /// Records to store by their names, in this order. `None` deletes one.
+    pub records: Vec<(String, Option<String>)>,
+    /// The tables and keys of the rows that may look different now.
+    pub changed: Vec<(String, Object)>,
+    pub refused: Vec<Refused>,
+}
+
+/// The record `h`.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+struct Head {
+    format: u32,
+    id: String,
+    /// The number of the last change.
+    last: u64,
+    /// The outcomes up to this number are known.
+    acknowledged: u64,
+    /// The copy includes the changes up to this number.
+    applied: u64,
+    /// How far the host's clock was ahead of the server's, if that was much.
+    ahead_us: u64,
+}
+
+#[derive(Default)]
+struct Table {
+    /// With `schema`, the record `t` and the table's name.
+    subscription: Subscription,
+    schema: Option<Schema>,
+    /// By key text. Each is a record that begins with `r`.
+    rows: BTreeMap<String, Row>,
+}
+
+/// The pull whose reply is awaited.
+struct Asked {
+    request: u64,
+    acknowledged: u64,
+    buckets: Vec<usize>,
+}
+
+#[derive(Default)]
+pub struct Replica {
+    head: Head,
+    tables: BTreeMap<String, Table>,
+    /// By number. Each is a record that begins with `c`.
+    pending: BTreeMap<u64, Change>,
+    /// Their numbers, by table and key text.
+    pending_of: BTreeMap<(String, String), Vec<u64>>,
+    position: Option<String>,
+    last_request: u64,
+    asked: Option<Asked>,
+    effects: Effects,
+    changed: BTreeMap<(String, String), Object>,
+}
+
+fn row_record(table: &str, key: &str) -> String {
+    format!("r{}{key}", to_json(&table))
+}
+
+/// A counter as a number or as text. NULL counts as 0.
+fn count(value: Option<&Value>) -> Option<i64> {
+    match value {
+        None | Some(Value::Null) => Some(0),
+        Some(Value::String(text)) => text.parse().ok(),
+        Some(other) => other.as_i64(),
+    }
+}
+
+fn add_to(values: &mut Object, name: &str, amount: i64) {
+    let old = values.get(name);
+    if let Some(sum) = count(old).and_then(|old| old.checked_add(amount)) {
+        let is_text = old.is_some_and(Value::is_string);
+        values.insert(
+            name.to_owned(),
+            if is_text {
+                sum.to_string().into()
+            } else {
+                sum.into()
+            },
+        );
+    }
+}
+
+impl Replica {
+    /// `id` must be random, and differ from that of every other replica. Fails with 22023 if it is malformed.
+    pub fn new(id: &str) -> Result<Replica, Error> {
+        check_replica(id)?;
+        let mut replica = Replica::default();
+        replica.set_head(Head {
+            format: FORMAT,
+            id: id.to_owned(),
+            ..Head::default()
+        });
+        Ok(replica)
+    }
+
+    /// Reads all stored records, in any order. Fails with XX001 if they are damaged or of a newer format.
+    pub fn load(records: impl IntoIterator<Item = (String, String)>) -> Result<Replica, Error> {
+        let damaged = || {
+            Error::new(
+                "XX001",
+                "the stored replica is damaged, or is of a newer version",
+            )
+        };
+        let mut replica = Replica::default();
+        for (name, text) in records {
+            replica.read(&name, &text).map_err(|_| damaged())?;
+        }
+        replica
+            .pending_of
+            .values_mut()
+            .for_each(|numbers| numbers.sort_unstable());
+        let is_whole = replica
+            .tables
+            .iter()
+            .all(|(name, table)| table.subscription.table == *name);
+        (replica.head.format == FORMAT && is_whole)
+            .then_some(replica)
+            .ok_or_else(damaged)
+    }
+
+    fn read(&mut self, name: &str, text: &str) -> serde_json::Result<()> {
+        match name.as_bytes().first() {
+            Some(b'c') => self.enter(serde_json::from_str(text)?),
+            Some(b'r') => {
+                let (table, row): (String, Row) = serde_json::from_str(text)?;
+                self.tables
+                    .entry(table)
+                    .or_default()
+                    .rows
+                    .insert(key_text(&row.key), row);
+            }
+            Some(b't') => {
+                let (subscription, schema): (Subscription, _) = serde_json::from_str(text)?;
+                let table = self.tables.entry(subscription.table.clone()).or_default();
+                (table.subscription, table.schema) = (subscription, schema);
+            }
+            _ => self.head = serde_json::from_str(text)?,
+        }
+        Ok(())
+    }
+
+    pub fn id(&self) -> &str {
+        &self.head.id
+    }
+
+    /// All that has happened since the last call.
+    pub fn take_effects(&mut self) -> Effects {
+        let changed = std::mem::take(&mut self.changed).into_iter();
+        Effects {
+            changed: changed.map(|((table, _), key)| (table, key)).collect(),
+            ..std::mem::take(&mut self.effects)
+        }
+    }
+
+    fn set_head(&mut self, head: Head) {
+        if head != self.head {
+            self.effects
+                .records
+                .push(("h".to_owned(), Some(to_json(&head))));
+            self.head = head;
+        }
+    }
+
+    fn store_table(&mut self, name: &str) {
+        let text = self
+            .tables
+            .get(name)
+            .map(|table| to_json(&(&table.subscription, &table.schema)));
+        self.effects.records.push((format!("t{name}"), text));
+    }
+
+    /// Replaces the subscription of its table. Rows that are no longer part of it leave with the next pull.
+    pub fn subscribe(&mut self, subscription: Subscription) {
+        let name = subscription.table.clone();
+        if self
+            .tables
+            .get(&name)
+            .is_none_or(|table| table.subscription != subscription)
+        {
+            self.tables.entry(name.clone()).or_default().subscription = subscription;
+            self.store_table(&name);
+            (self.position, self.asked) = (None, None);
+        }
+    }
+
+    /// Discards the copy of a table. Its unsent changes are still pushed.
+    pub fn unsubscribe(&mut self, name: &str) {
+        let Some(table) = self.tables.remove(name) else {
+            return;
+        };
+        for (key, row) in table.rows {
+            self.discard(name, key, row);
+        }
+        self.store_table(name);
+        (self.position, self.asked) = (None, None);
+    }
+
+    fn discard(&mut self, table: &str, key: String, row: Row) {
+        self.effects.records.push((row_record(table, &key), None));
+        self.changed.insert((table.to_owned(), key), row.key);
+    }
+
+    pub fn subscriptions(&self) -> impl Iterator<Item = &Subscription> {
+        self.tables.values().map(|table| &table.subscription)
+    }
+
+    /// `None` before the first pull of the table.
+    pub fn schema(&self, table: &str) -> Option<&Schema> {
+        self.tables.get(table)?.schema.as_ref()
+    }
+
+    fn is_counter(&self, table: &str, column: &str) -> bool {
+        self.schema(table)
+            .is_some_and(|schema| schema.counters.iter().any(|name| name == column))
+    }
+
+    /// The number of changes that the copy does not include.
+    pub fn pending(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// The number of changes that the server has not acknowledged.
+    pub fn unsent(&self) -> usize {
+        self.pending.range(self.head.acknowledged + 1..).count()
+    }
+
+    fn changes_of(&self, table: &str, key: &str) -> impl Iterator<Item = &Change> {
+        let numbers = self.pending_of.get(&(table.to_owned(), key.to_owned()));
+        numbers
+            .into_iter()
+            .flatten()
+            .filter_map(|number| self.pending.get(number))
+    }
+
+    fn view(&self, table: &str, key: &str) -> Option<Object> {
+        let mut row = self
+            .tables
+            .get(table)?
+            .rows
+            .get(key)
+            .map(|row| row.values.clone());
+        for change in self.changes_of(table, key) {
+            match change.op {
+                Op::Insert if row.is_none() => row = Some(change.key.clone()),
+                Op::Delete => row = None,
+                Op::Insert | Op::Update => {}
+            }
+            let Some(values) = &mut row else { continue };
+            for (name, value) in &change.set {
+                let adds = change.op == Op::Insert
+                    && values.contains_key(name)
+                    && self.is_counter(table, name);
+                match count(Some(value)).filter(|_| adds) {
+                    Some(amount) => add_to(values, name, amount),
+                    None => drop(values.insert(name.clone(), value.clone())),
+                }
+            }
+            change
+                .add
+                .iter()
+                .for_each(|(name, amount)| add_to(values, name, *amount));
+        }
+        row
+    }
+
+    /// A row with its pending changes. Until an insert is pulled, the row has only the columns that it has set.
+    pub fn row(&self, table: &str, key: &Object) -> Option<Object> {
+        self.view(table, &key_text(key))
+    }
+
+    /// All rows of a table with their pending changes, in the order of their key texts.
+    pub fn rows(&self, table: &str) -> Vec<Object> {
+        let copied = self
+            .tables
+            .get(table)
+            .into_iter()
+            .flat_map(|table| table.rows.keys());
+        let written = self
+            .pending_of
+            .keys()
+            .filter(|(of, _)| of == table)
+            .map(|(_, key)| key);
+        let keys = BTreeSet::from_iter(copied.chain(written));
+        keys.into_iter()
+            .filter_map(|key| self.view(table, key))
+            .collect()
+    }
+
+    /// Writes a row, and returns the number of the change. An update that sets a counter adds the difference.
+    ///
+    /// Fails with 42P01 for a table without a subscription, with 23505 for an insert of a key that it has, with P0002 for
+    /// another write of a key that it lacks, with 54000 for a change beyond the limits, and with 22023 for a malformed one.
+    pub fn write(
+        &mut self,
+        table: &str,
+        key: Object,
+        edit: Edit,
+        now_us: u64,
+    ) -> Result<u64, Error> {
+        let Some(copy) = self.tables.get(table) else {
+            return Err(Error::new(
+                "42P01",
+                format!("the replica has no subscription to \"{table}\""),
+            ));
+        };
+        let (
+            text,
+            Edit {
+                op,
+                mut set,
+                mut add,
+            },
+        ) = (key_text(&key), edit);
+        let row = match (op, self.view(table, &text)) {
+            (Op::Insert, Some(_)) => {
+                return Err(Error::new(
+                    "23505",
+                    format!("the key {text} exists already"),
+                ));
+            }
+            (Op::Update | Op::Delete, None) => {
+                return Err(Error::new("P0002", format!("no row has the key {text}")));
+            }
+            (_, row) => row.unwrap_or_default(),
+        };
+        set.retain(|name, value| {
+            let adds = op == Op::Update
+                && !value.is_null()
+                && self.is_counter(table, name)
+                && !add.contains_key(name);
+            let amount = count(Some(value))
+                .zip(count(row.get(name)))
+                .and_then(|(new, old)| new.checked_sub(old));
+            match amount.filter(|_| adds) {
+                Some(amount) => add.insert(name.clone(), amount).is_some(),
+                None => key.get(name) != Some(&*value),
+            }
+        });
+        let version = copy.rows.get(&text).map(|row| row.version);
+        let is_own = op == Op::Insert
+            || self
+                .changes_of(table, &text)
+                .any(|change| change.op == Op::Insert);
+        let latest = self
+            .changes_of(table, &text)
+            .map(|change| change.time_us)
+            .chain(version)
+            .max();
+        // Half of the range is left for the changes after a clock that is absurdly wrong.
+        let now_us = now_us
+            .saturating_sub(self.head.ahead_us)
+            .min(NUMBER_MAX / 2);
+        let change = Change {
+            // By the clock, so that a store that is restored from a backup does not use a number again.
+            number: now_us.max(self.head.last + 1),
+            table: table.to_owned(),
+            key,
+            op,
+            set,
+            add,
+            time_us: latest.map_or(now_us, |latest| now_us.max(latest.saturating_add(1))),
+            seen: version.filter(|_| !is_own),
+        };
+        change.check(u64::MAX)?;
+        let (number, record) = (change.number, to_json(&change));
+        let values = || change.set.values().chain(change.key.values());
+        if record.len() > CHANGE_BYTES_MAX
+            || values().any(is_too_deep)
+            || values().map(size).sum::<usize>() > CHANGE_VALUES_MAX
+        {
+            let message = format!(
+                "a change has more than {CHANGE_BYTES_MAX} bytes or {CHANGE_VALUES_MAX} values, or is nested too deeply"
+            );
+            return Err(Error::new("54000", message));
+        }
+        self.effects
+            .records
+            .push((format!("c{number}"), Some(record)));
+        self.changed
+            .insert((table.to_owned(), text), change.key.clone());
+        self.enter(change);
+        self.set_head(Head {
+            last: number,
+            ..self.head.clone()
+        });
+        Ok(number)
+    }
+
+    fn enter(&mut self, change: Change) {
+        self.pending_of
+            .entry((change.table.clone(), key_text(&change.key)))
+            .or_default()
+            .push(change.number);
+        self.pending.insert(change.number, change);
+    }
+
+    fn forget(&mut self, number: u64) -> Option<Change> {
+        let change = self.pending.remove(&number)?;
+        let row = (change.table.clone(), key_text(&change.key));
+        let mut others = self.pending_of.remove(&row).unwrap_or_default();
+        others.retain(|other| *other != number);
+        if !others.is_empty() {
+            self.pending_of.insert(row.clone(), others);
+        }
+        self.changed.insert(row, change.key.clone());
+        self.effects.records.push((format!("c{number}"), None));
+        Some(change)
+    }
+
+    /// The oldest changes that are not acknowledged; `None` if there is none.
+    pub fn push_request(&self) -> Option<PushRequest> {
+        let unsent = self
+            .pending
+            .range(self.head.acknowledged + 1..)
+            .map(|(_, change)| change);
+        let mut bytes = 0;
+        let has_room = |change: &&Change| {
+            let before = bytes;
+            bytes += to_json(change).len();
+            before < PUSH_BYTES
+        };
+        let changes = Vec::from_iter(unsent.take(PUSH_CHANGES_MAX).take_while(has_room).cloned());
+        let (replica, confirmed) = (self.head.id.clone(), self.head.acknowledged);
+        (!changes.is_empty()).then_some(PushRequest {
+            replica,
+            confirmed,
+            text: false,
+            changes,
+        })
+    }
+
+    /// Takes the reply to any push, however late.
+    pub fn pushed(&mut self, reply: PushReply, now_us: u64) {
+        let applied = reply.applied.min(NUMBER_MAX);
+        for refusal in reply.refused {
+            if let Some(change) = self.forget(refusal.number) {
+                self.effects.refused.push(Refused { change, refusal });
+            }
+        }
+        // A small difference may be the delay of the reply. A slow clock is left alone: a correction could overshoot.
+        let ahead_us = now_us.saturating_sub(reply.time_us);
+        self.set_head(Head {
+            last: self.head.last.max(applied),
+            acknowledged: self.head.acknowledged.max(applied),
+            ahead_us: if ahead_us > CLOCK_AHEAD_US_MAX / 5 {
+                ahead_us
+            } else {
+                0
+            },
+            ..self.head.clone()
+        });
+    }
+
+    /// Asks for news of all subscriptions. Replies to earlier pulls are ignored from now on.
+    pub fn pull_request(&mut self, wait_ms: u32, now_us: u64) -> PullRequest {
+        // By the clock, so that it also differs from the requests before a restart.
+        self.last_request = now_us.min(NUMBER_MAX / 2).max(self.last_request + 1);
+        let tables = Vec::from_iter(self.tables.values().map(|own| {
+            let Subscription {
+                table,
+                condition,
+                params,
+                columns,
+            } = own.subscription.clone();
+            let digests = match self.position {
+                Some(_) => Vec::new(),
+                None => digests(
+                    own.rows.iter().map(|(key, row)| (key, row.hash)),
+                    buckets_for(own.rows.len()),
+                ),
+            };
+            PullTable {
+                table,
+                condition,
+                params,
+                columns,
+                digests,
+            }
+        }));
+        self.asked = Some(Asked {
+            request: self.last_request,
+            acknowledged: self.head.acknowledged,
+            buckets: tables.iter().map(|table| table.digests.len()).collect(),
+        });
+        PullRequest {
+            replica: self.head.id.clone(),
+            request: self.last_request,
+            applied: self.head.applied,
+            wait_ms: wait_ms.min(PULL_WAIT_MS_MAX),
+            position: self.position.clone(),
+            text: false,
+            tables,
+        }
+    }
+
+    /// Takes the reply to a pull. Returns whether the copy is now that of the reply's snapshot; if not, pull again.
+    pub fn pulled(&mut self, reply: PullReply, now_us: u64) -> bool {
+        let Some(asked) = self.asked.take_if(|asked| asked.request == reply.request) else {
+            return false;
+        };
+        let is_whole = reply
+            .tables
+            .iter()
+            .map(|one| &one.table)
+            .eq(self.tables.keys());
+        self.position = reply.position.filter(|_| is_whole);
+        if self.position.is_none() {
+            return false;
+        }
+        for (difference, buckets) in reply.tables.into_iter().zip(asked.buckets) {
+            self.apply(difference, buckets);
+        }
+        let applied = reply.applied.min(NUMBER_MAX);
+        self.pushed(
+            PushReply {
+                applied,
+                refused: reply.refused,
+                time_us: reply.time_us,
+            },
+            now_us,
+        );
+        for number in Vec::from_iter(self.pending.range(..=applied).map(|(number, _)| *number)) {
+            self.forget(number);
+        }
+        // A server that was restored has lost changes. Those that are still pending are sent again.
+        let acknowledged = if applied < asked.acknowledged {
+            applied
+        } else {
+            self.head.acknowledged
+        };
+        self.set_head(Head {
+            applied,
+            acknowledged,
+            ..self.head.clone()
+        });
+        true
+    }
+
+    fn apply(&mut self, difference: Difference, buckets: usize) {
+        let name = &difference.table;
+        let Some(mut table) = self.tables.remove(name) else {
+            return;
+        };
+        let mut new = BTreeMap::from_iter(
+            difference
+                .rows
+                .into_iter()
+                .map(|row| (key_text(&row.key), row)),
+        );
+        let mut gone = Vec::from_iter(difference.removed.iter().map(key_text));
+        if !difference.cleared.is_empty() {
+            let cleared = BTreeSet::from_iter(difference.cleared);
+            gone.extend(
+                table
+                    .rows
+                    .keys()
+                    .filter(|key| cleared.contains(&bucket(key, buckets)))
+                    .cloned(),
+            );
+        }
+        for key in gone.into_iter().filter(|key| !new.contains_key(key)) {
+            if let Some(row) = table.rows.remove(&key) {
+                self.discard(name, key, row);
+            }
+        }
+        new.retain(|key, row| table.rows.get(key) != Some(row));
+        for (key, row) in new {
+            self.effects
+                .records
+                .push((row_record(name, &key), Some(to_json(&(name, &row)))));
+            self.changed
+                .insert((name.clone(), key.clone()), row.key.clone());
+            table.rows.insert(key, row);
+        }
+        let old_schema = table.schema.replace(difference.schema);
+        let is_new = old_schema != table.schema;
+        self.tables.insert(name.clone(), table);
+        if is_new {
+            self.store_table(name);
+        }
+    }
+}
