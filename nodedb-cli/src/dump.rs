@@ -13,6 +13,7 @@ mod extension;
 mod models;
 mod routines;
 mod schema;
+mod sync;
 mod triggers;
 mod types;
 
@@ -141,6 +142,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()>
     )
     .await?;
     let schema = Schema::read(client, dump).await?;
+    let synced = sync::read(client, dump).await?;
     let models = models::read(client, dump).await?;
     writeln!(out, "-- NodeDB dump\n\nSET client_encoding = 'UTF8';")?;
     // Stored definitions name tables of `public` without a schema. A schema with the loader's name must not capture them.
@@ -169,6 +171,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()>
     }
     out.write_all(schema.after.as_bytes())?;
     out.write_all(models.embeddings.as_bytes())?;
+    out.write_all(synced.as_bytes())?;
     out.write_all(events.consumers.as_bytes())?;
     if Schema::read(client, dump).await? != schema {
         bail!("the schema has changed while it was dumped\n  run it again");

@@ -13,6 +13,8 @@ use nodedb_control::session::consumer::job::Consumers;
 use nodedb_control::session::group::progress::GroupProgress;
 use nodedb_control::session::retention::Retention;
 use nodedb_control::session::schedule::Schedules;
+use nodedb_control::session::sync::cleanup::SyncCleanup;
+use nodedb_control::session::sync::subscription::Subscriptions;
 use nodedb_control::session::topic::TopicRetention;
 use nodedb_event::schedule::{Cadence, Scheduler};
 use nodedb_protocol::http::ReplyCleanup;
@@ -58,6 +60,16 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
             "consumers",
             Cadence::pausing(SECOND),
             Box::new(Consumers::new(config.consumers.runners)),
+        ),
+        (
+            "subscriptions",
+            Cadence::pausing(SECOND),
+            Box::new(Subscriptions),
+        ),
+        (
+            "sync_cleanup",
+            Cadence::pausing(5 * SECOND).throttled(100),
+            Box::new(SyncCleanup::default()),
         ),
         (
             "reply_cleanup",

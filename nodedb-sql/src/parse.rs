@@ -140,6 +140,15 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
                         None => own.into(),
                     }
                 }
+                Statement::Schema(change)
+                    if matches!(**change, SchemaStatement::Subscription(_)) =>
+                {
+                    // However the URL is quoted, it has a colon.
+                    match own.split_once(['\'', '$', ':']) {
+                        Some((start, _)) => format!("{start}…").into(),
+                        None => own.into(),
+                    }
+                }
                 Statement::Do(_) => without_secrets(own).into(),
                 _ => own.into(),
             },
@@ -300,7 +309,7 @@ fn check_numbers(text: &str, tokens: &[TokenWithSpan]) -> Result<()> {
 }
 
 /// A statement as others may see it: what stands behind the word `password` is left out where the statement may
-/// be about a role, and so are the URL and the secret of a webhook, and the options of a model.
+/// be about a role, and so are the URL and the secret of a webhook, the options of a model, and the connection of a subscription.
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let find = |from: usize, word: &str| {
         let mut places = text.as_bytes()[from..].windows(word.len());
@@ -325,19 +334,25 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
         .into_iter()
         .flat_map(|about| [find(about, "url"), find(about, "secret"), find(about, "'")]);
     // Columns and tables are often called "model", so only the words of these statements count.
-    let model = std::iter::successors(find(0, "model"), |end| find(*end, "model")).find(|end| {
-        let before = text[..end - "model".len()].trim_end().as_bytes();
-        let ends_with = |word: &[u8]| {
-            before[before.len().saturating_sub(word.len())..].eq_ignore_ascii_case(word)
-        };
-        let is_statement = ends_with(b"create") || ends_with(b"alter") || ends_with(b"*/");
-        is_statement && !is_in_word(text.as_bytes().get(*end))
-    });
-    let of_model = model
+    let statement_on = |kind: &str| {
+        std::iter::successors(find(0, kind), |end| find(*end, kind)).find(|end| {
+            let before = text[..end - kind.len()].trim_end().as_bytes();
+            let ends_with = |word: &[u8]| {
+                before[before.len().saturating_sub(word.len())..].eq_ignore_ascii_case(word)
+            };
+            let is_statement = ends_with(b"create") || ends_with(b"alter") || ends_with(b"*/");
+            is_statement && !is_in_word(text.as_bytes().get(*end))
+        })
+    };
+    let of_subscription = statement_on("subscription")
+        .into_iter()
+        .flat_map(|about| [find(about, "connection"), find(about, "'")]);
+    let of_model = statement_on("model")
         .into_iter()
         .flat_map(|about| [find(about, "("), find(about, "'")]);
     match of_webhook
         .chain(of_model)
+        .chain(of_subscription)
         .chain([password, find(0, "whsec_")])
         .flatten()
         .min()
@@ -368,6 +383,11 @@ pub fn behind<'a>(text: &'a str, word: &str) -> Result<&'a str> {
 /// An expression that stands alone, such as a stored default.
 pub fn expression(text: &str) -> Result<ast::Expr> {
     part(text, |parser| parser.expr())
+}
+
+/// Names with commas between them, as the value of an option has them.
+pub fn names(text: &str) -> Result<Vec<ast::Ident>> {
+    part(text, |parser| parser.list(Grammar::name))
 }
 
 /// A query that stands alone, such as that of a view.

@@ -307,6 +307,13 @@ pub(crate) fn size(value: &Value) -> usize {
     }
 }
 
+/// Like `collect`, which for a B-tree links a sort for each type, and so makes the WebAssembly module larger.
+pub(crate) fn gathered<C: Default + Extend<T>, T>(items: impl IntoIterator<Item = T>) -> C {
+    let mut all = C::default();
+    all.extend(items);
+    all
+}
+
 /// The JSON of a message or a record.
 pub fn to_json(message: &impl Serialize) -> String {
     serde_json::to_string(message).expect("all maps have strings as keys")
@@ -316,6 +323,6 @@ pub fn to_json(message: &impl Serialize) -> String {
 pub fn key_text(key: &Object) -> String {
     match key.len() {
         1 => to_json(key),
-        _ => to_json(&BTreeMap::from_iter(key)),
+        _ => to_json(&gathered::<BTreeMap<_, _>, _>(key)),
     }
 }

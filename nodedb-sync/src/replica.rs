@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::digest::{bucket, buckets_for, digests};
-use crate::message::size;
+use crate::message::{gathered, size};
 use crate::{
     CHANGE_BYTES_MAX, CHANGE_VALUES_MAX, CLOCK_AHEAD_US_MAX, Change, Difference, Error, NUMBER_MAX,
     Object, Op, PULL_WAIT_MS_MAX, PUSH_BYTES, PUSH_CHANGES_MAX, PullReply, PullRequest, PullTable,
@@ -153,10 +153,6 @@ impl Replica {
         for (name, text) in records {
             replica.read(&name, &text).map_err(|_| damaged())?;
         }
-        replica
-            .pending_of
-            .values_mut()
-            .for_each(|numbers| numbers.sort_unstable());
         let is_whole = replica
             .tables
             .iter()
@@ -328,7 +324,7 @@ impl Replica {
             .keys()
             .filter(|(of, _)| of == table)
             .map(|(_, key)| key);
-        let keys = BTreeSet::from_iter(copied.chain(written));
+        let keys = gathered::<BTreeSet<_>, _>(copied.chain(written));
         keys.into_iter()
             .filter_map(|key| self.view(table, key))
             .collect()
@@ -435,10 +431,14 @@ impl Replica {
     }
 
     fn enter(&mut self, change: Change) {
-        self.pending_of
+        let numbers = self
+            .pending_of
             .entry((change.table.clone(), key_text(&change.key)))
-            .or_default()
-            .push(change.number);
+            .or_default();
+        numbers.insert(
+            numbers.partition_point(|other| *other < change.number),
+            change.number,
+        );
         self.pending.insert(change.number, change);
     }
 
@@ -589,7 +589,7 @@ impl Replica {
         let Some(mut table) = self.tables.remove(name) else {
             return;
         };
-        let mut new = BTreeMap::from_iter(
+        let mut new = gathered::<BTreeMap<_, _>, _>(
             difference
                 .rows
                 .into_iter()
@@ -597,7 +597,7 @@ impl Replica {
         );
         let mut gone = Vec::from_iter(difference.removed.iter().map(key_text));
         if !difference.cleared.is_empty() {
-            let cleared = BTreeSet::from_iter(difference.cleared);
+            let cleared = gathered::<BTreeSet<_>, _>(difference.cleared);
             gone.extend(
                 table
                     .rows

@@ -417,6 +417,30 @@ pub const STATEMENT_STATISTICS_MAX: usize = 5000;
 /// Bytes of a statement that `pg_stat_statements` tells it from others by, and shows. The rest is not read.
 pub const STATEMENT_STATISTICS_TEXT_BYTES_MAX: usize = 8 << 10;
 
+/// How long tombstones and conflicts of a synced table are kept by default: longer than most devices stay offline.
+pub const SYNC_RETENTION_SECONDS: u64 = 30 * 86_400;
+
+/// Changed keys of one table that a pull looks up. Beyond that it reads the whole subscription.
+pub const SYNC_KEYS_MAX: usize = 1024;
+
+/// Memory for the keys that recent transactions have written. A pull that misses some reads the whole subscription.
+pub const SYNC_LOG_BYTES_MAX: usize = 8 << 20;
+
+/// The positions of pulls take at most this fraction of the memory for statements. Then the oldest are forgotten.
+pub const SYNC_POSITIONS_SHARE_OF_NODE: usize = 8;
+
+/// The least pause between reads of a subscription that depends on other tables or on the clock.
+pub const SYNC_POLL_MS: u64 = 1000;
+
+/// Every subscription is read whole this often. A position that is unused for as long is forgotten.
+pub const SYNC_REFRESH_MS: u64 = 300_000;
+
+/// The reply to the pull of a subscription. A longer one stops the subscription with an error.
+pub const SYNC_REPLY_BYTES_MAX: usize = 1 << 30;
+
+/// How long a subscription waits for the writers of its tables. It yields before a deadlock check could choose a client.
+pub const SYNC_LOCK_WAIT_MS: u64 = 50;
+
 /// Databases of a node. Each background job visits all of them every second.
 pub const DATABASES_MAX: usize = 1000;
 

@@ -17,6 +17,8 @@ pub struct TableProperties {
     /// The index that `CLUSTER ON` has named. Rows have no order.
     pub clustered_on: Option<String>,
     pub storage: StorageParameters,
+    pub synced: Option<Synced>,
+    pub subscribed: Option<Subscribed>,
     pub partitioning: Option<Partitioning>,
     pub partition: Option<Partition>,
     pub embeddings: Vec<Embedding>,
@@ -33,6 +35,47 @@ pub struct Embedding {
     /// The position of the text.
     pub source: usize,
     pub model: CollectionId,
+}
+
+/// `WITH (sync = true)`: replicas push changes to the table and pull its rows.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Synced {
+    /// Part of the keys of its rows' stamps. A new epoch makes the old stamps void; 0 asks for one.
+    pub epoch: u64,
+    /// The positions of the columns whose changes add up.
+    pub counters: Vec<usize>,
+    /// How long tombstones and conflicts are kept.
+    pub retention_seconds: u64,
+}
+
+/// The table is a replica of one on another server. All tables of a subscription have the same first four fields.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Subscribed {
+    pub id: CollectionId,
+    pub name: String,
+    pub connection: Connection,
+    pub is_enabled: bool,
+    /// The table's name on the server, as SQL.
+    pub remote: String,
+    /// Selects the rows on the server, as SQL.
+    pub condition: Option<String>,
+}
+
+/// A URL that may have a password.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Connection(pub String);
+
+impl std::fmt::Debug for Connection {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("…")
+    }
+}
+
+impl TableProperties {
+    /// Whether sync must learn the old and new values of every write.
+    pub fn takes_part_in_sync(&self) -> bool {
+        self.synced.is_some() || self.subscribed.is_some()
+    }
 }
 
 /// `REPLICA IDENTITY`. It has no effect: change streams always have the whole old row.

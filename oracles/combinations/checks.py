@@ -8,7 +8,7 @@ import subprocess
 from dataclasses import dataclass
 from typing import Callable
 
-from . import attacks, consumers, embeddings, escalations, firings, graphs, queries, topics, writes
+from . import attacks, consumers, embeddings, escalations, firings, graphs, queries, replicas, topics, writes
 from .connection import GUEST, OWNER, SUPERUSER, Difference
 from .draw import Statement
 from .live import Subscriber
@@ -44,6 +44,7 @@ CATALOG = [
     *topics.CATALOG,
     *graphs.CATALOG,
     *embeddings.CATALOG,
+    *replicas.CATALOG,
 ]
 
 
@@ -246,6 +247,7 @@ CHECKS = [
     Check(topics.same_from_snapshot),
     Check(graphs.same_from_graph),
     Check(embeddings.create),
+    Check(replicas.create),
     Check(attacks.attack),
     Check(escalations.escalate),
     Check(same_after_dump, is_slow=True),
@@ -254,5 +256,6 @@ CHECKS = [
     # Last, because PostgreSQL does not get their changes.
     Check(same_live, is_slow=True),
     Check(same_after_pg_dump, is_slow=True),
+    Check(replicas.check),
     Check(embeddings.check),
 ]

@@ -41,6 +41,7 @@ pub mod serial;
 pub mod snapshot;
 pub mod stream;
 pub mod stream_history;
+pub mod sync;
 pub mod system;
 pub mod timing;
 pub mod topic;

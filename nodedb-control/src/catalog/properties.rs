@@ -25,6 +25,8 @@ pub(super) fn put_of_table(definition: &mut Map<String, Json>, own: &TableProper
             ReplicaIdentity::Nothing => json!(false),
             ReplicaIdentity::Index(name) => json!(name),
         },
+        "synced": own.synced.as_ref().map(super::sync::synced_json),
+        "subscribed": own.subscribed.as_ref().map(super::sync::subscribed_json),
         "clustered_on": own.clustered_on,
         "partitioning": own.partitioning.as_ref().map(|own| json!([own.strategy.name(), own.key])),
         "partition": own.partition.as_ref().map(|own| json!([own.parent.0, bound_json(&own.bound)])),
@@ -46,6 +48,8 @@ pub(super) fn of_table(definition: &Json) -> Option<TableProperties> {
             Json::String(name) => ReplicaIdentity::Index(name.clone()),
             _ => ReplicaIdentity::Default,
         },
+        synced: optional(&own["synced"], super::sync::read_synced)?,
+        subscribed: optional(&own["subscribed"], super::sync::read_subscribed)?,
         clustered_on: own["clustered_on"].as_str().map(str::to_owned),
         partitioning: optional(&own["partitioning"], |own| {
             let (_, strategy) = Strategy::ALL

@@ -21,6 +21,7 @@
 //! | 18 | sys.group_positions | consumer group and partition | position, and when it moved ([`super::group`]) |
 //! | 19 | sys.schedule_runs | schedule and due time | start, duration, result ([`super::schedule`]) |
 //! | 20 | sys.stream_options | id of a stream | its column list, filter and format ([`super::stream`]) |
+//! | 24 | sys.sync | kind, object and more | stamps, conflicts and replicas ([`super::sync`]) |
 //!
 //! Types are stored in the stable spelling of `DataType::spelling`. Every row is on shard 0,
 //! whatever its key hashes to.
@@ -64,6 +65,7 @@ pub const PARTITIONS: CollectionId = CollectionId(17);
 pub const GROUP_POSITIONS: CollectionId = CollectionId(18);
 pub const SCHEDULE_RUNS: CollectionId = CollectionId(19);
 pub const STREAM_OPTIONS: CollectionId = CollectionId(20);
+pub const SYNC: CollectionId = CollectionId(24);
 
 /// The key of one of the numbered rows that belong to an object.
 pub fn part_key(of: CollectionId, number: u32) -> Value {
@@ -250,6 +252,7 @@ fn of_activity() -> Vec<Arc<Collection>> {
             "sys.stream_options",
             &super::stream::OPTION_COLUMNS,
         ),
+        table(SYNC, "sys.sync", &super::sync::COLUMNS),
     ]
 }
 

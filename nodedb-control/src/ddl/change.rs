@@ -301,6 +301,7 @@ pub async fn create_collection(
     if_not_exists: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
+    super::table::sync::fit(&mut collection, || ddl.worker().node.clock.next().0)?;
     key_value::check_constraints(&collection, indexes.iter())?;
     type_use::qualify_table(&ddl.catalog(), &mut collection);
     let name = &collection.name;

@@ -20,5 +20,6 @@ pub mod statement;
 pub mod stop;
 pub mod stream;
 pub mod stream_history;
+mod subscription;
 pub mod table;
 mod trigger;

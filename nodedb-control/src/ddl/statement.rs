@@ -70,6 +70,9 @@ async fn dispatch(
         SchemaStatement::CreateTopic(new) => Box::pin(topic::create(ddl, &new, stop)).await,
         SchemaStatement::Webhook(statement) => Box::pin(webhook::run(ddl, statement, stop)).await,
         SchemaStatement::Model(statement) => Box::pin(model::run(ddl, statement, stop)).await,
+        SchemaStatement::Subscription(statement) => {
+            Box::pin(super::subscription::run(ddl, statement, stop)).await
+        }
         SchemaStatement::Group(statement) => Box::pin(group::run(ddl, statement, stop)).await,
         SchemaStatement::Schedule(statement) => Box::pin(schedule::run(ddl, statement, stop)).await,
         SchemaStatement::Graph(graph) => Box::pin(property_graph::run(ddl, graph, stop)).await,

@@ -22,6 +22,7 @@ pub mod recall;
 mod recall_table;
 pub mod registry;
 pub mod statistics;
+pub mod sync;
 pub mod topics;
 pub mod upcall;
 
@@ -117,6 +118,7 @@ pub struct Node {
     pub policy_changes: PolicyChanges,
     pub live: live::Live,
     pub topics: topics::Wakeups,
+    pub sync: sync::State,
     /// Makes backups. The server sets it at startup.
     pub backups: OnceLock<Box<dyn Backups>>,
     /// Reads files as tables. The program that embeds the server sets it.
@@ -195,6 +197,7 @@ impl Node {
             stream_commits: stream_history::Commits::default(),
             policy_changes: PolicyChanges::default(),
             topics: topics::Wakeups::default(),
+            sync: sync::State::default(),
             backups: OnceLock::new(),
             files: OnceLock::new(),
             tracer: OnceLock::new(),

@@ -11,6 +11,9 @@ pub trait Outbound: Send + Sync {
     fn check(&self, url: &str) -> Result<()>;
 
     fn client(&self) -> Box<dyn Client>;
+
+    /// A client that may connect to the host of this URL, also a private one. Fails with 22023 for a malformed URL.
+    fn trusting_client(&self, url: &str) -> Result<Box<dyn Client>>;
 }
 
 /// Sends one request at a time, and keeps its connection between them.
@@ -33,7 +36,7 @@ pub struct Answer {
     pub retry_after: Option<Duration>,
     /// The target of a redirect, which the client does not follow.
     pub location: Option<String>,
-    /// Empty unless the request has asked for it.
+    /// Empty unless the request has asked for it. With another status than 2xx, it is there only if it is short.
     pub body: Vec<u8>,
 }
 

@@ -12,3 +12,4 @@ pub mod parts;
 pub mod sequence;
 pub mod store;
 mod stream_history;
+pub mod sync;

@@ -157,6 +157,12 @@ impl Session {
                 "models and embeddings",
                 catalog.all_models().next().is_some(),
             ),
+            (
+                "sync options and subscriptions",
+                catalog
+                    .all_collections()
+                    .any(|table| table.properties.takes_part_in_sync()),
+            ),
             ("property graphs", catalog.all_graphs().next().is_some()),
             (
                 "undeclared fields of documents",

@@ -39,6 +39,7 @@ use crate::catalog::{Snapshot, stream_history};
 use crate::node::Worker;
 use crate::node::locks::advisory;
 use crate::node::notifications::Ticket;
+use crate::node::sync;
 use crate::persist::{audit, cores};
 use crate::transaction::locks::table::Held;
 use deferred::Deferred;
@@ -112,6 +113,8 @@ pub struct Transaction {
     advisory: RefCell<Vec<(CommandNumber, advisory::Held)>>,
     /// It has rows of the audit log.
     is_audited: Cell<bool>,
+    /// Its writes of tables in sync.
+    synced: RefCell<Option<sync::Writing>>,
 }
 
 /// A statement of an open transaction.
@@ -184,6 +187,7 @@ impl Transaction {
             relations: RefCell::default(),
             advisory: RefCell::default(),
             is_audited: Cell::new(false),
+            synced: RefCell::default(),
         })
     }
 
@@ -262,6 +266,14 @@ impl Transaction {
     /// It has written a row of the audit log, which is to be sealed after the commit.
     pub fn note_audited(&self) {
         self.is_audited.set(true);
+    }
+
+    /// It has written these keys of a table in sync. Pulls look at them again when it has ended.
+    pub(crate) fn note_synced(&self, table: CollectionId, keys: sync::Keys) {
+        let mut synced = self.synced.borrow_mut();
+        let writing =
+            synced.get_or_insert_with(|| sync::Writing::new(&self.worker.node, self.id.0));
+        writing.add(table, keys);
     }
 
     pub fn has_row_locks(&self) -> bool {
@@ -510,6 +522,7 @@ impl Transaction {
                 Err(_) => open.schema.undo(0),
             };
             drop((announced, policies));
+            open.synced.take();
             open.deferred.messages.announce(&node.topics);
             if let (Some(ticket), Ok(commit_ts)) = (ticket, &committed) {
                 Box::pin(open.outbox.publish(ticket, *commit_ts, session)).await;

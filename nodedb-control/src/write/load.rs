@@ -67,7 +67,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Begins to write rows; `None` for a table whose rows may refer to one another. Fails with 40001 (retry)
+    /// Begins to write rows; `None` for a table whose rows may refer to one another, or must enter an outbox. Fails with 40001 (retry)
     /// when the catalog is another one than `caller` says.
     pub async fn begin(caller: &StatementContext, table: &Arc<Collection>) -> Result<Option<Load>> {
         let mut caller = caller.clone();
@@ -82,7 +82,9 @@ impl Load {
         };
         caller.command = Some(command.clone());
         table::enter_planned(&caller, table.id).await?;
-        let Some(constraints) = NewRows::new(&command.open.catalog(), table)? else {
+        let constraints = NewRows::new(&command.open.catalog(), table)?;
+        let Some(constraints) = constraints.filter(|_| table.properties.subscribed.is_none())
+        else {
             return Ok(None);
         };
         let facts = &caller.worker.node.facts;

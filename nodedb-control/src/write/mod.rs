@@ -21,6 +21,7 @@ mod partitions;
 mod pipeline;
 pub mod row_locks;
 pub mod staged;
+pub(crate) mod sync;
 pub(crate) mod topic;
 mod tracked;
 pub(crate) mod trigger;

@@ -6,7 +6,7 @@
 //! | 2. write, with `BEFORE` row triggers | for each write: the statement, a part of its WITH clause, or a referential action | [`Pipeline::write`] |
 //! | 3. unique | for each write, in their order; at once if routines can see the rows | [`Pipeline::finish`] |
 //! | 4. foreign key | the same; referential actions are new writes, which join the queue | [`Pipeline::finish`] |
-//! | 5. audit | the same | [`Pipeline::finish`] |
+//! | 5. sync and audit | the same | [`Pipeline::finish`] |
 //! | 6. `AFTER` triggers | the same, after the checks that are collected so far | [`Pipeline::finish`] |
 //! | 7. checks of foreign keys and exclusion constraints | once, when the queue is empty | [`Pipeline::finish`] |
 //!
@@ -28,7 +28,7 @@ use nodedb_types::{Collection, CollectionId, Result};
 
 use super::exclusion;
 use super::tracked::{self, Written};
-use super::{Done, audit, foreign_key, staged, trigger, unique};
+use super::{Done, audit, foreign_key, staged, sync, trigger, unique};
 use crate::execute::nested::Writer;
 use crate::transaction::counting::CountedWrite;
 use crate::transaction::{Command, StatementContext};
@@ -245,6 +245,7 @@ impl Pipeline {
                     .await?;
             }
             if !written.changes.is_empty()
+                && !sync::is_pulled(caller, table)
                 && !written
                     .triggers
                     .as_deref()
@@ -252,6 +253,9 @@ impl Pipeline {
             {
                 exclusions.extend(exclusion::checks(command, &written));
                 foreign_key::enforce(caller, command, &written, &mut checks, &mut self).await?;
+            }
+            if table.properties.takes_part_in_sync() {
+                Box::pin(sync::record(caller, command, &written)).await?;
             }
             if table.is_audited && written.affected > 0 {
                 let entry =

@@ -13,13 +13,14 @@ use axum::http::{HeaderMap, StatusCode, header};
 use futures::channel::oneshot;
 use nodedb_query::catalog::ResultColumn;
 use nodedb_types::text::Style;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map, budget, text};
+use nodedb_types::{DataType, Failure, Result, SqlState, arrow_map, budget};
 use serde_json::{Value as Json, json};
 use tokio::sync::mpsc;
 
 use super::table::{ROWS_AT_A_TIME, TableWriter};
 use crate::buffers::{Buffers, Counted};
 use nodedb_control::session::execution::Execution;
+use nodedb_control::session::json_value;
 use nodedb_control::session::notices::Notices;
 
 /// Largest JSON document, bytes; NDJSON has no limit.
@@ -361,49 +362,9 @@ fn cell_json(array: &dyn Array, row: usize, data_type: &DataType, out: &mut Stri
     };
     match integer {
         Some(n) => out.push_str(&n.to_string()),
-        None => value_json(&arrow_map::value_at(array, row, data_type)?, out),
+        None => json_value::write(&arrow_map::value_at(array, row, data_type)?, out),
     }
     Ok(())
-}
-
-fn value_json(value: &Value, out: &mut String) {
-    match value {
-        Value::Null => out.push_str("null"),
-        Value::Bool(v) => out.push_str(if *v { "true" } else { "false" }),
-        Value::Int2(v) => out.push_str(&v.to_string()),
-        Value::Int4(v) => out.push_str(&v.to_string()),
-        Value::Int8(v) => out.push_str(&v.to_string()),
-        Value::Float4(v) if v.is_finite() => text::format(value, out),
-        Value::Float8(v) if v.is_finite() => text::format(value, out),
-        Value::Jsonb(json) => out.push_str(json),
-        Value::Logical(v) if v.data_type().is_json() => {
-            let mut document = String::new();
-            v.output(&mut document);
-            // A streamed row is one line. JSON has line breaks only between tokens.
-            out.push_str(&document.replace(['\n', '\r'], " "));
-        }
-        // Elements are finite, and their text form is that of a JSON array.
-        Value::Vector(_) => text::format(value, out),
-        Value::Logical(v) if v.data_type().is_dense_vector() => v.output(out),
-        Value::Array(array) => array.write_nested(["[", ",", "]"], out, value_json),
-        Value::Record(row) => {
-            out.push('{');
-            row.shown(|at, field, value| {
-                if at > 0 {
-                    out.push(',');
-                }
-                nodedb_types::json::quote(&field.name, out);
-                out.push(':');
-                value_json(&value, out);
-            });
-            out.push('}');
-        }
-        other => {
-            let mut written = String::new();
-            text::format(other, &mut written);
-            out.push_str(&Json::String(written).to_string());
-        }
-    }
 }
 
 /// Takes the notices that wait. `None` if there are none.
@@ -444,6 +405,8 @@ pub fn failure_json(failure: &Failure) -> Json {
 
 #[cfg(test)]
 mod tests {
+    use nodedb_types::Value;
+
     use super::*;
 
     #[test]
@@ -470,7 +433,7 @@ mod tests {
     fn values_take_their_json_forms() {
         let shown = |value: Value| {
             let mut out = String::new();
-            value_json(&value, &mut out);
+            json_value::write(&value, &mut out);
             serde_json::from_str::<Json>(&out).unwrap_or_else(|e| panic!("{out}: {e}"))
         };
         assert_eq!(shown(Value::Int8(i64::MAX)), json!(i64::MAX));

@@ -25,6 +25,7 @@ mod replies;
 mod request;
 mod routes;
 mod sessions;
+mod sync;
 mod table;
 mod topics;
 mod trace;

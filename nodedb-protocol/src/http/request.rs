@@ -9,9 +9,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use nodedb_query::catalog::similar;
 use nodedb_sql::statement::setting::SettingStatement;
 use nodedb_types::limits::ROW_BYTES_MAX;
-use nodedb_types::value::Array;
-use nodedb_types::value::{Dimension, Element};
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value as Json;
 
@@ -20,6 +18,7 @@ use nodedb_bridge::trace::SpanContext;
 use nodedb_control::node::plans::Prepared;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
+use nodedb_control::session::json_value::parameter;
 use nodedb_sql::parse::Statement;
 
 /// One statement.
@@ -390,73 +389,6 @@ fn json(body: &[u8]) -> Result<Query> {
         query.statements.push(statement.statement()?);
     }
     Ok(query)
-}
-
-/// A parameter as JSON has it: its text is read as a literal of the type would be. An array of
-/// numbers is a vector or an array, as the type says; for jsonb anything is a value, strings included.
-fn parameter(json: &Json, data_type: &DataType) -> Result<Value> {
-    let written = match json {
-        Json::Null => return Ok(Value::Null),
-        json if data_type.is_json() => match json {
-            // A string is JSON text, as it would be in SQL.
-            Json::String(text) => text.clone(),
-            json => json.to_string(),
-        },
-        Json::String(text) => text.clone(),
-        Json::Bool(_) | Json::Number(_) => json.to_string(),
-        Json::Array(_) if data_type.is_dense_vector() => json.to_string(),
-        Json::Array(items) if let DataType::Array(element) = data_type => {
-            return array(items, *element).map(Value::Array);
-        }
-        Json::Object(members)
-            if let DataType::Record(of) = data_type
-                && let Some(fields) = of.fields()
-                && members
-                    .keys()
-                    .all(|key| fields.iter().any(|field| field.name == *key)) =>
-        {
-            let values = fields.iter();
-            let values = values.map(|field| parameter(&json[&field.name], &field.data_type));
-            let values = values.collect::<Result<Vec<Value>>>()?;
-            return nodedb_types::value::Record::new(*of, &values).map(Value::Record);
-        }
-        Json::Array(_) | Json::Object(_) => {
-            return Err(Failure::new(
-                SqlState::DatatypeMismatch,
-                format!(
-                    "invalid JSON value for a parameter of type {}",
-                    data_type.name()
-                ),
-            ));
-        }
-    };
-    text::parse(&written, data_type)
-}
-
-/// An array parameter. Nested JSON arrays are further dimensions, unless the elements are written as arrays themselves.
-fn array(items: &[Json], element: Element) -> Result<Array> {
-    let of = DataType::from(element);
-    let mut shape = vec![Dimension::of_length(items.len())];
-    let mut items: Vec<&Json> = items.iter().collect();
-    while let Some(Json::Array(first)) = items
-        .first()
-        .filter(|_| !of.is_json() && !of.is_dense_vector())
-    {
-        let length = first.len();
-        shape.push(Dimension::of_length(length));
-        let parts = items
-            .iter()
-            .map(|part| part.as_array().filter(|part| part.len() == length));
-        let parts = parts.collect::<Option<Vec<_>>>().ok_or_else(|| {
-            Failure::new(
-                SqlState::InvalidTextRepresentation,
-                "nested arrays must have matching dimensions",
-            )
-        })?;
-        items = parts.into_iter().flatten().collect();
-    }
-    let items = items.into_iter().map(|item| parameter(item, &of));
-    Array::shaped(element, &shape, &items.collect::<Result<Vec<_>>>()?)
 }
 
 #[cfg(test)]

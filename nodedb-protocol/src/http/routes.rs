@@ -10,8 +10,8 @@ use axum::routing::{MethodFilter, MethodRouter, get, on};
 use nodedb_types::{Failure, SqlState};
 
 use super::{
-    Server, cancel, console, events, failed, influx, live, mcp, problem, sessions, topics, trace,
-    transactions, upload,
+    Server, cancel, console, events, failed, influx, live, mcp, problem, sessions, sync, topics,
+    trace, transactions, upload,
 };
 
 const DOCUMENT: &str = include_str!("openapi.json");
@@ -59,6 +59,8 @@ fn all() -> Vec<Route> {
         route(POST, "/v1/streams/{name}/consume", topics::request),
         route(POST, "/v1/topics/{name}/messages", topics::request),
         route(POST, "/v1/topics/{name}/consume", topics::request),
+        route(POST, "/v1/sync/push", sync::push),
+        route(POST, "/v1/sync/pull", sync::pull),
         route(GET, live::PATH, live::get),
         route(POST, live::PATH, live::post),
         route(POST, "/mcp", mcp::post),

@@ -125,6 +125,10 @@ impl Outbound for Http {
         }
     }
 
+    fn trusting_client(&self, url: &str) -> Result<Box<dyn Client>> {
+        Http::trusting(url).map(|http| http.client())
+    }
+
     fn client(&self) -> Box<dyn Client> {
         Box::new(HttpClient {
             shared: self.0.clone(),
@@ -218,7 +222,10 @@ impl HttpClient {
                 let drained =
                     tokio::time::timeout(Duration::from_millis(100), read(body, ANSWER_BYTES_MAX))
                         .await;
-                (Vec::new(), matches!(drained, Ok(Ok(_))))
+                match drained {
+                    Ok(Ok(body)) if wanted.answer_bytes_max.is_some() => (body, true),
+                    other => (Vec::new(), matches!(other, Ok(Ok(_)))),
+                }
             }
         };
         self.connection = has_ended.then_some(connection);

@@ -246,7 +246,7 @@ impl Binder<'_> {
     }
 
     /// Columns on whose values other keys depend, when a statement changes such a key. `assigned`: columns
-    /// that it changes of rows that are there. Triggers that get rows need all columns.
+    /// that it changes of rows that are there. Sync, and triggers that get rows, need all columns.
     fn watched(
         &self,
         collection: &Collection,
@@ -254,7 +254,7 @@ impl Binder<'_> {
         command: Command,
         triggers: Option<&Triggers>,
     ) -> Arc<[usize]> {
-        if triggers.is_some_and(Triggers::need_rows) {
+        if triggers.is_some_and(Triggers::need_rows) || collection.properties.takes_part_in_sync() {
             return (0..collection.columns.len()).collect();
         }
         let catalog = &self.context.catalog;

@@ -1,4 +1,4 @@
-//! The built-in functions of change streams, topics, schedules and models. The session runs them, like any routine.
+//! The built-in functions of change streams, topics, schedules, models and sync. The session runs them, like any routine.
 
 use std::sync::{Arc, LazyLock};
 
@@ -24,6 +24,9 @@ pub enum EventFunction {
     ScheduleRuns,
     Models,
     Embeddings,
+    SyncedTables,
+    SyncConflicts,
+    Subscriptions,
 }
 
 /// Above the ids of the other internal routines, and below those of users' objects.
@@ -33,7 +36,7 @@ const EVENT: &str = "commit_ts int8, op text, key jsonb, before jsonb, after jso
 
 /// The name, the inputs, how many of them are required, and the columns of the result. The others default to NULL.
 #[rustfmt::skip]
-const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 12] = [
+const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 15] = [
     ("ndb_stream", EventFunction::Stream, "stream text, since int8", 1, EVENT),
     ("ndb_stream_json", EventFunction::StreamJson, "stream text, since int8", 1, "commit_ts int8, key jsonb, event jsonb"),
     ("ndb_consume_stream", EventFunction::ConsumeStream, "stream text, group_name text, max_rows int8, wait interval", 2, EVENT),
@@ -58,6 +61,12 @@ const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 12] = [
          batch_size int4, timeout_ms int4, acl text"),
     ("ndb_embeddings", EventFunction::Embeddings, "", 0,
         "schema_name text, table_name text, column_name text, source_column text, model text, consumer_id int8"),
+    ("ndb_synced_tables", EventFunction::SyncedTables, "", 0, "schema_name text, table_name text, counters text, retention interval"),
+    ("ndb_sync_conflicts", EventFunction::SyncConflicts, "", 0,
+        "schema_name text, table_name text, key jsonb, column_name text, value jsonb, reason text, replica text, \
+         role_name text, written_at timestamptz, recorded_at timestamptz, detail text"),
+    ("ndb_subscriptions", EventFunction::Subscriptions, "", 0,
+        "name text, tables text, url text, enabled bool, pending int8, synced_at timestamptz, last_error text"),
 ];
 
 pub(super) fn parameters(list: &str, mode: Mode) -> impl Iterator<Item = Parameter> {

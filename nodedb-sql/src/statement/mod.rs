@@ -31,6 +31,7 @@ pub mod sequence;
 pub mod setting;
 mod source;
 pub mod stream;
+pub mod subscription;
 mod syntax;
 pub mod table;
 pub mod topic;

@@ -196,6 +196,9 @@ pub const STATEMENTS: &[Syntax] = &[
     row("alter model", super::model::alter, "ALTER MODEL", Schema, "Changes the options, the name or the owner of a model."),
     row("drop model", schema::drop, "DROP MODEL", Schema, "Drops models."),
     row("show models", consumer::show, "SHOW", Inspection, "Lists models. A superuser can add `WITH SECRETS`."),
+    row("create subscription", super::subscription::create, "CREATE SUBSCRIPTION", Schema, "Keeps tables in sync with another server, also across time offline."),
+    row("alter subscription", super::subscription::alter, "ALTER SUBSCRIPTION", Schema, "Enables or disables a subscription, or changes its connection."),
+    row("drop subscription", super::subscription::drop, "DROP SUBSCRIPTION", Schema, "Ends a subscription. Its tables keep their rows."),
     row("wait for", consumer::wait, "WAIT", Inspection, "Waits until one consumer, or all, have applied what is committed."),
     row("show consumers", consumer::show, "SHOW", Inspection, "Lists consumers with their position, lag, state and last error."),
     row("show dead letters", consumer::show, "SHOW", Inspection, "Lists the events that a consumer has set aside."),
@@ -235,7 +238,7 @@ pub const UNSUPPORTED_OBJECTS: &[&str] = &[
     "access method", "aggregate", "cast", "collation", "conversion",
     "default conversion", "event trigger", "extension", "foreign data wrapper", "foreign table",
     "language", "large object", "operator", "procedural language",
-    "publication", "recursive view", "rule", "server", "statistics", "subscription",
+    "publication", "recursive view", "rule", "server", "statistics",
     "system", "tablespace", "text search", "transform",
 ];
 

@@ -43,6 +43,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "nodedb-sql",
             "nodedb-query",
             "nodedb-control",
+            "nodedb-sync",
         ],
     ),
     ("nodedb-client", &["nodedb-types"]),

@@ -26,6 +26,11 @@ use crate::ddl::{namespace, object, role, sequence};
 use crate::persist::store;
 
 pub(super) async fn copy(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop) -> Result<()> {
+    if template.all_subscribed().next().is_some() {
+        return Err(Failure::unsupported(
+            "copying a database with subscriptions",
+        ));
+    }
     let has_topic = template.all_collections().any(|table| table.is_topic());
     let has_model = template.all_models().next().is_some();
     if has_topic

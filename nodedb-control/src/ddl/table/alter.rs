@@ -391,6 +391,7 @@ impl DdlContext {
     /// change has made void, and gives the types in new expressions their schemas.
     pub(super) fn fit_to_engine(&self, changed: &mut Collection) -> Result<()> {
         timeseries::check(changed)?;
+        super::sync::fit(changed, || self.worker().node.clock.next().0)?;
         super::embedding::fit(changed)?;
         key_value::drop_void_ttl(changed);
         let catalog = self.catalog();

@@ -551,6 +551,7 @@ async fn set_type(
 ) -> Result<Outcome> {
     crate::ddl::trigger::refuse_new_type(collection, at)?;
     embedding::refuse_new_type(collection, at)?;
+    super::sync::refuse_subscribed(collection, "changing the type of a column of")?;
     super::partition::refuse_key_column(ddl, collection, at, "alter")?;
     let declared = create::declared(to, &ddl.catalog())?;
     let (to, shown_as) = (declared.data_type, nodedb_query::catalog_type(to));

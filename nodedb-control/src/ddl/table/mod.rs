@@ -20,5 +20,6 @@ pub mod readers;
 pub mod rename;
 pub mod rewrite;
 pub mod serial;
+pub mod sync;
 pub mod timeseries;
 pub mod topic;

@@ -44,11 +44,14 @@ pub struct Given {
     pub names_of_engine: Vec<String>,
     /// PostgreSQL's storage parameters. Those that `RESET` names have no value.
     pub storage: Vec<(String, Option<String>)>,
+    /// The same for the options of sync.
+    pub sync: Vec<(String, Option<String>)>,
 }
 
 impl Given {
-    /// Changes a table's storage parameters as the list says.
+    /// Changes a table's storage parameters and its options of sync as the list says.
     pub fn store(&self, table: &mut Collection) -> Result<()> {
+        super::sync::configure(table, &self.sync)?;
         let mut given = self.storage.iter();
         given.try_for_each(|(name, value)| {
             property::set(&mut table.properties.storage, name, value.as_deref())
@@ -93,6 +96,9 @@ fn read<'a>(
             }
             // Rows have no OIDs.
             ("oids", Some("false" | "off" | "0") | None) => {}
+            (name, _) if super::sync::OPTIONS.contains(&name) => {
+                given.sync.push((name.to_owned(), value.cloned()))
+            }
             (name, _) if property::is_of_tables(name) => {
                 given.storage.push((name.to_owned(), value.cloned()))
             }

@@ -81,6 +81,7 @@ pub(super) async fn rebuild(
     rows: Rows<'_>,
     stop: &mut Stop,
 ) -> Result<()> {
+    super::sync::rewrite(old, &mut new, !matches!(rows, Rows::None))?;
     ddl.fit_to_engine(&mut new)?;
     let catalog = ddl.catalog();
     let has_rows = !matches!(rows, Rows::None) && !old.is_partitioned();

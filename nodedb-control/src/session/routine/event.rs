@@ -13,7 +13,7 @@ use crate::node::cancel::Deadline;
 use crate::session::group::Member;
 use crate::session::listing::Listing;
 use crate::session::stream::changes::{Change, Changes};
-use crate::session::{Session, model};
+use crate::session::{Session, model, sync};
 use crate::transaction::Command;
 use crate::transaction::routine_calls::{Invocation, Returned};
 
@@ -125,6 +125,9 @@ impl Session {
             EventFunction::ScheduleRuns => listing.runs().await,
             EventFunction::Models => model::models(&listing.catalog, &listing.who, false),
             EventFunction::Embeddings => model::embeddings(&listing.catalog),
+            EventFunction::SyncedTables => Ok(sync::listing::synced_tables(&listing)),
+            EventFunction::SyncConflicts => sync::listing::conflicts(&listing).await,
+            EventFunction::Subscriptions => sync::listing::subscriptions(&listing).await,
             _ => Err(Failure::internal("a function met arguments of other types")),
         }
     }

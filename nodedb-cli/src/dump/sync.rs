@@ -1,0 +1,43 @@
+//! The options of synced tables. They come last, so that the load writes no stamps.
+//!
+//! Stamps, conflicts and subscriptions are the state of one database, and are left out.
+
+use std::fmt::Write;
+
+use anyhow::Result;
+use tokio_postgres::Client;
+
+use super::{Dump, ask, literal};
+
+const TABLES: &str = "SELECT quote_ident(schema_name) || '.' || quote_ident(table_name), retention, counters \
+     FROM pg_catalog.ndb_synced_tables ORDER BY 1";
+
+pub async fn read(client: &Client, dump: &Dump) -> Result<String> {
+    let mut out = String::new();
+    if dump.postgres {
+        return Ok(out);
+    }
+    for subscription in ask(
+        client,
+        "SELECT name FROM pg_catalog.ndb_subscriptions ORDER BY 1",
+    )
+    .await?
+    {
+        eprintln!(
+            "left out: subscription {}; its tables become plain ones",
+            subscription.text(0)
+        );
+    }
+    for table in ask(client, TABLES).await? {
+        let (name, retention) = (table.text(0), literal(table.text(1)));
+        let counters = table
+            .field(2)
+            .map(|list| format!(", sync_counters = {}", literal(list)));
+        writeln!(
+            out,
+            "ALTER TABLE {name} SET (sync = true, sync_retention = {retention}{});\n",
+            counters.unwrap_or_default()
+        )?;
+    }
+    Ok(out)
+}

@@ -1,0 +1,167 @@
+//! The options `sync`, `sync_counters` and `sync_retention`, and what other schema changes do to a table in sync.
+
+use nodedb_query::array::is_array;
+use nodedb_sql::name::fold;
+use nodedb_types::limits::SYNC_RETENTION_SECONDS;
+use nodedb_types::properties::Synced;
+use nodedb_types::{Collection, DataType, Engine, Failure, Result, SqlState, Value, budget, text};
+
+use super::columns;
+
+/// In the order in which they are applied.
+pub(super) const OPTIONS: [&str; 3] = ["sync", "sync_counters", "sync_retention"];
+/// A longer retention is as good as an endless one, and its microseconds still fit.
+const RETENTION_SECONDS_MAX: i128 = 1 << 40;
+
+fn invalid(message: String) -> Failure {
+    Failure::new(SqlState::InvalidParameterValue, message)
+}
+
+fn is_on(value: &str) -> Result<bool> {
+    match &*value.to_lowercase() {
+        "true" | "on" | "yes" | "1" => Ok(true),
+        "false" | "off" | "no" | "0" => Ok(false),
+        _ => Err(invalid(format!(
+            "invalid value for boolean option \"sync\": {value}"
+        ))),
+    }
+}
+
+fn counters(table: &Collection, list: &str) -> Result<Vec<usize>> {
+    let names = nodedb_sql::parse::names(list)
+        .map_err(|_| invalid("sync_counters must be a list of columns".into()))?;
+    let mut all = names
+        .iter()
+        .map(|name| columns::require(table, &fold(name)?))
+        .collect::<Result<Vec<_>>>()?;
+    all.sort_unstable();
+    all.dedup();
+    Ok(all)
+}
+
+fn retention_seconds(value: &str) -> Result<u64> {
+    match budget::scope(|| text::parse(value, &DataType::Interval))? {
+        Value::Interval(time) if time.span() >= 1_000_000 => {
+            Ok((time.span() / 1_000_000).min(RETENTION_SECONDS_MAX) as u64)
+        }
+        _ => Err(invalid("sync_retention must be at least one second".into())),
+    }
+}
+
+/// Applies options. Those that `RESET` names have no value.
+pub(super) fn configure(table: &mut Collection, given: &[(String, Option<String>)]) -> Result<()> {
+    let mut synced = table.properties.synced.clone();
+    for (name, value) in OPTIONS
+        .iter()
+        .flat_map(|wanted| given.iter().filter(move |(name, _)| name == wanted))
+    {
+        match (&**name, value.as_deref(), &mut synced) {
+            ("sync", Some(value), synced) if is_on(value)? => {
+                synced.get_or_insert(Synced {
+                    epoch: 0,
+                    counters: Vec::new(),
+                    retention_seconds: SYNC_RETENTION_SECONDS,
+                });
+            }
+            ("sync", _, synced) => *synced = None,
+            (_, None, None) => {}
+            (_, Some(_), None) => return Err(invalid(format!("{name} needs the option sync"))),
+            ("sync_counters", list, Some(own)) => {
+                own.counters = list.map_or(Ok(Vec::new()), |list| counters(table, list))?;
+            }
+            (_, time, Some(own)) => {
+                own.retention_seconds =
+                    time.map_or(Ok(SYNC_RETENTION_SECONDS), retention_seconds)?
+            }
+        }
+    }
+    table.properties.synced = synced;
+    Ok(())
+}
+
+/// Forgets the counters that were dropped, and fails unless the table can take its part in sync. `epoch` gives a new one.
+pub(in crate::ddl) fn fit(table: &mut Collection, epoch: impl FnOnce() -> u64) -> Result<()> {
+    if !table.properties.takes_part_in_sync() {
+        return Ok(());
+    }
+    let has_plain_rows =
+        matches!(table.engine, Engine::DocumentStrict | Engine::Columnar) && !is_array(table);
+    let rules = [
+        (
+            !has_plain_rows,
+            "a table whose engine is not document_strict or columnar",
+        ),
+        (
+            table.is_partitioned() || table.bound().is_some(),
+            "a partitioned table or a partition",
+        ),
+        (table.name.is_temporary(), "a temporary table"),
+        (table.is_topic(), "a topic"),
+        (table.materialized.is_some(), "a materialized view"),
+        (!table.has_primary_key(), "a table without a primary key"),
+        (
+            table.properties.synced.is_some() && table.properties.subscribed.is_some(),
+            "one table as server and as replica",
+        ),
+    ];
+    if let Some((_, what)) = rules.iter().find(|(is_broken, _)| *is_broken) {
+        return Err(Failure::unsupported(format!("sync of {what}")));
+    }
+    let Some(own) = &mut table.properties.synced else {
+        return Ok(());
+    };
+    if own.epoch == 0 {
+        own.epoch = epoch();
+    }
+    own.counters.retain(|at| !table.columns[*at].is_hidden);
+    for (at, column) in own.counters.iter().map(|at| (at, &table.columns[*at])) {
+        let is_integer = matches!(
+            column.data_type,
+            DataType::Int2 | DataType::Int4 | DataType::Int8
+        );
+        if !is_integer || column.is_generated || table.key.contains(at) {
+            let what = format!(
+                "a counter that is not a plain integer column outside of the key (\"{}\")",
+                column.name
+            );
+            return Err(Failure::unsupported(what));
+        }
+    }
+    Ok(())
+}
+
+/// Fails with 0A000 for a subscribed table: its rows would change without the server.
+pub(super) fn refuse_subscribed(table: &Collection, what: &str) -> Result<()> {
+    match &table.properties.subscribed {
+        Some(own) => Err(Failure::unsupported(format!("{what} a subscribed table"))
+            .with_hint(format!("Drop the subscription \"{}\" first.", own.name))),
+        None => Ok(()),
+    }
+}
+
+/// Prepares the definition that a rewrite gives to a table. Stamps stay valid if it keeps its rows and their keys.
+pub(super) fn rewrite(old: &Collection, new: &mut Collection, keeps_rows: bool) -> Result<()> {
+    let key = |table: &Collection| {
+        Vec::from_iter(
+            table
+                .key
+                .iter()
+                .map(|at| (*at, table.columns[*at].data_type)),
+        )
+    };
+    if keeps_rows && key(old) == key(new) {
+        return Ok(());
+    }
+    new.properties
+        .synced
+        .iter_mut()
+        .for_each(|own| own.epoch = 0);
+    refuse_subscribed(
+        old,
+        if keeps_rows {
+            "changing the key of"
+        } else {
+            "TRUNCATE of"
+        },
+    )
+}

@@ -1,0 +1,232 @@
+//! What sync keeps in memory: the keys that transactions have written, the positions of pulls, and the state of
+//! subscriptions. Losing any of it only makes a pull read more.
+//!
+//! A transaction enters its keys when it writes them, and gets a number when it has ended. A pull takes the next number
+//! *before* its snapshot. A commit that the next snapshot sees, and this one does not, is then still open or has a number
+//! from that one on. So [`Writes::since`] returns at least the keys that differ between the two snapshots.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use nodedb_sync::digest::Sent;
+use nodedb_types::access::Authority;
+use nodedb_types::limits::{SYNC_KEYS_MAX, SYNC_LOG_BYTES_MAX, SYNC_REFRESH_MS};
+use nodedb_types::{Collection, CollectionId, Value};
+
+use super::Node;
+use super::topics::Wakeups;
+
+/// The values of primary keys. `None` stands for any key.
+pub type Keys = Option<Vec<Vec<Value>>>;
+
+#[derive(Default)]
+pub struct State {
+    pub writes: Writes,
+    pub positions: Positions,
+    subscriptions: Mutex<BTreeMap<CollectionId, Status>>,
+}
+
+/// Of a subscription's task.
+#[derive(Clone, Default)]
+pub struct Status {
+    pub is_running: bool,
+    pub synced_us: Option<i64>,
+    pub last_error: Option<String>,
+}
+
+fn locked<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl State {
+    pub fn subscriptions(&self) -> MutexGuard<'_, BTreeMap<CollectionId, Status>> {
+        locked(&self.subscriptions)
+    }
+}
+
+/// The keys of one transaction, by table.
+#[derive(Default)]
+struct Written {
+    keys: BTreeMap<CollectionId, Keys>,
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct Log {
+    open: BTreeMap<u64, Written>,
+    ended: VecDeque<Written>,
+    /// The number of the first of `ended`.
+    first: u64,
+    bytes: usize,
+}
+
+#[derive(Default)]
+pub struct Writes {
+    log: Mutex<Log>,
+    /// By table. They fire when a transaction that has written it ends.
+    pub wakeups: Wakeups,
+}
+
+impl Writes {
+    /// The number of the next transaction that ends.
+    pub fn next(&self) -> u64 {
+        let log = locked(&self.log);
+        log.first + log.ended.len() as u64
+    }
+
+    /// The keys of open transactions, and of those from this number on.
+    pub fn since(&self, number: u64, table: CollectionId) -> Keys {
+        let log = locked(&self.log);
+        let ended = log
+            .ended
+            .iter()
+            .skip(number.checked_sub(log.first)? as usize);
+        let mut all = Vec::new();
+        for keys in ended
+            .chain(log.open.values())
+            .filter_map(|written| written.keys.get(&table))
+        {
+            all.extend_from_slice(
+                keys.as_ref()
+                    .filter(|keys| all.len() + keys.len() <= SYNC_KEYS_MAX)?,
+            );
+        }
+        Some(all)
+    }
+}
+
+/// The entry of an open transaction. Dropping it says that the transaction has ended.
+pub struct Writing {
+    node: Arc<Node>,
+    id: u64,
+}
+
+impl Writing {
+    pub fn new(node: &Arc<Node>, id: u64) -> Writing {
+        Writing {
+            node: node.clone(),
+            id,
+        }
+    }
+
+    pub fn add(&self, table: CollectionId, keys: Keys) {
+        let mut log = locked(&self.node.sync.writes.log);
+        let written = log.open.entry(self.id).or_default();
+        match (written.keys.entry(table).or_insert(Some(Vec::new())), keys) {
+            (Some(known), Some(keys)) if known.len() + keys.len() <= SYNC_KEYS_MAX => {
+                let bytes = |value| 2 * size_of::<Value>() + nodedb_query::value_bytes(value);
+                written.bytes += keys.iter().flatten().map(bytes).sum::<usize>();
+                known.extend(keys);
+            }
+            (known, _) => *known = None,
+        }
+    }
+}
+
+/// What a table takes in an entry, about.
+const TABLE_BYTES: usize = 512;
+
+impl Drop for Writing {
+    fn drop(&mut self) {
+        let writes = &self.node.sync.writes;
+        let mut log = locked(&writes.log);
+        let Some(mut written) = log.open.remove(&self.id) else {
+            return;
+        };
+        let tables = Vec::from_iter(written.keys.keys().copied());
+        written.bytes += TABLE_BYTES * tables.len();
+        log.bytes += written.bytes;
+        log.ended.push_back(written);
+        while log.bytes > SYNC_LOG_BYTES_MAX
+            && let Some(oldest) = log.ended.pop_front()
+        {
+            log.bytes -= oldest.bytes;
+            log.first += 1;
+        }
+        drop(log);
+        tables
+            .into_iter()
+            .for_each(|table| writes.wakeups.wake(table));
+    }
+}
+
+/// What a replica has of one subscription, and how that was read.
+pub struct Copied {
+    pub sent: Sent,
+    pub table: Arc<Collection>,
+    pub who: Arc<Authority>,
+    pub catalog_version: u64,
+    /// Its rows can change without a write to the table.
+    pub is_polled: bool,
+    /// When it was last read whole, and how long that took; nanoseconds of the monotone clock.
+    pub read_ns: u64,
+    pub cost_ns: u64,
+}
+
+/// The state after a reply to a pull.
+#[derive(Default)]
+pub struct Position {
+    /// [`Writes::next`] before its snapshot.
+    pub writes: u64,
+    pub copies: Vec<Copied>,
+}
+
+impl Position {
+    pub fn bytes(&self) -> usize {
+        let of_copies = self
+            .copies
+            .iter()
+            .map(|copy| copy.sent.bytes() + size_of::<Copied>());
+        TABLE_BYTES + of_copies.sum::<usize>()
+    }
+}
+
+/// When it was stored, in microseconds since 1970, and a hash of its request with a random part.
+pub type PositionName = (u64, u128);
+
+#[derive(Default)]
+struct Stored {
+    all: BTreeMap<PositionName, Position>,
+    bytes: usize,
+    /// When one was last forgotten for lack of memory.
+    crowded_us: u64,
+}
+
+#[derive(Default)]
+pub struct Positions(Mutex<Stored>);
+
+impl Positions {
+    pub fn take(&self, name: PositionName) -> Option<Position> {
+        let mut stored = locked(&self.0);
+        let position = stored.all.remove(&name)?;
+        stored.bytes -= position.bytes();
+        Some(position)
+    }
+
+    /// Forgets the oldest others beyond `bytes_max`.
+    pub fn put(&self, name: PositionName, position: Position, bytes_max: usize) {
+        let mut stored = locked(&self.0);
+        while stored.bytes + position.bytes() > bytes_max
+            && let Some((_, oldest)) = stored.all.pop_first()
+        {
+            (stored.bytes, stored.crowded_us) = (stored.bytes - oldest.bytes(), name.0);
+        }
+        stored.bytes += position.bytes();
+        stored.all.insert(name, position);
+    }
+
+    pub fn forget_unused(&self, now_us: u64) {
+        let mut stored = locked(&self.0);
+        let kept = stored
+            .all
+            .split_off(&(now_us.saturating_sub(SYNC_REFRESH_MS * 1000), 0));
+        let unused = std::mem::replace(&mut stored.all, kept);
+        stored.bytes -= unused.values().map(Position::bytes).sum::<usize>();
+        drop(stored);
+    }
+
+    /// Whether a position that was stored at this time may have been forgotten for lack of memory.
+    pub fn was_crowded_after(&self, time_us: u64) -> bool {
+        locked(&self.0).crowded_us >= time_us
+    }
+}

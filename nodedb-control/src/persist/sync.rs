@@ -1,0 +1,237 @@
+//! The rows of `sys.sync`. [`crate::catalog::sync`] has their layout.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use nodedb_bridge::expression::{Rewrite, RowRewrite};
+use nodedb_bridge::op::ordered;
+use nodedb_bridge::plan::{
+    Direction, KeyList, OnConflict, Order, Output, OutputColumn, RowAction, RowWrite, SetExpr,
+    SetQuery, Source,
+};
+use nodedb_bridge::request::{Op, Statement};
+use nodedb_types::row::{self, RowView};
+use nodedb_types::{DataType, Result, ShardId, Value, key};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{parts, store};
+use crate::catalog::sync::COLUMNS;
+use crate::catalog::system::{self, SYNC};
+use crate::node::Worker;
+
+/// Rows of one [`page`].
+pub const PAGE_ROWS: usize = 256;
+
+fn types() -> [DataType; 4] {
+    COLUMNS.map(|(_, data_type, _)| data_type)
+}
+
+/// The server's clock, in microseconds since 1970.
+pub fn now_us(worker: &Worker) -> u64 {
+    worker.node.clock.time().unix_us().max(0) as u64
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Entry {
+    pub key: Vec<u8>,
+    pub time_us: u64,
+    pub expires: bool,
+    /// Empty if it was not read.
+    pub data: Vec<u8>,
+}
+
+/// Whether a read needs [`Entry::data`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Data {
+    With,
+    Without,
+}
+
+impl Entry {
+    pub fn new(key: Vec<u8>, time_us: u64, expires: bool, data: &impl Serialize) -> Entry {
+        Entry {
+            key,
+            time_us,
+            expires,
+            data: nodedb_sync::to_json(data).into(),
+        }
+    }
+
+    pub fn parse<T: DeserializeOwned>(&self) -> Result<T> {
+        serde_json::from_slice(&self.data).map_err(|_| system::corrupt("sys.sync"))
+    }
+
+    fn of(values: Vec<Value>) -> Result<Entry> {
+        let mut values = values.into_iter();
+        let (Some(Value::Bytea(key)), Some(Value::Int8(time_us)), Some(Value::Bool(expires))) =
+            (values.next(), values.next(), values.next())
+        else {
+            return Err(system::corrupt("sys.sync"));
+        };
+        let data = match values.next() {
+            Some(Value::Bytea(data)) => data,
+            _ => Vec::new(),
+        };
+        Ok(Entry {
+            key,
+            time_us: time_us as u64,
+            expires,
+            data,
+        })
+    }
+
+    pub fn decode(row: &[u8]) -> Result<Entry> {
+        Entry::of(RowView::new(row)?.to_values(&types())?)
+    }
+
+    pub fn encode(self) -> Result<Vec<u8>> {
+        let (key, time_us) = (Value::Bytea(self.key), Value::Int8(self.time_us as i64));
+        row::encode(
+            &[
+                key,
+                time_us,
+                Value::Bool(self.expires),
+                Value::Bytea(self.data),
+            ],
+            &types(),
+        )
+    }
+
+    fn write(self, action: impl FnOnce(Box<[u8]>) -> RowAction) -> Result<RowWrite> {
+        let key = key::of(&Value::Bytea(self.key.clone()))?.into();
+        Ok(RowWrite {
+            shard: ShardId::CATALOG,
+            key,
+            action: action(self.encode()?.into()),
+        })
+    }
+
+    pub fn insert(self, on_conflict: OnConflict) -> Result<RowWrite> {
+        self.write(|row| RowAction::Insert { row, on_conflict })
+    }
+
+    pub fn put(self) -> Result<RowWrite> {
+        self.write(|row| RowAction::Put { row })
+    }
+
+    /// Deletes it, unless it has been written since it was read.
+    pub fn expire(self) -> Result<RowWrite> {
+        store::row_rewrite(
+            &Value::Bytea(self.key),
+            Arc::new(DeleteOfTime(self.time_us)),
+        )
+    }
+}
+
+#[derive(Debug)]
+struct DeleteOfTime(u64);
+
+impl RowRewrite for DeleteOfTime {
+    fn rewrite(&self, current: &[u8], _proposed: Option<&[u8]>) -> Result<Rewrite> {
+        let time_us = RowView::new(current)?
+            .column(1, &DataType::Int8)?
+            .to_owned();
+        Ok(if time_us == Value::Int8(self.0 as i64) {
+            Rewrite::Delete
+        } else {
+            Rewrite::Keep
+        })
+    }
+}
+
+pub fn delete(key: Vec<u8>) -> Result<RowWrite> {
+    store::row_delete(&Value::Bytea(key))
+}
+
+/// The rows with these keys, in the order of their keys.
+pub async fn get(
+    worker: &Worker,
+    statement: &Arc<Statement>,
+    keys: &[Vec<u8>],
+    data: Data,
+) -> Result<Vec<Entry>> {
+    let bytes = |key: &Vec<u8>| {
+        Ok((
+            ShardId::CATALOG,
+            key::of(&Value::Bytea(key.clone()))?.into(),
+        ))
+    };
+    let keys = KeyList::of_bytes(
+        keys.iter().map(bytes).collect::<Result<Vec<_>>>()?,
+        worker.node.facts.shards,
+    );
+    read(
+        worker,
+        statement,
+        Source::KeyList(Arc::new(keys)),
+        None,
+        data,
+    )
+    .await
+}
+
+/// The first [`PAGE_ROWS`] rows whose keys begin with `prefix` and are greater than `after`.
+pub async fn page(
+    worker: &Worker,
+    statement: &Arc<Statement>,
+    (prefix, after): (&[u8], &[u8]),
+    data: Data,
+) -> Result<Vec<Entry>> {
+    let high = match prefix.iter().rposition(|byte| *byte < u8::MAX) {
+        Some(at) => Bound::Excluded(Value::Bytea([&prefix[..at], &[prefix[at] + 1]].concat())),
+        None => Bound::Unbounded,
+    };
+    let low = Bound::Excluded(Value::Bytea(prefix.max(after).to_vec()));
+    read(
+        worker,
+        statement,
+        Source::Keys(ordered::Op::Range { low, high }),
+        Some(PAGE_ROWS as u64),
+        data,
+    )
+    .await
+}
+
+/// Calls `each` for all rows whose keys begin with `prefix`, in their order.
+pub async fn scan(
+    worker: &Worker,
+    statement: &Arc<Statement>,
+    (prefix, data): (&[u8], Data),
+    mut each: impl FnMut(Entry) -> Result<()>,
+) -> Result<()> {
+    let mut after = Some(Vec::new());
+    while let Some(key) = after {
+        let entries = page(worker, statement, (prefix, &key), data).await?;
+        after = entries.get(PAGE_ROWS - 1).map(|last| last.key.clone());
+        entries.into_iter().try_for_each(&mut each)?;
+    }
+    Ok(())
+}
+
+async fn read(
+    worker: &Worker,
+    statement: &Arc<Statement>,
+    source: Source,
+    limit: Option<u64>,
+    data: Data,
+) -> Result<Vec<Entry>> {
+    let width = COLUMNS.len() - usize::from(data == Data::Without);
+    let query = SetQuery {
+        collection: SYNC,
+        shard: Some(ShardId::CATALOG),
+        set: SetExpr::Source(0),
+        sources: vec![source],
+        order: Order::Key(Direction::Ascending),
+        limit,
+        output: Output::Rows((0..width).map(OutputColumn::Column).collect()),
+        explain: false,
+        hints: Default::default(),
+    };
+    let reader = worker
+        .dispatcher
+        .send_to(ShardId::CATALOG, statement, Op::Query(Arc::new(query)))
+        .await;
+    let rows = parts::values(&worker.dispatcher.batches(reader).await?, &types())?;
+    rows.into_iter().map(Entry::of).collect()
+}

@@ -1,0 +1,372 @@
+//! One change of a push.
+//!
+//! 1. It locks the row, and reads it with its stamps, whatever the role may see. Nothing of that reaches the client.
+//! 2. The merge decides which fields the change writes.
+//! 3. An ordinary statement writes them, so privileges, policies, constraints and triggers apply (S1). It also assigns the
+//!    fields that lose, with their stored values, so a losing write needs the same rights.
+//! 4. The fields get the stamp of the change, and the losing values become conflicts.
+
+use std::sync::Arc;
+
+use nodedb_bridge::plan::RowWrite;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
+use nodedb_sync::merge::{Action, Outcome, Stamp, Stamps};
+use nodedb_sync::{Change, Op};
+use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, budget, json, key};
+
+use super::values::{Format, row_at};
+use super::{column, has_key, position_of};
+use crate::catalog::sync::{Conflict, Kind, stamps_key};
+use crate::execute::nested::RunAs;
+use crate::persist::sync::{self, Data, Entry, now_us};
+use crate::session::Session;
+use crate::session::execution::Tag;
+use crate::transaction::locks::table;
+use crate::write;
+
+const OVERWRITTEN: &str = "overwritten";
+const DELETED: &str = "deleted";
+
+/// A change with the positions and the types of its table.
+struct Typed {
+    table: Arc<Collection>,
+    key: Vec<Value>,
+    set: Vec<(usize, Value)>,
+    add: Vec<(usize, Value)>,
+}
+
+impl Typed {
+    fn new(table: Arc<Collection>, change: &Change, format: Format) -> Result<Typed> {
+        let mut typed = Typed {
+            key: format.key(&table, &change.key)?,
+            table,
+            set: Vec::new(),
+            add: Vec::new(),
+        };
+        for (name, json) in &change.set {
+            let at = position_of(&typed.table, name)?;
+            typed
+                .set
+                .push((at, format.read(json, &typed.table.columns[at].data_type)?));
+        }
+        for (name, amount) in &change.add {
+            let at = position_of(&typed.table, name)?;
+            if !typed.is_counter(at) {
+                let message = format!(
+                    "column \"{name}\" of relation \"{}\" is not a counter",
+                    typed.table.name
+                );
+                return Err(Failure::new(SqlState::InvalidParameterValue, message));
+            }
+            typed.add.push((at, Value::Int8(*amount)));
+        }
+        Ok(typed)
+    }
+
+    fn is_counter(&self, at: usize) -> bool {
+        self.table
+            .properties
+            .synced
+            .iter()
+            .any(|own| own.counters.contains(&at))
+    }
+
+    /// Turns an insert into an update of the row that has its key.
+    fn join_existing(&mut self) {
+        let (counters, others): (Vec<_>, _) = std::mem::take(&mut self.set)
+            .into_iter()
+            .partition(|(at, _)| self.is_counter(*at));
+        (self.set, self.add) = (
+            others,
+            counters
+                .into_iter()
+                .filter(|(_, value)| !value.is_null())
+                .collect(),
+        );
+    }
+
+    fn columns(&self) -> impl Iterator<Item = usize> {
+        self.set.iter().chain(&self.add).map(|(at, _)| *at)
+    }
+
+    /// The statement, whose parameters are [`Typed::parameters`].
+    fn statement(&self, op: Op) -> Sql {
+        let (table, name) = (&self.table, Sql::relation(&self.table.name));
+        let assignment = |(index, at): (usize, usize)| {
+            let (name, value) = (
+                column(table, at),
+                Sql::parameter(self.key.len() + index + 1),
+            );
+            match index < self.set.len() {
+                true => sql!("{} = {}", name, value),
+                false => sql!("{} = coalesce({}, 0) + {}", name, name, value),
+            }
+        };
+        match op {
+            Op::Insert => {
+                let columns = table
+                    .key
+                    .iter()
+                    .copied()
+                    .chain(self.columns())
+                    .map(|at| column(table, at));
+                let values = (1..=self.key.len() + self.set.len()).map(Sql::parameter);
+                sql!(
+                    "INSERT INTO {} ({}) VALUES ({})",
+                    name,
+                    Sql::list(columns),
+                    Sql::list(values)
+                )
+            }
+            Op::Update => {
+                let assignments = Sql::list(self.columns().enumerate().map(assignment));
+                sql!(
+                    "UPDATE {} SET {} WHERE {}",
+                    name,
+                    assignments,
+                    has_key(table, 1)
+                )
+            }
+            Op::Delete => sql!("DELETE FROM {} WHERE {}", name, has_key(table, 1)),
+        }
+    }
+
+    fn parameters(&self) -> Vec<Value> {
+        let values = self.set.iter().chain(&self.add).map(|(_, value)| value);
+        self.key.iter().chain(values).cloned().collect()
+    }
+
+    /// A hidden row and one whose tombstone has expired give the same failure.
+    fn no_row(&self) -> Failure {
+        let message = format!(
+            "the row of table \"{}\" does not exist, or may not be changed",
+            self.table.name
+        );
+        Failure::new(SqlState::NoDataFound, message)
+    }
+}
+
+/// A value that has lost: its column, the value, its write, and why.
+type Lost = (usize, Value, Stamp, &'static str);
+
+impl Session {
+    pub(super) async fn merge_change(
+        &mut self,
+        replica: &str,
+        change: &Change,
+        format: Format,
+    ) -> Result<()> {
+        let mut typed = Typed::new(self.entered_table(&change.table).await?, change, format)?;
+        let (table, row_key) = (typed.table.clone(), key::of_all(&typed.key)?);
+        key::check_length(&row_key)?;
+        // Binding checks the privileges, before anything is locked or recorded.
+        let hints = Vec::from_iter(typed.parameters().iter().map(Value::data_type_hint));
+        self.prepare(&Arc::new(typed.statement(change.op).statement()?), &hints)
+            .await?;
+
+        let stamps_key = stamps_key(self.worker.database(), &table, &row_key);
+        let (stored, before) = self.locked_row(&typed, &row_key, &stamps_key).await?;
+        if change.op == Op::Insert && stored.is_some() {
+            typed.join_existing();
+        }
+        let fields = Vec::from_iter(typed.set.iter().map(|(at, _)| *at));
+        let action = before.merge(stored.is_some(), replica, change, &fields);
+        let own = Stamp {
+            time_us: change.time_us,
+            version: 0,
+            replica: replica.to_owned(),
+            role: self.info.role.0,
+        };
+        let (stored, mut lost, mut won) = (
+            stored.unwrap_or_default(),
+            Vec::<Lost>::new(),
+            Vec::from_iter(typed.columns()),
+        );
+        // The role must not learn whether a row that it cannot see is hidden or deleted.
+        let is_guarded = table.policies.hold_for(&table.access, &self.who());
+        let op = match action {
+            Action::Refuse => return Err(typed.no_row()),
+            Action::Lose if is_guarded => return Err(typed.no_row()),
+            Action::Delete(_) if is_guarded && !self.sees_row(&typed).await? => None,
+            Action::Nothing => None,
+            Action::Lose => {
+                lost.extend(
+                    typed
+                        .set
+                        .drain(..)
+                        .map(|(at, value)| (at, value, own.clone(), DELETED)),
+                );
+                None
+            }
+            Action::Insert => Some(Op::Insert),
+            Action::Delete(concurrent) => {
+                let values = concurrent
+                    .into_iter()
+                    .filter_map(|(at, stamp)| Some((at, stored.get(at)?.clone(), stamp, DELETED)));
+                lost.extend(values.filter(|(_, value, ..)| !value.is_null()));
+                Some(Op::Delete)
+            }
+            Action::Update(outcomes) => {
+                for ((at, value), outcome) in typed.set.iter_mut().zip(outcomes) {
+                    let differs = *value != stored[*at];
+                    let loser = match outcome {
+                        Outcome::Replaces => continue,
+                        Outcome::Wins(stamp) => (*at, stored[*at].clone(), stamp, OVERWRITTEN),
+                        Outcome::Loses => {
+                            won.retain(|other| *other != *at);
+                            (
+                                *at,
+                                std::mem::replace(value, stored[*at].clone()),
+                                own.clone(),
+                                OVERWRITTEN,
+                            )
+                        }
+                    };
+                    lost.extend(differs.then_some(loser));
+                }
+                typed.columns().next().map(|_| Op::Update)
+            }
+        };
+        let mut rows = lost
+            .into_iter()
+            .map(|lost| self.conflict(&typed, lost))
+            .collect::<Result<Vec<_>>>()?;
+        if let Some(op) = op {
+            let done = self
+                .run_built(&typed.statement(op), &typed.parameters())
+                .await?;
+            match (&done.tag, change.op) {
+                (Tag::Changed(_, 1..), _) => {}
+                (_, Op::Insert) if op == Op::Update => {
+                    return Err(table.duplicate(table.key_name()));
+                }
+                _ => return Err(typed.no_row()),
+            }
+            drop(done);
+            // The statement has stamped all that it changed as the server's, which stays right for what triggers did.
+            let (mut stamps, now_us) = (self.stamps(&stamps_key).await?, now_us(&self.worker));
+            if op == Op::Insert && !stamps.is_deleted() {
+                stamps.insert(now_us);
+            }
+            if op != Op::Delete && (!stamps.is_deleted() || stamps == before) {
+                stamps.write(&won, Some((replica, change.time_us)), own.role, now_us);
+                rows.push(write::sync::stamps_entry(stamps_key, &stamps).put()?);
+            }
+        }
+        let caller = self.next_command();
+        write::sync::put(&caller, caller.require_command()?, rows).await
+    }
+
+    /// A synced table whose definition stays until the transaction ends.
+    async fn entered_table(&self, name: &str) -> Result<Arc<Collection>> {
+        loop {
+            let (found, caller) = (self.synced_table(name)?, self.next_command());
+            table::share(&caller, found.id).await?;
+            let entered = self.synced_table(name)?;
+            if entered.id == found.id {
+                return Ok(entered);
+            }
+        }
+    }
+
+    async fn sees_row(&mut self, typed: &Typed) -> Result<bool> {
+        let query = sql!(
+            "SELECT 1 FROM {} WHERE {}",
+            Sql::relation(&typed.table.name),
+            has_key(&typed.table, 1)
+        );
+        let batches = self.run_built(&query, &typed.key).await?.collect().await?;
+        Ok(batches.iter().any(|batch| batch.num_rows() > 0))
+    }
+
+    async fn stamps(&self, key: &[u8]) -> Result<Stamps> {
+        let (statement, _snapshot) = self.next_command().snapshot();
+        let entry = sync::get(&self.worker, &statement, &[key.to_vec()], Data::With)
+            .await?
+            .pop();
+        entry.map_or_else(|| Ok(Stamps::default()), |entry| entry.parse())
+    }
+
+    /// The values of a row by the positions of their columns, and its stamps.
+    async fn locked_row(
+        &self,
+        typed: &Typed,
+        key: &[u8],
+        stamps_key: &[u8],
+    ) -> Result<(Option<Vec<Value>>, Stamps)> {
+        let (table, is_deletion) = (&typed.table, typed.columns().next().is_none());
+        let columns = match is_deletion {
+            true => Vec::from_iter(table.kept()),
+            false => table
+                .key
+                .iter()
+                .copied()
+                .chain(typed.set.iter().map(|(at, _)| *at))
+                .collect(),
+        };
+        let types: Vec<DataType> = columns
+            .iter()
+            .map(|at| table.columns[*at].data_type)
+            .collect();
+        let list = Sql::list(columns.iter().map(|at| column(table, *at)));
+        let query = sql!(
+            "SELECT {} FROM {} WHERE {}",
+            list,
+            Sql::relation(&table.name),
+            has_key(table, 1)
+        );
+        let mut row = None;
+        // The row may be inserted between the lock and the read. The second round locks it then.
+        for _ in 0..2 {
+            let is_locked = write::sync::lock(&self.next_command(), table, key).await?;
+            let batches = RunAs::owner_of(table)
+                .query(&self.next_command(), &query, typed.key.clone())
+                .await?;
+            let batch = batches.iter().find(|batch| batch.num_rows() > 0);
+            row = batch.map(|batch| row_at(batch, 0, &types)).transpose()?;
+            if is_locked || row.is_none() {
+                break;
+            }
+        }
+        let by_position = |values: Vec<Value>| {
+            let mut row = vec![Value::Null; table.columns.len()];
+            columns
+                .iter()
+                .zip(values)
+                .for_each(|(at, value)| row[*at] = value);
+            row
+        };
+        Ok((row.map(by_position), self.stamps(stamps_key).await?))
+    }
+
+    fn conflict(&self, typed: &Typed, (at, value, stamp, reason): Lost) -> Result<RowWrite> {
+        let (table, mut written) = (&typed.table, String::new());
+        let names = table.key.iter().map(|at| &*table.columns[*at].name);
+        let key = budget::scope(|| {
+            json::write_value(&value, &mut written);
+            Ok(json::object(names.zip(&typed.key)))
+        })?;
+        let conflict = Conflict {
+            key,
+            column: Some(at),
+            value: (!value.is_null()).then_some(written),
+            reason: reason.to_owned(),
+            replica: stamp.replica,
+            role: stamp.role,
+            written_us: stamp.time_us,
+            detail: None,
+        };
+        self.conflict_row(table, &conflict)
+    }
+
+    pub(super) fn conflict_row(&self, table: &Collection, conflict: &Conflict) -> Result<RowWrite> {
+        let worker = &self.worker;
+        let key = Kind::Conflict.key(
+            worker.database(),
+            table.first_id(),
+            &worker.node.clock.next().0.to_be_bytes(),
+        );
+        Entry::new(key, now_us(worker), true, conflict).put()
+    }
+}

@@ -1,0 +1,379 @@
+//! The replica of a subscription, with its records in `sys.sync` and its rows in the local tables.
+//!
+//! A table always equals the replica's rows with the outbox on top. To keep that, one transaction locks the tables, gives
+//! the whole outbox to the replica, and only then lets a reply change rows. After a failure the replica is loaded again.
+//!
+//! These writes are the node's own: they fire no triggers, pass no foreign keys, and do not enter the outbox.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nodedb_bridge::plan::RowWrite;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
+use nodedb_sql::statement::transaction::{Isolation, Modes};
+use nodedb_sync::{Object, Replica, Subscription, to_json};
+use nodedb_types::limits::SYNC_LOCK_WAIT_MS;
+use nodedb_types::properties::Subscribed;
+use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value, budget, json};
+
+use super::values::Format;
+use super::{column, failure_of, has_key};
+use crate::catalog::sync::{Conflict, Kind, shared_columns, shortened};
+use crate::catalog::system;
+use crate::execute::nested::RunAs;
+use crate::node::Worker;
+use crate::node::activity::Origin;
+use crate::persist::sync::{self, Data, Entry, PAGE_ROWS, now_us};
+use crate::session::Session;
+use crate::transaction::locks::table;
+use crate::write::sync::LocalWrite;
+use crate::write::{self, WholeStatement};
+
+const TEXT: Format = Format { is_text: true };
+
+/// The tables of a subscription, as the catalog has them now.
+pub(super) fn tables_of(worker: &Worker, id: CollectionId) -> Vec<Arc<Collection>> {
+    let catalog = worker.catalog.load();
+    let own = catalog.all_subscribed().filter(|(_, own)| own.id == id);
+    own.map(|(table, _)| table.clone()).collect()
+}
+
+fn subscribed(table: &Collection) -> impl Iterator<Item = &Subscribed> {
+    table.properties.subscribed.iter()
+}
+
+pub(super) struct Local {
+    session: Session,
+    id: CollectionId,
+    tables: Vec<Arc<Collection>>,
+    pub replica: Replica,
+}
+
+impl Local {
+    pub async fn load(
+        worker: &Rc<Worker>,
+        id: CollectionId,
+        tables: Vec<Arc<Collection>>,
+    ) -> Result<Local> {
+        let mut session = Session::of_node(worker, Origin::default())?;
+        session.set("application_name", Some("subscription"), false)?;
+        session.set("lock_timeout", Some(&SYNC_LOCK_WAIT_MS.to_string()), false)?;
+        let (snapshot, mut records) = (worker.slot.acquire(), Vec::new());
+        let each = |entry: Entry| {
+            let record = std::str::from_utf8(&entry.data)
+                .ok()
+                .and_then(|text| text.split_once('\0'));
+            let (name, record) = record.ok_or_else(|| system::corrupt("sys.sync"))?;
+            records.push((name.to_owned(), record.to_owned()));
+            Ok(())
+        };
+        let prefix = Kind::Record.key(worker.database(), id, &[]);
+        sync::scan(
+            worker,
+            &worker.system_statement(snapshot.snapshot()),
+            (&prefix, Data::With),
+            each,
+        )
+        .await?;
+        let replica = match records.is_empty() {
+            true => Replica::new(&format!(
+                "{:032x}",
+                u128::from_le_bytes(crate::random::random()?)
+            )),
+            false => Replica::load(records),
+        };
+        let mut local = Local {
+            session,
+            id,
+            tables,
+            replica: replica.map_err(failure_of)?,
+        };
+        for name in Vec::from_iter(local.replica.subscriptions().map(|own| own.table.clone())) {
+            if local.table(&name).is_none() {
+                local.replica.unsubscribe(&name);
+            }
+        }
+        for (table, own) in local
+            .tables
+            .iter()
+            .flat_map(|table| subscribed(table).map(move |own| (table, own)))
+        {
+            let columns = Some(
+                shared_columns(table)
+                    .into_iter()
+                    .map(|at| table.columns[at].name.clone())
+                    .collect(),
+            );
+            let (table, condition) = (own.remote.clone(), own.condition.clone());
+            local.replica.subscribe(Subscription {
+                table,
+                condition,
+                params: Vec::new(),
+                columns,
+            });
+        }
+        local.change(|_| ()).await?;
+        Ok(local)
+    }
+
+    fn table(&self, remote: &str) -> Option<Arc<Collection>> {
+        self.tables
+            .iter()
+            .find(|table| subscribed(table).any(|own| own.remote == remote))
+            .cloned()
+    }
+
+    /// Whether the catalog still has the tables as they were loaded.
+    pub fn is_current(&self) -> bool {
+        tables_of(&self.session.worker, self.id) == self.tables
+    }
+
+    async fn outbox(&self, after: &[u8]) -> Result<Vec<Entry>> {
+        let (worker, (statement, _snapshot)) =
+            (&self.session.worker, self.session.next_command().snapshot());
+        let prefix = Kind::Outbox.key(worker.database(), self.id, &[]);
+        sync::page(worker, &statement, (&prefix, after), Data::With).await
+    }
+
+    pub async fn has_outbox(&self) -> Result<bool> {
+        Ok(!self.outbox(&[]).await?.is_empty())
+    }
+
+    fn begin(&mut self) -> Result<()> {
+        let modes = Modes {
+            isolation: Some(Isolation::ReadCommitted),
+            is_read_only: Some(false),
+            ..Modes::default()
+        };
+        self.session.begin_block(modes)
+    }
+
+    /// Makes a call that changes no row, and stores its effects.
+    pub async fn change<T>(&mut self, call: impl FnOnce(&mut Replica) -> T) -> Result<T> {
+        let done = call(&mut self.replica);
+        let records = self.replica.take_effects().records;
+        if !records.is_empty() {
+            self.begin()?;
+            self.store(records).await?;
+            self.session.commit_block().await?;
+        }
+        Ok(done)
+    }
+
+    /// Begins a transaction that has the tables alone. It waits for a gap between their writers.
+    async fn lock(&mut self) -> Result<()> {
+        loop {
+            self.begin()?;
+            let (caller, mut locked) = (self.session.next_command(), Ok(()));
+            for table in &self.tables {
+                if locked.is_ok() {
+                    locked = table::take(&caller, caller.require_command()?, table.id).await;
+                }
+            }
+            match locked {
+                _ if !self.is_current() => {
+                    return Err(Failure::new(
+                        SqlState::SerializationFailure,
+                        "the tables have changed",
+                    ));
+                }
+                Err(failure) if failure.code() == SqlState::LockNotAvailable => {}
+                locked => return locked,
+            }
+            drop(caller);
+            self.session.roll_back_block().await;
+            let runtime = &self.session.worker.runtime;
+            runtime
+                .sleep_until(runtime.now_ns() + 4 * SYNC_LOCK_WAIT_MS * 1_000_000)
+                .await;
+        }
+    }
+
+    /// Gives the outbox to the replica, makes the call, and writes the rows that it has changed.
+    pub async fn change_rows<T>(&mut self, call: impl FnOnce(&mut Replica) -> T) -> Result<T> {
+        self.lock().await?;
+        let mut changed = self.take_outbox().await?;
+        let done = call(&mut self.replica);
+        let effects = self.replica.take_effects();
+        self.store(effects.records).await?;
+        let mut refusals = Vec::new();
+        for refused in effects.refused {
+            let (change, refusal) = (refused.change, refused.refusal);
+            let why = [format!("{} ({})", refusal.message, refusal.code)]
+                .into_iter()
+                .chain(refusal.detail);
+            let mut values = change.set;
+            values.extend(
+                change
+                    .add
+                    .into_iter()
+                    .map(|(name, amount)| (name, format!("{amount:+}").into())),
+            );
+            refusals.extend(self.refusal(
+                &change.table,
+                [&change.key, &values],
+                change.time_us,
+                Vec::from_iter(why).join(" "),
+            )?);
+        }
+        self.put(refusals).await?;
+        changed.extend(effects.changed);
+        // Rows can exchange unique values, so in such a table all changed ones are deleted before any is inserted.
+        for is_first_pass in [true, false] {
+            for (remote, key) in &changed {
+                let Some(table) = self.table(remote) else {
+                    continue;
+                };
+                let row = self.replica.row(remote, key);
+                let has_unique = || {
+                    self.session
+                        .catalog()
+                        .indexes_of(table.id)
+                        .any(|index| index.is_enforcing())
+                };
+                match row {
+                    Some(row) if !is_first_pass => self.upsert(&table, &row).await?,
+                    row if is_first_pass && (row.is_none() || has_unique()) => {
+                        let delete = sql!(
+                            "DELETE FROM {} WHERE {}",
+                            Sql::relation(&table.name),
+                            has_key(&table, 1)
+                        );
+                        self.write(&table, &delete, TEXT.key(&table, key)?).await?;
+                    }
+                    _ => {}
+                }
+            }
+        }
+        self.session.commit_block().await?;
+        Ok(done)
+    }
+
+    /// Returns the rows whose writes the replica has not accepted, and which must be taken back.
+    async fn take_outbox(&mut self) -> Result<Vec<(String, Object)>> {
+        let (mut after, mut failed) = (Vec::new(), Vec::new());
+        loop {
+            let (entries, mut rows) = (self.outbox(&after).await?, Vec::new());
+            let Some(last) = entries.last() else {
+                return Ok(failed);
+            };
+            after.clone_from(&last.key);
+            for entry in entries {
+                let LocalWrite { table, key, edit } = entry.parse()?;
+                if let Err(error) =
+                    self.replica
+                        .write(&table, key.clone(), edit.clone(), entry.time_us)
+                {
+                    rows.extend(self.refusal(
+                        &table,
+                        [&key, &edit.set],
+                        entry.time_us,
+                        format!("{error} ({})", error.code),
+                    )?);
+                    failed.push((table, key));
+                }
+                rows.push(sync::delete(entry.key)?);
+            }
+            self.put(rows).await?;
+            let records = self.replica.take_effects().records;
+            self.store(records).await?;
+        }
+    }
+
+    fn refusal(
+        &self,
+        remote: &str,
+        objects: [&Object; 2],
+        written_us: u64,
+        why: String,
+    ) -> Result<Option<RowWrite>> {
+        let Some(table) = self.table(remote) else {
+            return Ok(None);
+        };
+        let [key, values] =
+            objects.map(|object| budget::scope(|| json::canonical(&to_json(object))));
+        let conflict = Conflict {
+            key: key?,
+            column: None,
+            value: Some(values?),
+            reason: "refused".to_owned(),
+            replica: self.replica.id().to_owned(),
+            role: u32::MAX,
+            written_us,
+            detail: Some(why),
+        };
+        self.session.conflict_row(&table, &conflict).map(Some)
+    }
+
+    async fn put(&self, rows: Vec<RowWrite>) -> Result<()> {
+        let caller = self.session.next_command();
+        write::sync::put(&caller, caller.require_command()?, rows).await
+    }
+
+    async fn store(&self, records: Vec<(String, Option<String>)>) -> Result<()> {
+        let worker = &self.session.worker;
+        let row = |(name, record): (String, Option<String>)| {
+            let key = Kind::Record.key(worker.database(), self.id, &shortened(name.as_bytes()));
+            let Some(record) = record else {
+                return sync::delete(key);
+            };
+            Entry {
+                key,
+                time_us: now_us(worker),
+                expires: false,
+                data: format!("{name}\0{record}").into(),
+            }
+            .put()
+        };
+        let mut last = std::collections::BTreeMap::new();
+        last.extend(records);
+        let mut rows = last.into_iter().map(row);
+        while rows.len() > 0 {
+            self.put(rows.by_ref().take(PAGE_ROWS).collect::<Result<_>>()?)
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn upsert(&self, table: &Collection, row: &Object) -> Result<()> {
+        let columns = shared_columns(table);
+        let value = |at: &usize| {
+            let column = &table.columns[*at];
+            row.get(&column.name)
+                .map_or(Ok(Value::Null), |json| TEXT.read(json, &column.data_type))
+        };
+        let names = |columns: &[usize]| Sql::list(columns.iter().map(|at| column(table, *at)));
+        let others = columns.iter().filter(|at| !table.is_key(**at));
+        let assignments =
+            others.map(|at| sql!("{} = excluded.{}", column(table, *at), column(table, *at)));
+        let action = match columns.len() == table.key.len() {
+            true => sql!("NOTHING"),
+            false => sql!("UPDATE SET {}", Sql::list(assignments)),
+        };
+        let upsert = sql!(
+            "INSERT INTO {} ({}) OVERRIDING SYSTEM VALUE VALUES ({}) ON CONFLICT ({}) DO {}",
+            Sql::relation(&table.name),
+            names(&columns),
+            Sql::list((1..=columns.len()).map(Sql::parameter)),
+            names(&table.key),
+            action,
+        );
+        self.write(
+            table,
+            &upsert,
+            columns.iter().map(value).collect::<Result<_>>()?,
+        )
+        .await
+    }
+
+    async fn write(
+        &self,
+        table: &Collection,
+        statement: &Sql,
+        parameters: Vec<Value>,
+    ) -> Result<()> {
+        let (caller, run_as) = (self.session.next_command(), RunAs::owner_of(table));
+        Box::pin(run_as.write(&caller, statement, parameters, &mut WholeStatement)).await
+    }
+}

@@ -1,0 +1,87 @@
+//! Values in messages: JSON as `/v1/query` has it, or strings in the text format, which are exact for every type.
+
+use arrow::array::RecordBatch;
+use nodedb_sync::{Object, is_too_deep};
+use nodedb_types::arrow_map::value_at;
+use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, budget, text};
+use serde_json::Value as Json;
+
+use crate::session::json_value;
+use crate::write::sync::as_text;
+
+#[derive(Clone, Copy)]
+pub(super) struct Format {
+    pub is_text: bool,
+}
+
+impl Format {
+    pub fn write(self, value: &Value) -> Json {
+        match value {
+            _ if self.is_text => as_text(value),
+            Value::Null => Json::Null,
+            Value::Text(text) => text.clone().into(),
+            _ => {
+                let mut written = String::new();
+                json_value::write(value, &mut written);
+                // A document that no message can hold is sent as its text.
+                serde_json::from_str(&written)
+                    .ok()
+                    .filter(|json| !is_too_deep(json))
+                    .unwrap_or(Json::String(written))
+            }
+        }
+    }
+
+    pub fn read(self, json: &Json, data_type: &DataType) -> Result<Value> {
+        budget::scope(|| match json {
+            // What was pulled must be the same when it is pushed.
+            Json::String(_) if data_type.is_json() && !self.is_text => {
+                text::parse(&json.to_string(), data_type)
+            }
+            _ => json_value::parameter(json, data_type),
+        })
+    }
+
+    /// The values of some columns by their names.
+    pub fn object<'a>(
+        self,
+        table: &Collection,
+        columns: &[usize],
+        values: impl IntoIterator<Item = &'a Value>,
+    ) -> Object {
+        let member =
+            |(at, value): (&usize, &Value)| (table.columns[*at].name.clone(), self.write(value));
+        columns.iter().zip(values).map(member).collect()
+    }
+
+    /// The values of a primary key, in its order. Fails with 22023 unless the object has exactly its columns.
+    pub fn key(self, table: &Collection, key: &Object) -> Result<Vec<Value>> {
+        let wrong = || {
+            let message = format!(
+                "a key of table \"{}\" needs a value for exactly ({})",
+                table.name,
+                table.names_of(&table.key)
+            );
+            Failure::new(SqlState::InvalidParameterValue, message)
+        };
+        let value = |at: &usize| match key.get(&table.columns[*at].name) {
+            Some(json) if !json.is_null() && key.len() == table.key.len() => {
+                self.read(json, &table.columns[*at].data_type)
+            }
+            _ => Err(wrong()),
+        };
+        table.key.iter().map(value).collect()
+    }
+}
+
+/// One row of a result, as the table stores it: without the padding of `CHAR(n)`.
+pub(super) fn row_at(batch: &RecordBatch, row: usize, types: &[DataType]) -> Result<Vec<Value>> {
+    let value = |(array, data_type): (&arrow::array::ArrayRef, &DataType)| {
+        let mut value = value_at(array, row, data_type)?;
+        if let (Value::Text(text), DataType::Char(_)) = (&mut value, data_type) {
+            text.truncate(text.trim_end_matches(' ').len());
+        }
+        Ok(value)
+    };
+    batch.columns().iter().zip(types).map(value).collect()
+}

@@ -1,0 +1,262 @@
+//! The sync stage: records a write in the same transaction.
+//!
+//! In a synced table it stamps the changed fields as the server's. A push replaces these stamps afterwards for the fields
+//! that it has set. In a subscribed table it adds the write to the outbox.
+
+use std::sync::Arc;
+
+use nodedb_bridge::expression::{Rewrite, RowRewrite};
+use nodedb_bridge::plan::{Lock, LockRow, LockRows, LockWaiting, Locked, OnConflict, RowWrite};
+use nodedb_query::plan::{Change, Watched};
+use nodedb_sync::merge::Stamps;
+use nodedb_sync::{CHANGE_BYTES_MAX, Edit, Object, Op, to_json};
+use nodedb_types::limits::SYNC_KEYS_MAX;
+use nodedb_types::properties::Subscribed;
+use nodedb_types::{ActorId, Collection, Failure, Result, SqlState, Value, budget, text};
+use serde::{Deserialize, Serialize};
+
+use super::row_locks::lock_rows;
+use super::tracked::Written;
+use super::{write_bytes, write_system};
+use crate::catalog::sync::{Kind, shared_columns, stamps_key};
+use crate::catalog::system::SYNC;
+use crate::dispatch::route::into_requests;
+use crate::persist::sync::{Entry, PAGE_ROWS, now_us};
+use crate::transaction::{Command, StatementContext};
+
+/// A row of the outbox. Values are in the text format.
+#[derive(Serialize, Deserialize)]
+pub struct LocalWrite {
+    /// Its name on the server.
+    pub table: String,
+    pub key: Object,
+    pub edit: Edit,
+}
+
+/// Whether the write is a subscription's own. Its rows have passed the foreign keys of the server.
+pub(super) fn is_pulled(caller: &StatementContext, table: &Collection) -> bool {
+    caller.actor == ActorId::SYSTEM && table.properties.subscribed.is_some()
+}
+
+/// Writes rows of `sys.sync`, each key at most once.
+pub(crate) async fn put(
+    caller: &StatementContext,
+    command: &Command,
+    rows: Vec<RowWrite>,
+) -> Result<()> {
+    for rows in into_requests(rows, write_bytes) {
+        if !rows.is_empty() {
+            write_system(caller, command, SYNC, rows).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Locks the row with these key bytes until the transaction ends. Returns whether there is one.
+pub(crate) async fn lock(
+    caller: &StatementContext,
+    table: &Collection,
+    key: &[u8],
+) -> Result<bool> {
+    let facts = &caller.worker.node.facts;
+    let shard = table.shard_of(key, facts.key_seed, facts.shards);
+    let rows = LockRows {
+        collection: table.id,
+        rows: vec![LockRow {
+            shard,
+            key: key.into(),
+            read: None,
+        }],
+        lock: Lock::NoKeyUpdate,
+        waiting: LockWaiting::Wait,
+    };
+    Ok(lock_rows(caller, caller.require_command()?, rows).await? == [Locked::Held])
+}
+
+/// What has happened to one key. All columns are tracked, so a column's position is that of its value.
+struct Step<'a> {
+    op: Op,
+    row: &'a Watched,
+    /// Those that have a new value.
+    columns: Vec<usize>,
+}
+
+/// A changed key is a deletion and an insert. All deletions come first, because rows can exchange their keys.
+fn steps<'a>(changes: &'a [Change], columns: &[usize]) -> [Vec<Step<'a>>; 2] {
+    let (mut deletions, mut others) = (Vec::new(), Vec::new());
+    for change in changes {
+        match (&change.before, &change.after) {
+            (Some(old), Some(row)) if old.key == row.key => {
+                let columns = Vec::from_iter(
+                    columns
+                        .iter()
+                        .copied()
+                        .filter(|at| old.values[*at] != row.values[*at]),
+                );
+                others.extend((!columns.is_empty()).then_some(Step {
+                    op: Op::Update,
+                    row,
+                    columns,
+                }));
+            }
+            (old, new) => {
+                deletions.extend(old.iter().map(|row| Step {
+                    op: Op::Delete,
+                    row,
+                    columns: Vec::new(),
+                }));
+                others.extend(new.iter().map(|row| Step {
+                    op: Op::Insert,
+                    row,
+                    columns: columns.to_vec(),
+                }));
+            }
+        }
+    }
+    [deletions, others]
+}
+
+pub(super) async fn record(
+    caller: &StatementContext,
+    command: &Command,
+    written: &Written,
+) -> Result<()> {
+    let (table, changes) = (&written.collection, &written.changes);
+    if written.affected == 0 || is_pulled(caller, table) {
+        return Ok(());
+    }
+    let rows = changes
+        .iter()
+        .flat_map(|change| [&change.before, &change.after])
+        .flatten();
+    let mut keys = Vec::from_iter(
+        rows.take(4 * SYNC_KEYS_MAX)
+            .map(|row| row.of(&written.watched, &table.key)),
+    );
+    keys.dedup();
+    // A load does not report its rows.
+    command
+        .open
+        .note_synced(table.id, (!changes.is_empty()).then_some(keys));
+    let subscribed = table.properties.subscribed.as_ref();
+    let mut columns = subscribed.map_or_else(|| table.kept().collect(), |_| shared_columns(table));
+    columns.retain(|at| !table.is_key(*at));
+    for steps in steps(changes, &columns) {
+        for steps in steps.chunks(PAGE_ROWS) {
+            let row = |step| match subscribed {
+                Some(subscribed) => queued(caller, table, subscribed, step),
+                None => stamped(caller, table, step),
+            };
+            put(
+                caller,
+                command,
+                budget::scope(|| steps.iter().map(row).collect())?,
+            )
+            .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Adds a write of the server to the stamps of a row.
+#[derive(Debug)]
+struct Stamping {
+    op: Op,
+    columns: Vec<usize>,
+    role: u32,
+    now_us: u64,
+}
+
+pub(crate) fn stamps_entry(key: Vec<u8>, stamps: &Stamps) -> Entry {
+    Entry::new(key, stamps.version(), stamps.is_deleted(), stamps)
+}
+
+impl Stamping {
+    fn after(&self, key: Vec<u8>, mut stamps: Stamps) -> Entry {
+        match self.op {
+            Op::Delete => stamps.delete(self.now_us),
+            Op::Insert => stamps.insert(self.now_us),
+            Op::Update => {}
+        }
+        if self.op != Op::Delete {
+            stamps.write(&self.columns, None, self.role, self.now_us);
+        }
+        stamps_entry(key, &stamps)
+    }
+}
+
+impl RowRewrite for Stamping {
+    fn rewrite(&self, current: &[u8], _proposed: Option<&[u8]>) -> Result<Rewrite> {
+        let entry = Entry::decode(current)?;
+        let stamps = entry.parse()?;
+        self.after(entry.key, stamps).encode().map(Rewrite::Replace)
+    }
+}
+
+fn stamped(caller: &StatementContext, table: &Collection, step: &Step<'_>) -> Result<RowWrite> {
+    let worker = &caller.worker;
+    let stamping = Stamping {
+        op: step.op,
+        columns: step.columns.clone(),
+        role: caller.info.role.0,
+        now_us: now_us(worker),
+    };
+    let first = stamping.after(
+        stamps_key(worker.database(), table, &step.row.key),
+        Stamps::default(),
+    );
+    first.insert(OnConflict::Rewrite(Arc::new(stamping)))
+}
+
+/// A value as a JSON string in the text format, or null.
+pub(crate) fn as_text(value: &Value) -> serde_json::Value {
+    if value.is_null() {
+        return serde_json::Value::Null;
+    }
+    let mut out = String::new();
+    text::format(value, &mut out);
+    out.into()
+}
+
+fn queued(
+    caller: &StatementContext,
+    table: &Collection,
+    subscribed: &Subscribed,
+    step: &Step<'_>,
+) -> Result<RowWrite> {
+    let (worker, values) = (&caller.worker, &step.row.values);
+    let member = |at: &usize| (table.columns[*at].name.clone(), as_text(&values[*at]));
+    // The server computes a column that has neither a value nor a default here.
+    let is_given = |at: &&usize| {
+        step.op != Op::Insert || !values[**at].is_null() || table.columns[**at].default.is_some()
+    };
+    let edit = Edit {
+        op: step.op,
+        set: step.columns.iter().filter(is_given).map(member).collect(),
+        add: Default::default(),
+    };
+    let write = LocalWrite {
+        table: subscribed.remote.clone(),
+        key: table.key.iter().map(member).collect(),
+        edit,
+    };
+    let data = to_json(&write).into_bytes();
+    if data.len() > CHANGE_BYTES_MAX {
+        let message =
+            format!("a change of a subscribed table can have at most {CHANGE_BYTES_MAX} bytes");
+        return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+    }
+    // The row is locked, so its writes get ascending timestamps.
+    let key = Kind::Outbox.key(
+        worker.database(),
+        subscribed.id,
+        &worker.node.clock.next().0.to_be_bytes(),
+    );
+    Entry {
+        key,
+        time_us: now_us(worker),
+        expires: false,
+        data,
+    }
+    .put()
+}

@@ -1,0 +1,97 @@
+//! `POST /v1/sync/push` and `POST /v1/sync/pull`. Each runs in a session of its own, which ends if the client goes away.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use futures::channel::oneshot;
+use futures::future::LocalBoxFuture;
+use nodedb_control::node::Worker;
+use nodedb_control::node::activity::Origin;
+use nodedb_control::session::Session;
+use nodedb_control::shutdown::{Stage, stopping};
+use nodedb_sync::{CHANGE_BYTES_MAX, PullRequest, PushRequest, to_json};
+use nodedb_types::role::Role;
+use nodedb_types::{Failure, Result};
+use serde::de::DeserializeOwned;
+
+use super::{Server, failed, problem, received, transactions};
+use crate::buffers::Counted;
+use crate::shared::Listening;
+
+/// A replica fills a push up to a much smaller size, and then adds one change.
+const BODY_BYTES_MAX: usize = 2 * CHANGE_BYTES_MAX;
+
+type Handler<T> = for<'a> fn(&'a mut Session, &'a T) -> LocalBoxFuture<'a, Result<String>>;
+
+pub(super) async fn push(
+    State(server): State<Server>,
+    ConnectInfo(origin): ConnectInfo<Origin>,
+    Extension(role): Extension<Arc<Role>>,
+    request: Request,
+) -> Response {
+    let push: Handler<PushRequest> =
+        |session, body| Box::pin(async move { Ok(to_json(&session.push(body).await?)) });
+    answer(server, (origin, role), request, push).await
+}
+
+pub(super) async fn pull(
+    State(server): State<Server>,
+    ConnectInfo(origin): ConnectInfo<Origin>,
+    Extension(role): Extension<Arc<Role>>,
+    request: Request,
+) -> Response {
+    let pull: Handler<PullRequest> = |session, body| Box::pin(session.pull(body));
+    answer(server, (origin, role), request, pull).await
+}
+
+async fn answer<T: DeserializeOwned + Send + 'static>(
+    server: Server,
+    (origin, role): (Origin, Arc<Role>),
+    request: Request,
+    handler: Handler<T>,
+) -> Response {
+    if request.headers().contains_key(transactions::HEADER) {
+        return failed(&Failure::unsupported(
+            "a push or a pull within a transaction",
+        ));
+    }
+    let body: T = match received::json(request, &server, BODY_BYTES_MAX).await {
+        Ok(body) => body,
+        Err((status, failure)) => return problem(status, &failure),
+    };
+    let (mut sender, reply) = oneshot::channel();
+    let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
+        Box::pin(async move {
+            let work = async {
+                handler(
+                    &mut Session::new(&worker, origin, &role, [], Vec::new())?,
+                    &body,
+                )
+                .await
+            };
+            let done = tokio::select! {
+                done = work => done,
+                () = sender.cancellation() => return,
+                () = worker.node.shutdown.reached(Stage::Over) => Err(stopping()),
+            };
+            // The client may be gone.
+            let _ = sender.send(done);
+        })
+    }));
+    let done = async {
+        submitted?;
+        let mut text = reply.await.map_err(|_| stopping())??;
+        text.push('\n');
+        let mut counted = Counted::new(&server.node.shared().buffers);
+        counted.resize(text.len())?;
+        Result::Ok(counted.attach(text.into_bytes()))
+    };
+    match done.await {
+        Ok(bytes) => ([(header::CONTENT_TYPE, "application/json")], bytes).into_response(),
+        Err(failure) => failed(&failure),
+    }
+}
