@@ -21,6 +21,7 @@ use super::{write_bytes, write_system};
 use crate::catalog::sync::{Kind, shared_columns, stamps_key};
 use crate::catalog::system::SYNC;
 use crate::dispatch::route::into_requests;
+use crate::persist::store;
 use crate::persist::sync::{Entry, PAGE_ROWS, now_us};
 use crate::transaction::{Command, StatementContext};
 
@@ -143,16 +144,18 @@ pub(super) async fn record(
     columns.retain(|at| !table.is_key(*at));
     for steps in steps(changes, &columns) {
         for steps in steps.chunks(PAGE_ROWS) {
-            let row = |step| match subscribed {
-                Some(subscribed) => queued(caller, table, subscribed, step),
-                None => stamped(caller, table, step),
-            };
-            put(
-                caller,
-                command,
-                budget::scope(|| steps.iter().map(row).collect())?,
-            )
-            .await?;
+            match subscribed {
+                Some(subscribed) => {
+                    let row = |step| queued(caller, table, subscribed, step);
+                    put(
+                        caller,
+                        command,
+                        budget::scope(|| steps.iter().map(row).collect())?,
+                    )
+                    .await?;
+                }
+                None => stamp(caller, command, table, steps).await?,
+            }
         }
     }
     Ok(())
@@ -193,19 +196,41 @@ impl RowRewrite for Stamping {
     }
 }
 
-fn stamped(caller: &StatementContext, table: &Collection, step: &Step<'_>) -> Result<RowWrite> {
-    let worker = &caller.worker;
-    let stamping = Stamping {
-        op: step.op,
-        columns: step.columns.clone(),
-        role: caller.info.role.0,
-        now_us: now_us(worker),
-    };
-    let first = stamping.after(
-        stamps_key(worker.database(), table, &step.row.key),
-        Stamps::default(),
-    );
-    first.insert(OnConflict::Rewrite(Arc::new(stamping)))
+/// One statement can delete a key and insert it again, which an upsert would refuse. So it changes the stamps that exist,
+/// and then inserts the others.
+async fn stamp(
+    caller: &StatementContext,
+    command: &Command,
+    table: &Collection,
+    steps: &[Step<'_>],
+) -> Result<()> {
+    let (worker, role) = (&caller.worker, caller.info.role.0);
+    let all = Vec::from_iter(steps.iter().map(|step| {
+        let stamping = Stamping {
+            op: step.op,
+            columns: step.columns.clone(),
+            role,
+            now_us: now_us(worker),
+        };
+        (
+            stamps_key(worker.database(), table, &step.row.key),
+            Arc::new(stamping),
+        )
+    }));
+    let rewrites = all
+        .iter()
+        .map(|(key, stamping)| store::row_rewrite(&Value::Bytea(key.clone()), stamping.clone()));
+    if write_system(caller, command, SYNC, rewrites.collect::<Result<_>>()?).await?
+        == all.len() as u64
+    {
+        return Ok(());
+    }
+    let inserts = all.into_iter().map(|(key, stamping)| {
+        stamping
+            .after(key, Stamps::default())
+            .insert(OnConflict::Nothing)
+    });
+    put(caller, command, inserts.collect::<Result<_>>()?).await
 }
 
 /// A value as a JSON string in the text format, or null.

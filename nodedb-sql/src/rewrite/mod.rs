@@ -154,7 +154,8 @@ fn whole_table(tokens: &mut Tokens) {
             "( ) as union intersect except all distinct explain analyze verbose for value",
         );
     let mut end = 1 + usize::from(tokens.sees(1, "only"));
-    if !may_begin || !matches!(tokens.ahead(end), Token::Word(_)) {
+    let is_subscribed = is(tokens.behind(4), "subscription") && is(tokens.behind(2), "connection");
+    if !may_begin || is_subscribed || !matches!(tokens.ahead(end), Token::Word(_)) {
         return;
     }
     end += if tokens.sees(end + 1, ".") { 3 } else { 1 };
