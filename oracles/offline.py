@@ -380,6 +380,7 @@ def subscribers(node, options):
         for user, local in nodes.items():
             run(local, table.format(""), "CREATE EXTENSION pg_stat_statements", f"CREATE SUBSCRIPTION s {connection(user)} FOR TABLE shared WHERE (hits >= 0)")
         settle()
+        run(node, "INSERT INTO shared (id, hits) SELECT 'many ' || g, nullif(g % 2, 0) FROM generate_series(1, 150) g")
         for kill in range(options.kills + 1):
             for _ in range(options.changes // 4):
                 key, body = f"'{draw.randrange(8)}'", draw.choice(["'bad'", "NULL", *(f"'{n}'" for n in range(12))])
@@ -460,7 +461,9 @@ def main():
     try:
         for check in checks:
             try:
+                started = time.monotonic()
                 check(node, options)
+                print(f"{check.__name__}: {time.monotonic() - started:.1f} s", flush=True)
             except (AssertionError, Refused, psycopg.Error) as error:
                 failed += 1
                 print(f"{check.__name__}: {error}", flush=True)

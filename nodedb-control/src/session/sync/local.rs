@@ -5,6 +5,7 @@
 //!
 //! These writes are the node's own: they fire no triggers, pass no foreign keys, and do not enter the outbox.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use nodedb_bridge::plan::RowWrite;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
-use nodedb_sync::{Object, Replica, Subscription, to_json};
+use nodedb_sync::{Object, Replica, Subscription, key_text, to_json};
 use nodedb_types::limits::SYNC_LOCK_WAIT_MS;
 use nodedb_types::properties::Subscribed;
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value, budget, json};
@@ -30,6 +31,8 @@ use crate::transaction::locks::table;
 use crate::write::sync::LocalWrite;
 use crate::write::{self, WholeStatement};
 
+/// Values of one statement that writes pulled rows, unless a single row has more.
+const VALUES_AT_A_TIME: usize = 256;
 const TEXT: Format = Format { is_text: true };
 
 /// The tables of a subscription, as the catalog has them now.
@@ -219,31 +222,12 @@ impl Local {
         }
         self.put(refusals).await?;
         changed.extend(effects.changed);
-        // Rows can exchange unique values, so in such a table all changed ones are deleted before any is inserted.
-        for is_first_pass in [true, false] {
-            for (remote, key) in &changed {
-                let Some(table) = self.table(remote) else {
-                    continue;
-                };
-                let row = self.replica.row(remote, key);
-                let has_unique = || {
-                    self.session
-                        .catalog()
-                        .indexes_of(table.id)
-                        .any(|index| index.is_enforcing())
-                };
-                match row {
-                    Some(row) if !is_first_pass => self.upsert(&table, &row).await?,
-                    row if is_first_pass && (row.is_none() || has_unique()) => {
-                        let delete = sql!(
-                            "DELETE FROM {} WHERE {}",
-                            Sql::relation(&table.name),
-                            has_key(&table, 1)
-                        );
-                        self.write(&table, &delete, TEXT.key(&table, key)?).await?;
-                    }
-                    _ => {}
-                }
+        for table in &self.tables {
+            for own in subscribed(table) {
+                let keys = changed.iter().filter(|(remote, _)| *remote == own.remote);
+                let keys = BTreeMap::from_iter(keys.map(|(_, key)| (key_text(key), key)));
+                self.copy_rows(table, &own.remote, &Vec::from_iter(keys.into_values()))
+                    .await?;
             }
         }
         self.session.commit_block().await?;
@@ -326,7 +310,7 @@ impl Local {
             }
             .put()
         };
-        let mut last = std::collections::BTreeMap::new();
+        let mut last = BTreeMap::new();
         last.extend(records);
         let mut rows = last.into_iter().map(row);
         while rows.len() > 0 {
@@ -336,12 +320,51 @@ impl Local {
         Ok(())
     }
 
-    async fn upsert(&self, table: &Collection, row: &Object) -> Result<()> {
+    /// Makes the rows with these keys equal to those of the replica.
+    async fn copy_rows(&self, table: &Collection, remote: &str, keys: &[&Object]) -> Result<()> {
+        // Rows can exchange unique values, so in such a table all are deleted before any is inserted.
+        let has_unique = self
+            .session
+            .catalog()
+            .indexes_of(table.id)
+            .any(|index| index.is_enforcing());
+        let delete = sql!(
+            "DELETE FROM {} WHERE {}",
+            Sql::relation(&table.name),
+            has_key(table, 1)
+        );
+        for key in keys {
+            if has_unique || self.replica.row(remote, key).is_none() {
+                self.write(table, &delete, TEXT.key(table, key)?).await?;
+            }
+        }
+        let count = (VALUES_AT_A_TIME / table.columns.len()).max(1);
+        for keys in keys.chunks(count) {
+            let rows = Vec::from_iter(keys.iter().filter_map(|key| self.replica.row(remote, key)));
+            // Statements of two sizes, so that their plans are cached.
+            for rows in rows.chunks(if rows.len() == count { count } else { 1 }) {
+                self.upsert(table, rows).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn upsert(&self, table: &Collection, rows: &[Object]) -> Result<()> {
         let columns = shared_columns(table);
-        let value = |at: &usize| {
+        let value = |(row, at): (&Object, &usize)| {
             let column = &table.columns[*at];
             row.get(&column.name)
                 .map_or(Ok(Value::Null), |json| TEXT.read(json, &column.data_type))
+        };
+        let values = rows
+            .iter()
+            .flat_map(|row| columns.iter().map(move |at| (row, at)));
+        let values = values.map(value).collect::<Result<_>>()?;
+        let tuple = |row: usize| {
+            sql!(
+                "({})",
+                Sql::list((1..=columns.len()).map(|at| Sql::parameter(row * columns.len() + at)))
+            )
         };
         let names = |columns: &[usize]| Sql::list(columns.iter().map(|at| column(table, *at)));
         let others = columns.iter().filter(|at| !table.is_key(**at));
@@ -352,19 +375,14 @@ impl Local {
             false => sql!("UPDATE SET {}", Sql::list(assignments)),
         };
         let upsert = sql!(
-            "INSERT INTO {} ({}) OVERRIDING SYSTEM VALUE VALUES ({}) ON CONFLICT ({}) DO {}",
+            "INSERT INTO {} ({}) OVERRIDING SYSTEM VALUE VALUES {} ON CONFLICT ({}) DO {}",
             Sql::relation(&table.name),
             names(&columns),
-            Sql::list((1..=columns.len()).map(Sql::parameter)),
+            Sql::list((0..rows.len()).map(tuple)),
             names(&table.key),
             action,
         );
-        self.write(
-            table,
-            &upsert,
-            columns.iter().map(value).collect::<Result<_>>()?,
-        )
-        .await
+        self.write(table, &upsert, values).await
     }
 
     async fn write(
