@@ -385,7 +385,7 @@ def subscribers(node, options):
             for _ in range(options.changes // 4):
                 key, body = f"'{draw.randrange(8)}'", draw.choice(["'bad'", "NULL", *(f"'{n}'" for n in range(12))])
                 write = draw.choice([f"INSERT INTO shared VALUES ({key}, {body}, 1, NULL, '[1.10, null]')"] * 2 + [f"UPDATE shared SET body = {body} WHERE id = {key}"] * 2
-                                    + [f"DELETE FROM shared WHERE id = {key}", f"UPDATE shared SET id = {key} WHERE body = {body}"])
+                                    + [f"DELETE FROM shared WHERE id = {key}", f"DELETE FROM shared WHERE body = {body} AND id <> 'total'"])
                 local = draw.choice([node, *nodes.values()])
                 failure_of(run, local, write)
                 run(local, "UPDATE shared SET hits = hits + 1 WHERE id = 'total'")
@@ -417,6 +417,39 @@ def subscribers(node, options):
     finally:
         for local in nodes.values():
             local.kill()
+
+
+def hard_cases(node, options):
+    """Rows in the wrong order, a refusal whose old value is taken, counters before the first contact, and values of triggers."""
+    create_users(node)
+    table = "CREATE TABLE tree (id int PRIMARY KEY, up int REFERENCES tree, v int UNIQUE, n int)"
+    run(node, table + " WITH (sync = true, sync_counters = 'n')", "INSERT INTO tree VALUES (1, NULL, 1, 0), (9, NULL, NULL, 100)")
+    local, is_done = Node(options.ndb, f"{node.folder}-local", 1), lambda: [(0, None)]
+    state = lambda: run(local, "SELECT pending, last_error FROM ndb_subscriptions")
+    try:
+        run(local, table, f"CREATE SUBSCRIPTION s CONNECTION 'http://{node.server.http}' FOR TABLE tree; ALTER SUBSCRIPTION s DISABLE",
+            "INSERT INTO tree VALUES (9, NULL, NULL, 0), (5, 4, NULL, 0), (4, NULL, NULL, 0); UPDATE tree SET n = n + 1 WHERE id = 9", "ALTER SUBSCRIPTION s ENABLE")
+        eventually("the first changes", state, is_done)
+        expect("the first changes", run(node, "SELECT id, n FROM tree"), [(1, 0), (4, 0), (5, 0), (9, 101)])
+        run(local, "ALTER SUBSCRIPTION s DISABLE", "UPDATE tree SET v = 2 WHERE id = 1; INSERT INTO tree VALUES (2, NULL, 1)")
+        run(node, "UPDATE tree SET v = 3 WHERE id = 1; INSERT INTO tree VALUES (3, NULL, 2)")
+        run(local, "ALTER SUBSCRIPTION s ENABLE")
+        eventually("unique values", state, is_done)
+        expect("unique values", run(local, "TABLE tree"), run(node, "TABLE tree"))
+        run(node, "ALTER TABLE tree ALTER v TYPE bigint")
+        run(local, "ALTER SUBSCRIPTION s DISABLE", "ALTER TABLE tree ADD CHECK (n > -1)", "ALTER SUBSCRIPTION s ENABLE")
+        eventually("another type", lambda: "42804" in str(state()), lambda: True)
+    finally:
+        local.kill()
+    run(node, "CREATE TABLE owned (who text, id int, v text, PRIMARY KEY (who, id)) WITH (sync = true)", "GRANT ALL ON owned TO ada, bob",
+        "ALTER TABLE owned ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON owned USING (who = current_user); INSERT INTO owned VALUES ('bob', 1)")
+    ada = Replica(node, "prober", "owned", "ada").write("insert", {"who": "bob", "id": 1}).write("insert", {"who": "bob", "id": 2})
+    expect("a hidden key", ada.push(), ["42501"] * 2)
+    ada.write("insert", {"who": "ada", "id": 1}, set={"v": "mine"}).push()
+    run(node, f"ALTER TABLE owned ALTER v TYPE text USING '{HIDDEN}'")
+    Replica(node, "other", "owned").write("update", {"who": "ada", "id": 1}, set={"v": "new"}).push()
+    lost = "SELECT value FROM ndb_sync_conflicts WHERE table_name = 'owned'"
+    expect("a value that the role has not pushed", (run(node, lost), run(node, "SET ROLE ada", lost)), ([(HIDDEN,)], []))
 
 
 def copies(node, options):
@@ -455,7 +488,7 @@ def main():
     parser.add_argument("--cluster", action="store_true", help="also run in a cluster")
     parser.add_argument("--only", help="the name of one check")
     options = parser.parse_args()
-    checks = [under_kills, merge_rules, rights, schema_changes, subscribers, copies] + [in_a_cluster] * options.cluster
+    checks = [under_kills, merge_rules, rights, schema_changes, subscribers, hard_cases, copies] + [in_a_cluster] * options.cluster
     checks, folder, failed = [check for check in checks if options.only in (None, check.__name__)], tempfile.mkdtemp(prefix="offline-"), 0
     node = Node(options.ndb, f"{folder}/server")
     try:

@@ -29,6 +29,9 @@ pub struct Stamp {
     pub replica: String,
     #[serde(rename = "u")]
     pub role: u32,
+    /// Hashes of the values that were pushed. A trigger or a schema change may have stored others.
+    #[serde(rename = "h", default, skip_serializing_if = "Vec::is_empty")]
+    pub pushed: Vec<(Field, u64)>,
 }
 
 /// What the server knows of the writes of one key. The default stands for a row that is older than sync.
@@ -131,6 +134,17 @@ impl Stamps {
         (self.created, self.is_deleted, self.writes) = (self.version, false, Vec::new());
     }
 
+    /// Gives [`Stamp::pushed`] to the last write.
+    pub fn set_pushed(&mut self, hashes: Vec<(Field, u64)>) {
+        if let Some((_, stamp)) = self
+            .writes
+            .last_mut()
+            .filter(|(_, stamp)| stamp.version == self.version)
+        {
+            stamp.pushed = hashes;
+        }
+    }
+
     /// Makes it a tombstone.
     pub fn delete(&mut self, now_us: u64) {
         self.advance(now_us);
@@ -157,6 +171,7 @@ impl Stamps {
                 version: self.version,
                 replica: replica.to_owned(),
                 role,
+                pushed: Vec::new(),
             };
             self.writes.push((fields.to_vec(), stamp));
         }

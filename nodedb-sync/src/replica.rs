@@ -253,6 +253,18 @@ impl Replica {
         self.tables.get(table)?.schema.as_ref()
     }
 
+    /// Tells it the counters of a subscribed table ahead of a pull. Until it knows one, setting it overwrites it.
+    pub fn set_schema(&mut self, name: &str, schema: Schema) {
+        if let Some(table) = self
+            .tables
+            .get_mut(name)
+            .filter(|table| table.schema.as_ref() != Some(&schema))
+        {
+            table.schema = Some(schema);
+            self.store_table(name);
+        }
+    }
+
     fn is_counter(&self, table: &str, column: &str) -> bool {
         self.schema(table)
             .is_some_and(|schema| schema.counters.iter().any(|name| name == column))
@@ -620,11 +632,7 @@ impl Replica {
                 .insert((name.clone(), key.clone()), row.key.clone());
             table.rows.insert(key, row);
         }
-        let old_schema = table.schema.replace(difference.schema);
-        let is_new = old_schema != table.schema;
         self.tables.insert(name.clone(), table);
-        if is_new {
-            self.store_table(name);
-        }
+        self.set_schema(name, difference.schema);
     }
 }

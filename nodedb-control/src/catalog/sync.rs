@@ -112,6 +112,8 @@ pub struct Conflict {
     /// Empty for a write of the server.
     pub replica: String,
     pub role: u32,
+    /// The role has sent this very value.
+    pub is_pushed: bool,
     pub written_us: u64,
     pub detail: Option<String>,
 }

@@ -117,6 +117,17 @@ fn steps<'a>(changes: &'a [Change], columns: &[usize]) -> [Vec<Step<'a>>; 2] {
     [deletions, others]
 }
 
+/// Also to an equal one with another text, such as from 1.0 to 1.00: a replica knows a row by that text.
+fn changes_key(table: &Collection, change: &Change) -> bool {
+    let rows = change.before.as_ref().zip(change.after.as_ref());
+    rows.is_some_and(|(old, new)| {
+        table
+            .key
+            .iter()
+            .any(|at| as_text(&old.values[*at]) != as_text(&new.values[*at]))
+    })
+}
+
 pub(super) async fn record(
     caller: &StatementContext,
     command: &Command,
@@ -140,6 +151,12 @@ pub(super) async fn record(
         .open
         .note_synced(table.id, (!changes.is_empty()).then_some(keys));
     let subscribed = table.properties.subscribed.as_ref();
+    if subscribed.is_some() && changes.iter().any(|change| changes_key(table, change)) {
+        return Err(
+            Failure::unsupported("changing the key of a row of a subscribed table")
+                .with_hint("Insert a new row, and delete the old one."),
+        );
+    }
     let mut columns = subscribed.map_or_else(|| table.kept().collect(), |_| shared_columns(table));
     columns.retain(|at| !table.is_key(*at));
     for steps in steps(changes, &columns) {

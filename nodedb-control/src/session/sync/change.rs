@@ -12,7 +12,7 @@ use nodedb_bridge::plan::RowWrite;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sync::merge::{Action, Outcome, Stamp, Stamps};
-use nodedb_sync::{Change, Op};
+use nodedb_sync::{Change, Op, to_json};
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, budget, json, key};
 
 use super::values::{Format, row_at};
@@ -147,8 +147,68 @@ impl Typed {
     }
 }
 
+fn hash_of(value: &Value) -> Result<u64> {
+    budget::scope(|| {
+        Ok(xxhash_rust::xxh3::xxh3_64(
+            to_json(&write::sync::as_text(value)).as_bytes(),
+        ))
+    })
+}
+
 /// A value that has lost: its column, the value, its write, and why.
 type Lost = (usize, Value, Stamp, &'static str);
+
+struct Decided {
+    /// The statement to run.
+    op: Option<Op>,
+    /// The columns that get the stamp of the change.
+    won: Vec<usize>,
+    lost: Vec<Lost>,
+}
+
+impl Typed {
+    /// Replaces its values that lose by the stored ones. `own`: the stamp of the change.
+    fn decide(&mut self, action: Action, stored: &[Value], own: &Stamp) -> Decided {
+        let (mut lost, mut won) = (Vec::<Lost>::new(), Vec::from_iter(self.columns()));
+        let op = match action {
+            Action::Refuse | Action::Nothing => None,
+            Action::Lose => {
+                let values = self.set.drain(..).chain(self.add.drain(..));
+                lost.extend(values.map(|(at, value)| (at, value, own.clone(), DELETED)));
+                None
+            }
+            Action::Insert => Some(Op::Insert),
+            Action::Delete(concurrent) => {
+                let values = concurrent
+                    .into_iter()
+                    .filter_map(|(at, stamp)| Some((at, stored.get(at)?.clone(), stamp, DELETED)));
+                lost.extend(values.filter(|(_, value, ..)| !value.is_null()));
+                Some(Op::Delete)
+            }
+            Action::Update(outcomes) => {
+                for ((at, value), outcome) in self.set.iter_mut().zip(outcomes) {
+                    let differs = *value != stored[*at];
+                    let loser = match outcome {
+                        Outcome::Replaces => continue,
+                        Outcome::Wins(stamp) => (*at, stored[*at].clone(), stamp, OVERWRITTEN),
+                        Outcome::Loses => {
+                            won.retain(|other| *other != *at);
+                            (
+                                *at,
+                                std::mem::replace(value, stored[*at].clone()),
+                                own.clone(),
+                                OVERWRITTEN,
+                            )
+                        }
+                    };
+                    lost.extend(differs.then_some(loser));
+                }
+                self.columns().next().map(|_| Op::Update)
+            }
+        };
+        Decided { op, won, lost }
+    }
+}
 
 impl Session {
     pub(super) async fn merge_change(
@@ -166,84 +226,49 @@ impl Session {
             .await?;
 
         let stamps_key = stamps_key(self.worker.database(), &table, &row_key);
-        let (stored, before) = self.locked_row(&typed, &row_key, &stamps_key).await?;
+        let (mut stored, before) = self.locked_row(&typed, &row_key, &stamps_key).await?;
+        // The role must not learn more of a row that it cannot see than SQL would tell it.
+        let is_guarded = table.policies.hold_for(&table.access, &self.who());
+        if is_guarded
+            && change.op != Op::Update
+            && stored.is_some()
+            && !self.sees_row(&typed).await?
+        {
+            stored = None;
+        }
         if change.op == Op::Insert && stored.is_some() {
             typed.join_existing();
         }
         let fields = Vec::from_iter(typed.set.iter().map(|(at, _)| *at));
         let action = before.merge(stored.is_some(), replica, change, &fields);
+        if action == Action::Refuse || action == Action::Lose && is_guarded {
+            return Err(typed.no_row());
+        }
         let own = Stamp {
             time_us: change.time_us,
             version: 0,
             replica: replica.to_owned(),
             role: self.info.role.0,
+            pushed: typed
+                .set
+                .iter()
+                .map(|(at, value)| Ok((*at, hash_of(value)?)))
+                .collect::<Result<_>>()?,
         };
-        let (stored, mut lost, mut won) = (
-            stored.unwrap_or_default(),
-            Vec::<Lost>::new(),
-            Vec::from_iter(typed.columns()),
-        );
-        // The role must not learn whether a row that it cannot see is hidden or deleted.
-        let is_guarded = table.policies.hold_for(&table.access, &self.who());
-        let op = match action {
-            Action::Refuse => return Err(typed.no_row()),
-            Action::Lose if is_guarded => return Err(typed.no_row()),
-            Action::Delete(_) if is_guarded && !self.sees_row(&typed).await? => None,
-            Action::Nothing => None,
-            Action::Lose => {
-                lost.extend(
-                    typed
-                        .set
-                        .drain(..)
-                        .map(|(at, value)| (at, value, own.clone(), DELETED)),
-                );
-                None
-            }
-            Action::Insert => Some(Op::Insert),
-            Action::Delete(concurrent) => {
-                let values = concurrent
-                    .into_iter()
-                    .filter_map(|(at, stamp)| Some((at, stored.get(at)?.clone(), stamp, DELETED)));
-                lost.extend(values.filter(|(_, value, ..)| !value.is_null()));
-                Some(Op::Delete)
-            }
-            Action::Update(outcomes) => {
-                for ((at, value), outcome) in typed.set.iter_mut().zip(outcomes) {
-                    let differs = *value != stored[*at];
-                    let loser = match outcome {
-                        Outcome::Replaces => continue,
-                        Outcome::Wins(stamp) => (*at, stored[*at].clone(), stamp, OVERWRITTEN),
-                        Outcome::Loses => {
-                            won.retain(|other| *other != *at);
-                            (
-                                *at,
-                                std::mem::replace(value, stored[*at].clone()),
-                                own.clone(),
-                                OVERWRITTEN,
-                            )
-                        }
-                    };
-                    lost.extend(differs.then_some(loser));
-                }
-                typed.columns().next().map(|_| Op::Update)
-            }
-        };
+        let Decided { op, won, lost } = typed.decide(action, &stored.unwrap_or_default(), &own);
         let mut rows = lost
             .into_iter()
             .map(|lost| self.conflict(&typed, lost))
             .collect::<Result<Vec<_>>>()?;
         if let Some(op) = op {
-            let done = self
+            let tag = self
                 .run_built(&typed.statement(op), &typed.parameters())
-                .await?;
-            match (&done.tag, change.op) {
-                (Tag::Changed(_, 1..), _) => {}
-                (_, Op::Insert) if op == Op::Update => {
-                    return Err(table.duplicate(table.key_name()));
-                }
-                _ => return Err(typed.no_row()),
+                .await?
+                .tag
+                .clone();
+            if !matches!(tag, Tag::Changed(_, 1..)) {
+                return Err(typed.no_row());
             }
-            drop(done);
             // The statement has stamped all that it changed as the server's, which stays right for what triggers did.
             let (mut stamps, now_us) = (self.stamps(&stamps_key).await?, now_us(&self.worker));
             if op == Op::Insert && !stamps.is_deleted() {
@@ -251,6 +276,7 @@ impl Session {
             }
             if op != Op::Delete && (!stamps.is_deleted() || stamps == before) {
                 stamps.write(&won, Some((replica, change.time_us)), own.role, now_us);
+                stamps.set_pushed(own.pushed);
                 rows.push(write::sync::stamps_entry(stamps_key, &stamps).put()?);
             }
         }
@@ -354,6 +380,7 @@ impl Session {
             reason: reason.to_owned(),
             replica: stamp.replica,
             role: stamp.role,
+            is_pushed: stamp.pushed.contains(&(at, hash_of(&value)?)),
             written_us: stamp.time_us,
             detail: None,
         };

@@ -57,7 +57,7 @@ pub(in crate::session) fn synced_tables(listing: &Listing<'_>) -> Rows {
 /// A row may have been hidden when it had the losing value. So a role under policies sees only values that it has pushed.
 fn is_shown(listing: &Listing<'_>, table: &Collection, conflict: &Conflict) -> bool {
     let who = &listing.who;
-    let is_own = conflict.role == who.role.0 && !conflict.replica.is_empty();
+    let is_own = conflict.role == who.role.0 && conflict.is_pushed;
     let may_read_value = match conflict.column {
         Some(at) => {
             table

@@ -13,7 +13,7 @@ use nodedb_bridge::plan::RowWrite;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
-use nodedb_sync::{Object, Replica, Subscription, key_text, to_json};
+use nodedb_sync::{Column, Difference, Object, Replica, Subscription, key_text, to_json};
 use nodedb_types::limits::SYNC_LOCK_WAIT_MS;
 use nodedb_types::properties::Subscribed;
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value, budget, json};
@@ -33,6 +33,11 @@ use crate::write::{self, WholeStatement};
 
 /// Values of one statement that writes pulled rows, unless a single row has more.
 const VALUES_AT_A_TIME: usize = 256;
+/// The name of the record of [`Local::blocked`], which is not one of the replica's.
+const BLOCKED: &str = "!";
+/// With more blocked rows the subscription fails.
+const BLOCKED_MAX: usize = 1024;
+const SAVEPOINT: &str = "\0sync";
 const TEXT: Format = Format { is_text: true };
 
 /// The tables of a subscription, as the catalog has them now.
@@ -51,6 +56,10 @@ pub(super) struct Local {
     id: CollectionId,
     tables: Vec<Arc<Collection>>,
     pub replica: Replica,
+    /// The rows that a local constraint refuses, by table and key. They are absent here, and are tried again with each change.
+    blocked: Vec<(String, Object)>,
+    /// Why the last of them was refused.
+    pub problem: Option<Failure>,
 }
 
 impl Local {
@@ -62,7 +71,7 @@ impl Local {
         let mut session = Session::of_node(worker, Origin::default())?;
         session.set("application_name", Some("subscription"), false)?;
         session.set("lock_timeout", Some(&SYNC_LOCK_WAIT_MS.to_string()), false)?;
-        let (snapshot, mut records) = (worker.slot.acquire(), Vec::new());
+        let (snapshot, mut records) = (worker.slot.acquire(), Vec::<(String, String)>::new());
         let each = |entry: Entry| {
             let record = std::str::from_utf8(&entry.data)
                 .ok()
@@ -79,6 +88,13 @@ impl Local {
             each,
         )
         .await?;
+        let blocked = records.extract_if(.., |(name, _)| name == BLOCKED).last();
+        let blocked = blocked
+            .map(|(_, text)| serde_json::from_str(&text))
+            .transpose();
+        let blocked = blocked
+            .map_err(|_| system::corrupt("sys.sync"))?
+            .unwrap_or_default();
         let replica = match records.is_empty() {
             true => Replica::new(&format!(
                 "{:032x}",
@@ -91,6 +107,8 @@ impl Local {
             id,
             tables,
             replica: replica.map_err(failure_of)?,
+            blocked,
+            problem: None,
         };
         for name in Vec::from_iter(local.replica.subscriptions().map(|own| own.table.clone())) {
             if local.table(&name).is_none() {
@@ -125,6 +143,41 @@ impl Local {
             .iter()
             .find(|table| subscribed(table).any(|own| own.remote == remote))
             .cloned()
+    }
+
+    /// Whether a pull that brings no rows has nothing to write either.
+    pub fn is_settled(&self) -> bool {
+        self.replica.pending() == 0 && self.blocked.is_empty()
+    }
+
+    /// Takes the server's definitions. Fails with 42804 unless the keys and the types are the same as here.
+    pub async fn set_schemas(&mut self, tables: Vec<Difference>) -> Result<()> {
+        for Difference {
+            table: remote,
+            schema,
+            ..
+        } in tables
+        {
+            let Some(table) = self.table(&remote) else {
+                continue;
+            };
+            let differs = |theirs: &&Column| {
+                table.column(&theirs.name).is_some_and(|at| {
+                    table.columns[at].data_type.name() != theirs.data_type
+                        || table.is_key(at) != schema.key.contains(&theirs.name)
+                })
+            };
+            if let Some(Column { name, .. }) = schema.columns.iter().find(differs) {
+                let message = format!(
+                    "column \"{name}\" of table \"{}\" has another type or key than on the server",
+                    table.name
+                );
+                return Err(Failure::new(SqlState::DatatypeMismatch, message));
+            }
+            self.change(|replica| replica.set_schema(&remote, schema))
+                .await?;
+        }
+        Ok(())
     }
 
     /// Whether the catalog still has the tables as they were loaded.
@@ -222,13 +275,20 @@ impl Local {
         }
         self.put(refusals).await?;
         changed.extend(effects.changed);
-        for table in &self.tables {
-            for own in subscribed(table) {
+        let was_blocked = std::mem::take(&mut self.blocked);
+        changed.extend_from_slice(&was_blocked);
+        self.problem = None;
+        for table in self.tables.clone() {
+            for own in subscribed(&table) {
                 let keys = changed.iter().filter(|(remote, _)| *remote == own.remote);
                 let keys = BTreeMap::from_iter(keys.map(|(_, key)| (key_text(key), key)));
-                self.copy_rows(table, &own.remote, &Vec::from_iter(keys.into_values()))
+                self.copy_rows(&table, &own.remote, &Vec::from_iter(keys.into_values()))
                     .await?;
             }
+        }
+        if self.blocked != was_blocked {
+            self.store(vec![(BLOCKED.to_owned(), Some(to_json(&self.blocked)))])
+                .await?;
         }
         self.session.commit_block().await?;
         Ok(done)
@@ -284,6 +344,7 @@ impl Local {
             reason: "refused".to_owned(),
             replica: self.replica.id().to_owned(),
             role: u32::MAX,
+            is_pushed: false,
             written_us,
             detail: Some(why),
         };
@@ -321,7 +382,12 @@ impl Local {
     }
 
     /// Makes the rows with these keys equal to those of the replica.
-    async fn copy_rows(&self, table: &Collection, remote: &str, keys: &[&Object]) -> Result<()> {
+    async fn copy_rows(
+        &mut self,
+        table: &Collection,
+        remote: &str,
+        keys: &[&Object],
+    ) -> Result<()> {
         // Rows can exchange unique values, so in such a table all are deleted before any is inserted.
         let has_unique = self
             .session
@@ -340,13 +406,41 @@ impl Local {
         }
         let count = (VALUES_AT_A_TIME / table.columns.len()).max(1);
         for keys in keys.chunks(count) {
-            let rows = Vec::from_iter(keys.iter().filter_map(|key| self.replica.row(remote, key)));
+            let rows = keys
+                .iter()
+                .filter_map(|key| Some((*key, self.replica.row(remote, key)?)));
+            let (keys, rows): (Vec<_>, Vec<_>) = rows.unzip();
             // Statements of two sizes, so that their plans are cached.
-            for rows in rows.chunks(if rows.len() == count { count } else { 1 }) {
-                self.upsert(table, rows).await?;
+            if rows.len() == count && self.try_upsert(table, &rows).await?.is_none() {
+                continue;
+            }
+            for (key, row) in keys.into_iter().zip(rows) {
+                match self.try_upsert(table, &[row]).await? {
+                    None => {}
+                    Some(failure) if self.blocked.len() == BLOCKED_MAX => return Err(failure),
+                    Some(failure) => {
+                        self.write(table, &delete, TEXT.key(table, key)?).await?;
+                        self.blocked.push((remote.to_owned(), key.clone()));
+                        self.problem = Some(failure);
+                    }
+                }
             }
         }
         Ok(())
+    }
+
+    /// Writes all rows, or returns the violation of a constraint.
+    async fn try_upsert(&mut self, table: &Collection, rows: &[Object]) -> Result<Option<Failure>> {
+        self.session.savepoint(SAVEPOINT)?;
+        let violation = match self.upsert(table, rows).await {
+            Err(failure) if !failure.sqlstate().starts_with("23") => return Err(failure),
+            written => written.err(),
+        };
+        if violation.is_some() {
+            self.session.roll_back_to(SAVEPOINT).await?;
+        }
+        self.session.release_savepoint(SAVEPOINT)?;
+        Ok(violation)
     }
 
     async fn upsert(&self, table: &Collection, rows: &[Object]) -> Result<()> {

@@ -23,16 +23,17 @@ use crate::session::authority::redacted;
 /// Runs of a push that meets deadlocks or schema changes.
 const TRIES_MAX: u32 = 8;
 const SAVEPOINT: &str = "\0sync";
-/// Classes of SQLSTATEs, and single ones, that say nothing about the change. The replica sends it again later.
-const TRANSIENT: [&str; 10] = [
-    "08", "25", "28", "40", "53", "55006", "55P03", "57", "58", "XX",
-];
+/// Classes of SQLSTATEs, and single ones, that say nothing about the change. The replica sends it again later. What a
+/// routine raises is never among them.
+const TRANSIENT: [&str; 8] = ["25006", "40", "53", "55006", "55P03", "57", "58", "XX"];
+/// Passes over the changes that have failed a foreign key, which a later change may have mended.
+const FURTHER_PASSES: usize = 3;
 
 /// The data of a replica's row.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Account {
     role: u32,
-    /// Until then the row can expire: its changes would be refused again, or not, but none would count twice.
+    /// Until then the row is not stored, so a role that can write nothing takes no space.
     has_merged: bool,
     pub ledger: Ledger,
 }
@@ -40,7 +41,7 @@ pub(super) struct Account {
 fn is_transient(failure: &Failure) -> bool {
     TRANSIENT
         .iter()
-        .any(|start| failure.sqlstate().starts_with(start))
+        .any(|start| failure.code().code().starts_with(start))
 }
 
 /// Stands for a replica among the tables that wake pulls.
@@ -62,7 +63,22 @@ impl Session {
             })?;
             let failure = match Box::pin(self.merge_all(request, is_immediate)).await {
                 Err(failure) => failure,
-                Ok(Ledger { applied, refused }) => match self.commit_block().await {
+                Ok(Account {
+                    has_merged: false,
+                    ledger: Ledger { applied, refused },
+                    ..
+                }) => {
+                    self.roll_back_block().await;
+                    return Ok(PushReply {
+                        applied,
+                        refused,
+                        time_us: now_us(&self.worker),
+                    });
+                }
+                Ok(Account {
+                    ledger: Ledger { applied, refused },
+                    ..
+                }) => match self.commit_block().await {
                     Ok(()) => {
                         self.worker
                             .node
@@ -86,7 +102,7 @@ impl Session {
                 },
             };
             self.roll_back_block().await;
-            if tries == TRIES_MAX || !failure.sqlstate().starts_with("40") {
+            if tries == TRIES_MAX || !failure.code().code().starts_with("40") {
                 return Err(redacted(&self.catalog(), self.info.role, failure));
             }
             tries += 1;
@@ -127,12 +143,12 @@ impl Session {
         Entry::new(
             self.account_key(replica),
             now_us(&self.worker),
-            !account.has_merged,
+            false,
             account,
         )
     }
 
-    async fn merge_all(&mut self, request: &PushRequest, is_immediate: bool) -> Result<Ledger> {
+    async fn merge_all(&mut self, request: &PushRequest, is_immediate: bool) -> Result<Account> {
         self.check_writable("a push")?;
         let replica = &request.replica;
         let new = self.account_entry(replica, &self.account_of(replica).await?);
@@ -145,25 +161,56 @@ impl Session {
             self.run_built(&sql!("SET CONSTRAINTS ALL IMMEDIATE"), &[])
                 .await?;
         }
-        for change in account.ledger.admit(request) {
-            match self.merge_or_undo(request, change).await {
-                Ok(()) => {
-                    account.ledger.merged(change.number);
-                    account.has_merged = true;
-                }
-                Err(failure) if is_transient(&failure) => return Err(failure),
-                Err(failure) => account.ledger.refuse(Refusal {
+        let changes = account.ledger.admit(request);
+        for (change, failure) in changes.iter().zip(self.merge_each(request, changes).await?) {
+            account.has_merged |= failure.is_none();
+            match failure {
+                None => account.ledger.merged(change.number),
+                Some(failure) => account.ledger.refuse(Refusal {
                     number: change.number,
                     code: failure.sqlstate().to_owned(),
                     message: failure.message().to_owned(),
                     detail: failure.detail().map(str::to_owned),
                 }),
             }
-            self.notices().take();
         }
         self.write_system(SYNC, vec![self.account_entry(replica, &account).put()?])
             .await?;
-        Ok(account.ledger)
+        Ok(account)
+    }
+
+    /// Why each change is refused, if it is. One statement of a replica may have written a row before the one it refers to.
+    async fn merge_each(
+        &mut self,
+        request: &PushRequest,
+        changes: &[Change],
+    ) -> Result<Vec<Option<Failure>>> {
+        let (mut failures, mut todo) =
+            (vec![None; changes.len()], Vec::from_iter(0..changes.len()));
+        for _ in 0..=FURTHER_PASSES {
+            for at in &todo {
+                failures[*at] = match self.merge_or_undo(request, &changes[*at]).await {
+                    Err(failure) if is_transient(&failure) => return Err(failure),
+                    merged => merged.err(),
+                };
+                self.notices().take();
+            }
+            let is_last_of_row = |at: usize| {
+                !changes[at + 1..]
+                    .iter()
+                    .any(|later| later.table == changes[at].table && later.key == changes[at].key)
+            };
+            let has_merged = todo.iter().any(|at| failures[*at].is_none());
+            todo.retain(|at| {
+                has_merged
+                    && failures[*at]
+                        .as_ref()
+                        .is_some_and(|failure: &Failure| failure.sqlstate() == "23503")
+                    && is_last_of_row(*at)
+            });
+            todo.reverse();
+        }
+        Ok(failures)
     }
 
     async fn merge_or_undo(&mut self, request: &PushRequest, change: &Change) -> Result<()> {

@@ -90,6 +90,10 @@ impl BackgroundJob for Subscriptions {
     }
 }
 
+fn shown(failure: &Failure) -> String {
+    format!("{} ({})", failure.message(), failure.sqlstate())
+}
+
 async fn run(context: &JobContext, running: &Running) {
     let (worker, mut pause_ns) = (&context.worker, PAUSE_NS[0]);
     while !context.must_stop() {
@@ -116,7 +120,7 @@ async fn run(context: &JobContext, running: &Running) {
         if tables_of(worker, running.1) != tables {
             continue;
         }
-        let text = format!("{} ({})", failure.message(), failure.sqlstate());
+        let text = shown(&failure);
         running.update(|status| {
             if status.last_error.is_none() {
                 pause_ns = PAUSE_NS[0];
@@ -229,8 +233,21 @@ impl Connection {
         })
     }
 
-    /// Sends all that is pending or in the outbox now.
-    async fn push(&mut self, local: &mut Local) -> Result<()> {
+    /// Asks for the columns and the counters of the tables, with a pull of no rows.
+    async fn describe(&mut self, local: &mut Local) -> Result<()> {
+        let mut request = local.replica.pull_request(0, now_us(&self.worker));
+        for table in &mut request.tables {
+            (table.condition, table.digests) = (Some("false".to_owned()), Vec::new());
+        }
+        let reply: PullReply = self.post("pull", &to_json(&request), POLL_NS_MAX).await?;
+        match reply.position {
+            Some(_) => local.set_schemas(reply.tables).await,
+            None => Err(undelivered("the server's schema is changing")),
+        }
+    }
+
+    /// Sends all that is pending or in the outbox now. Returns the failure of a request, which has changed nothing.
+    async fn push(&mut self, local: &mut Local) -> Result<Option<Failure>> {
         if local.has_outbox().await? {
             local.change_rows(|_| ()).await?;
         }
@@ -239,9 +256,11 @@ impl Connection {
                 text: true,
                 ..request
             };
-            let reply: PushReply = self
-                .post("push", &to_json(&request), REQUEST_NS_MAX)
-                .await?;
+            let reply: PushReply = match self.post("push", &to_json(&request), REQUEST_NS_MAX).await
+            {
+                Ok(reply) => reply,
+                Err(failure) => return Ok(Some(failure)),
+            };
             if request
                 .changes
                 .iter()
@@ -266,7 +285,7 @@ impl Connection {
                 }
             }
         }
-        Ok(())
+        Ok(None)
     }
 }
 
@@ -285,39 +304,49 @@ async fn follow(
     );
     let mut local = Local::load(worker, running.1, tables).await?;
     let mut pushes = Connection::new(worker, &endpoint)?;
-    // Before the first pull, which a pending row with a taken unique value would fail.
-    pushes.push(&mut local).await?;
+    // Before the outbox is read: a write of a counter becomes a difference then.
+    pushes.describe(&mut local).await?;
     let mut pull = Connection::new(worker, &endpoint)?.pull(&mut local);
     loop {
         let catalog_changed = worker.catalog.changed();
         if context.must_stop() || !local.is_current() {
             return Ok(());
         }
-        pushes.push(&mut local).await?;
+        // Pulls go on while pushes fail.
+        let unsent = pushes.push(&mut local).await?;
+        if let Some(failure) = &unsent {
+            running.update(|status| status.last_error = Some(shown(failure)));
+        }
+        let retry = worker
+            .runtime
+            .sleep_until(worker.runtime.now_ns() + SECOND_NS);
         let written = select_all(wakeups.iter_mut().map(|one| one.changed().boxed_local()));
         let (connection, reply) = tokio::select! {
             biased;
             done = &mut pull => done,
             _ = written => continue,
             () = catalog_changed => continue,
+            () = retry, if unsent.is_some() => continue,
         };
         let (reply, now_us) = (reply?, now_us(worker));
-        let is_synced =
-            match local.replica.pending() == 0 && reply.tables.iter().all(Difference::is_empty) {
-                true => {
-                    local
-                        .change(|replica| replica.pulled(reply, now_us))
-                        .await?
-                }
-                false => {
-                    local
-                        .change_rows(|replica| replica.pulled(reply, now_us))
-                        .await?
-                }
-            };
+        let is_synced = match local.is_settled() && reply.tables.iter().all(Difference::is_empty) {
+            true => {
+                local
+                    .change(|replica| replica.pulled(reply, now_us))
+                    .await?
+            }
+            false => {
+                local
+                    .change_rows(|replica| replica.pulled(reply, now_us))
+                    .await?
+            }
+        };
         if is_synced {
             running.update(|status| {
-                (status.synced_us, status.last_error) = (Some(now_us as i64), None)
+                (status.synced_us, status.last_error) = (
+                    Some(now_us as i64),
+                    unsent.as_ref().or(local.problem.as_ref()).map(shown),
+                )
             });
         }
         pull = connection.pull(&mut local);
