@@ -51,6 +51,8 @@ struct Entry {
 /// The deferred checks of a transaction.
 #[derive(Default)]
 pub struct Deferred {
+    /// Its writes of tables in sync, which pulls look at when it has ended.
+    pub(super) synced: RefCell<Option<crate::node::sync::Writing>>,
     entries: RefCell<Vec<Entry>>,
     modes: RefCell<Vec<Mode>>,
     /// The calls of [`run_due`] in progress. A trigger can run `SET CONSTRAINTS` itself.

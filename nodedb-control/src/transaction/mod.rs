@@ -113,8 +113,6 @@ pub struct Transaction {
     advisory: RefCell<Vec<(CommandNumber, advisory::Held)>>,
     /// It has rows of the audit log.
     is_audited: Cell<bool>,
-    /// Its writes of tables in sync.
-    synced: RefCell<Option<sync::Writing>>,
 }
 
 /// A statement of an open transaction.
@@ -187,7 +185,6 @@ impl Transaction {
             relations: RefCell::default(),
             advisory: RefCell::default(),
             is_audited: Cell::new(false),
-            synced: RefCell::default(),
         })
     }
 
@@ -270,7 +267,7 @@ impl Transaction {
 
     /// It has written these keys of a table in sync. Pulls look at them again when it has ended.
     pub(crate) fn note_synced(&self, table: CollectionId, keys: sync::Keys) {
-        let mut synced = self.synced.borrow_mut();
+        let mut synced = self.deferred.synced.borrow_mut();
         let writing =
             synced.get_or_insert_with(|| sync::Writing::new(&self.worker.node, self.id.0));
         writing.add(table, keys);
@@ -522,7 +519,7 @@ impl Transaction {
                 Err(_) => open.schema.undo(0),
             };
             drop((announced, policies));
-            open.synced.take();
+            open.deferred.synced.take();
             open.deferred.messages.announce(&node.topics);
             if let (Some(ticket), Ok(commit_ts)) = (ticket, &committed) {
                 Box::pin(open.outbox.publish(ticket, *commit_ts, session)).await;

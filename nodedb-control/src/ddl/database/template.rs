@@ -25,7 +25,7 @@ use crate::ddl::table::{history, rewrite};
 use crate::ddl::{namespace, object, role, sequence};
 use crate::persist::store;
 
-pub(super) async fn copy(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop) -> Result<()> {
+fn check_copyable(template: &Snapshot) -> Result<()> {
     if template.all_subscribed().next().is_some() {
         return Err(Failure::unsupported(
             "copying a database with subscriptions",
@@ -41,6 +41,11 @@ pub(super) async fn copy(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop)
         let what = "copying a database with streams, topics, schedules, models, async triggers or incremental views";
         return Err(Failure::unsupported(what).with_hint("Use ndb dump."));
     }
+    Ok(())
+}
+
+pub(super) async fn copy(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop) -> Result<()> {
+    check_copyable(template)?;
     let mut names = Vec::new();
     match template.public() {
         Some(public) if *public == Namespace::public() => {}
