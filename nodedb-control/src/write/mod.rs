@@ -23,6 +23,7 @@ mod pipeline;
 mod portion;
 pub mod row_locks;
 pub mod staged;
+pub(crate) mod sync;
 pub(crate) mod topic;
 mod tracked;
 pub(crate) mod trigger;

@@ -251,7 +251,7 @@ impl Binder<'_> {
     }
 
     /// Columns on whose values other keys depend, when a statement changes such a key. `assigned`: columns
-    /// that it changes of rows that are there. Triggers that get rows need all columns, and so does a history.
+    /// that it changes of rows that are there. Triggers that get rows need all columns, and so do a history and sync.
     fn watched(
         &self,
         collection: &Collection,
@@ -259,7 +259,10 @@ impl Binder<'_> {
         command: Command,
         triggers: Option<&Triggers>,
     ) -> Arc<[usize]> {
-        if triggers.is_some_and(Triggers::need_rows) || collection.properties.versioning.is_some() {
+        if triggers.is_some_and(Triggers::need_rows)
+            || collection.properties.versioning.is_some()
+            || collection.properties.takes_part_in_sync()
+        {
             return (0..collection.columns.len()).collect();
         }
         let catalog = &self.context.catalog;

@@ -20,6 +20,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("nodedb-event", &["nodedb-types", "nodedb-bridge"]),
     ("nodedb-cluster", &["nodedb-types", "nodedb-bridge"]),
     ("nodedb-sql", &["nodedb-types"]),
+    ("nodedb-sync", &[]),
     (
         "nodedb-query",
         &["nodedb-types", "nodedb-bridge", "nodedb-sql"],
@@ -31,6 +32,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "nodedb-bridge",
             "nodedb-sql",
             "nodedb-query",
+            "nodedb-sync",
         ],
     ),
     (
@@ -41,6 +43,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "nodedb-sql",
             "nodedb-query",
             "nodedb-control",
+            "nodedb-sync",
         ],
     ),
     ("nodedb-client", &["nodedb-types"]),
@@ -84,6 +87,7 @@ const NOT_REACHED: &[(&str, &[&str])] = &[
     ("nodedb-types", &["datafusion", "sqlparser", "tokio"]),
     ("nodedb-bridge", &["datafusion", "sqlparser", "tokio"]),
     ("nodedb-data", &["datafusion", "sqlparser", "tokio"]),
+    ("nodedb-sync", &["arrow", "sqlparser", "tokio"]),
     ("nodedb-event", &["datafusion", "sqlparser"]),
     ("nodedb-client", &["datafusion", "sqlparser"]),
 ];
