@@ -1,0 +1,104 @@
+// Requests to the HTTP API: the address, the credentials, and errors as `DatabaseError`.
+
+import { asDatabaseError, connectionFailure, DatabaseError, type Problem } from "./error.js";
+import { parseJson } from "./values.js";
+
+export interface ClientOptions {
+  /** The server's HTTP address, such as `https://db.example.com`. It may have a path, and be relative to the page. */
+  url: string | URL;
+  /** An access token. A function is called before each request and connection, so it can return a renewed one. */
+  token?: string | (() => string | Promise<string>);
+  /** The default is `nodedb`. */
+  database?: string;
+}
+
+export interface Request {
+  method?: "GET" | "POST" | "DELETE";
+  /** JSON text. */
+  body?: string;
+  headers?: Record<string, string | undefined>;
+  signal?: AbortSignal;
+}
+
+export class Http {
+  readonly base: URL;
+  readonly #options: ClientOptions;
+
+  constructor(options: ClientOptions) {
+    this.#options = options;
+    this.base = new URL(options.url, globalThis.location?.href);
+    this.base.pathname = this.base.pathname.replace(/\/?$/, "/");
+  }
+
+  get database() {
+    return this.#options.database;
+  }
+
+  async #token() {
+    const { token } = this.#options;
+    if (typeof token !== "function") return token;
+    try {
+      // Without a token, a server that has no password would run the request as the superuser.
+      return (await token()) ?? "";
+    } catch (error) {
+      // The function usually asks another server, so its failure is worth another attempt.
+      throw asDatabaseError(error, "08001");
+    }
+  }
+
+  /** The address of a WebSocket. Browsers cannot set headers for one, so it carries the credentials. */
+  async socketUrl(path: string): Promise<URL> {
+    const url = new URL(path, this.base.href.replace(/^http/, "ws"));
+    const token = await this.#token();
+    if (token !== undefined) url.searchParams.set("access_token", token);
+    if (this.database) url.searchParams.set("database", this.database);
+    return url;
+  }
+
+  /** Sends a request, by default a POST. Fails unless the status is 2xx. */
+  async send(path: string, { method = "POST", body, headers, signal }: Request = {}): Promise<Response> {
+    const token = await this.#token();
+    const all = Object.entries({
+      Authorization: token === undefined ? undefined : `Bearer ${token}`,
+      // A header carries bytes, so the name is sent as UTF-8.
+      Database: this.database && String.fromCharCode(...new TextEncoder().encode(this.database)),
+      "Content-Type": body && "application/json",
+      ...headers,
+    }).filter((header): header is [string, string] => header[1] !== undefined);
+    let checked: Headers;
+    try {
+      checked = new Headers(all);
+    } catch {
+      // The browser's message could show the token.
+      throw new DatabaseError({ code: "22023", message: "the token or the idempotency key has an invalid character" });
+    }
+    const response = await fetch(new URL(path, this.base), { method, headers: checked, body, signal }).catch(broken);
+    if (response.ok) return response;
+    throw new DatabaseError(problemOf(response.status, await response.text().catch(broken)));
+  }
+
+  async json<T>(path: string, request?: Request): Promise<T> {
+    const text = await (await this.send(path, request)).text().catch(broken);
+    try {
+      return parseJson<T>(text);
+    } catch (error) {
+      // The login page of a public network answers like this.
+      throw connectionFailure(error);
+    }
+  }
+}
+
+function broken(cause: unknown): never {
+  throw connectionFailure(cause);
+}
+
+function problemOf(status: number, body: string): Problem {
+  try {
+    const problem = JSON.parse(body);
+    if (typeof problem.code === "string") return problem;
+  } catch {
+    // The reply is a proxy's.
+  }
+  const code = status >= 500 || status === 408 || status === 429 ? "08006" : "08P01";
+  return { code, status, message: `the server answered with status ${status}` };
+}
