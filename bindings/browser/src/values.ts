@@ -31,6 +31,7 @@ export function toJson(value: unknown): string {
   if (typeof value === "bigint") return String(value);
   if (typeof value === "number" && !Number.isFinite(value)) return `"${value}"`;
   if (typeof value !== "object" || value === null) return JSON.stringify(value) ?? "null";
+  if (value instanceof ArrayBuffer) return toJson(new Uint8Array(value));
   if (value instanceof Uint8Array) return `"\\\\x${hex(value)}"`;
   if (value instanceof Date && Number.isNaN(value.getTime()))
     throw new DatabaseError({ code: "22007", message: "the value is an invalid Date" });

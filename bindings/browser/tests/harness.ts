@@ -67,7 +67,8 @@ async function startProxy(port: () => number) {
 
 export async function start() {
   const files = new Map([["/", PAGE]]);
-  const site = createHttpServer(({ url }, response) => {
+  const site = createHttpServer(({ url, socket }, response) => {
+    if (world.isSiteDown) return socket.destroy();
     const { pathname } = new URL(url!, "http://localhost");
     const built = /\/dist\/[\w.]+$/.exec(pathname)?.[0].slice(1);
     const body = files.get(pathname) ?? (built && existsSync(built) ? readFileSync(built) : undefined);
@@ -137,7 +138,8 @@ export async function start() {
     return { proxy, context, tab, setOffline };
   }
 
-  return {
+  const world = {
+    isSiteDown: false,
     files,
     exceptions,
     sql,
@@ -156,6 +158,7 @@ export async function start() {
       rmSync(data, { recursive: true });
     },
   };
+  return world;
 }
 
 /** A script of `tests/` or of a guide as one module, with React. It imports the built SDK. */

@@ -48,9 +48,10 @@ impl Problem {
 }
 
 /// The crates outside the workspace; their manifests say why.
-const OUTSIDE_ROOTS: [&str; 2] = [
+const OUTSIDE_ROOTS: [&str; 3] = [
     "nodedb-bridge/loom/flag_tests.rs",
     "benches/hnsw_rs/main.rs",
+    "bindings/browser/wasm/ffi.rs",
 ];
 
 /// A rule that reads nothing but the tree.
