@@ -6,7 +6,7 @@ import { LiveQuery, LiveSocket } from "./live.js";
 import { parameters, randomHex, rowDecoderOf, toJson, type Column, type Row } from "./values.js";
 
 /** After a cancellation, the reply is awaited for so long. Then the connection is closed, which also stops the statement. */
-const CANCEL_WAIT_MS = 5000;
+const CANCEL_WAIT_MS = 10_000;
 /** A cancellation can arrive before its statement, so it is repeated. */
 const CANCEL_REPEAT_MS = 100;
 

@@ -128,7 +128,11 @@ export class LiveQuery<R> extends Observable<LiveState<R>> {
   }
 }
 
-type Subscriber = Pick<LiveQuery<unknown>, "receive" | "interrupt" | "fail">;
+interface Subscriber {
+  receive(message: Message): void;
+  interrupt(error: DatabaseError): void;
+  fail(error: DatabaseError): void;
+}
 
 /** The connection of a client's live queries. It is open while there is a query. */
 export class LiveSocket {

@@ -50,8 +50,9 @@ async function startProxy(port: () => number) {
     let losesReply = false;
     near.on("data", (bytes) => {
       if (proxy.loseReplyTo?.test(bytes.toString())) [losesReply, proxy.loseReplyTo] = [true, undefined];
-      // The server refuses a `Host` with another port.
-      far.write(bytes.toString("latin1").replace(/^(Host: [\d.]+):\d+/m, `$1:${port()}`), "latin1");
+      // The server refuses a `Host` with another port. Compressed replies could not be searched.
+      const text = bytes.toString("latin1").replace(/^(Host: [\d.]+):\d+/m, `$1:${port()}`);
+      far.write(text.replace(/^Accept-Encoding: .*\r\n/m, ""), "latin1");
     });
     far.on("data", (bytes) => {
       proxy.received += bytes;

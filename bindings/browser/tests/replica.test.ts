@@ -185,6 +185,47 @@ test("tabs share writes offline, and one goes on when the others close", async (
   assert.deepEqual([code, await rowsOf(page), await page.evaluate(() => indexedDB.databases())], ["08003", [], []]);
 });
 
+test("four tabs of two devices converge after random writes, reloads and failures", async () => {
+  let seed = Number(process.env.NODEDB_TEST_SEED ?? 1);
+  const random = (below: number) => (seed = (seed * 48271) % 2147483647) % below;
+  const devices = [await device(), await device()];
+  const tabs = devices.map(({ page }) => page);
+  for (const { tab } of devices) tabs.push(await open(await tab()));
+  const write = (page: Page, [id, kind, title]: number[]) =>
+    page.evaluate(
+      async ([id, kind, title]) => {
+        const values = { id, title: `title ${title}` };
+        const done =
+          kind === 0 ? tasks.delete({ id }) : tasks.get({ id }) ? tasks.update({ id }, values) : tasks.insert(values);
+        // Another tab can have inserted or deleted the row.
+        const { code } = await failure(done);
+        if (!["none", "23505", "P0002"].includes(code)) throw new Error(code);
+        await tasks.increment({ id: 1 }, { votes: 1 });
+      },
+      [id, kind, title],
+    );
+  const rounds = 12;
+  for (let round = 0; round < rounds; round++) {
+    const [{ proxy, setOffline, context }, event] = [devices[random(2)]!, random(4)];
+    await Promise.all([
+      ...tabs.map((page) => write(page, [2 + random(3), random(4), random(5)])),
+      event === 0 ? proxy.cut() : setOffline(event === 1),
+    ]);
+    if (event === 2) proxy.loseReplyTo = /^POST \/v1\/sync/;
+    if (event === 3) {
+      const page = context.pages()[random(2)]!;
+      await page.reload();
+      await open(page);
+    }
+  }
+  for (const { proxy, setOffline } of devices) await ((proxy.loseReplyTo = undefined), setOffline(false));
+  // After the first pass the server has all changes.
+  for (const page of [...tabs, ...tabs]) await sync(page);
+  const rows = await stored();
+  assert.deepEqual(rows[0], [1, "first", rounds * tabs.length]);
+  for (const page of tabs) assert.deepEqual(await rowsOf(page), rows);
+});
+
 test("a write that cannot be stored is neither shown nor sent", async () => {
   const { page } = await device();
   const code = await page.evaluate(async () => {
