@@ -85,19 +85,29 @@ export class LiveQuery<R> extends Observable<LiveState<R>> {
   }
 
   /** Yields the rows now and after each change. A slow loop skips to the latest. Throws when the query fails. */
-  async *[Symbol.asyncIterator](): AsyncGenerator<readonly R[]> {
-    const unsubscribe = this.subscribe(() => {});
-    try {
-      for (let seen: readonly R[] | undefined; ;) {
-        const state = await this.until(
-          ({ status, rows }) => status === "failed" || (status === "live" && rows !== seen),
-        );
-        if (state.status === "failed") throw state.error;
-        yield (seen = state.rows);
-      }
-    } finally {
+  [Symbol.asyncIterator](): AsyncIterator<readonly R[]> {
+    // Not a generator, whose `return` would wait for the next change.
+    let seen: readonly R[] | undefined;
+    let isDone = false;
+    const waiting: (() => void)[] = [];
+    const wake = () => waiting.splice(0).forEach((resolve) => resolve());
+    const unsubscribe = this.subscribe(wake);
+    const end = async () => {
+      isDone = true;
       unsubscribe();
-    }
+      wake();
+      return { done: true, value: undefined } as const;
+    };
+    const next = async (): Promise<IteratorResult<readonly R[]>> => {
+      while (!isDone) {
+        const { status, rows, error } = this.current;
+        if (status === "live" && rows !== seen) return { value: (seen = rows) };
+        if (status === "failed") throw (await end(), error);
+        await new Promise<void>((resolve) => waiting.push(resolve));
+      }
+      return end();
+    };
+    return { next, return: end };
   }
 
   /** @internal */

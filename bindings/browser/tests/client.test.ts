@@ -205,7 +205,10 @@ test("a live query ends with a lasting error, and the others go on", async () =>
       failure(end(db.live("SELECT $1::text", ["x".repeat(300_000)]))),
       failure(end(new sdk.Client({ url: address, token: "wrong" }).live("SELECT 1"))),
     ]);
-    await live.until(({ status }) => status === "live");
+    const updates = live[Symbol.asyncIterator]();
+    await updates.next();
+    const [waiting] = await Promise.all([updates.next(), updates.return!()]);
+    if (!waiting.done) throw new Error("the iterator has not ended");
     return failures.map(({ code }) => code.replace(/^28.*/, "28"));
   });
   assert.deepEqual(codes, ["42P01", "54000", "28"]);
