@@ -142,7 +142,7 @@ export class Replica {
   }
 
   /**
-   * Keeps a part of a sync table, and returns its local rows. It does not wait for the server.
+   * Keeps a part of a synced table, and returns its local rows. It does not wait for the server.
    * The subscription is stored, replaces an earlier one of that table, and holds for all tabs.
    */
   async subscribe<R extends object = Row>(table: string, subscription: Subscription = {}): Promise<Table<R>> {

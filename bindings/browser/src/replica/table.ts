@@ -19,7 +19,7 @@ export function keyOf(schema: Schema, row: object): Row {
   const entries = schema.key.map((column) => {
     const value = (row as Row)[column];
     if (value !== undefined && value !== null) return [column, value];
-    const hint = "The client makes the keys of a sync table, for example with crypto.randomUUID().";
+    const hint = "The client makes the keys of a synced table, for example with crypto.randomUUID().";
     throw new DatabaseError({ code: "23502", message: `the key column "${column}" has no value`, column, hint });
   });
   return Object.fromEntries(entries);
