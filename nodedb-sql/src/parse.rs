@@ -211,7 +211,7 @@ impl Source<'_> {
         rule: impl FnOnce(&mut Parser) -> ParseResult<T>,
     ) -> Result<T> {
         let tokens = rewrite(tokens);
-        let dialect = NodeDialect::limited(tokens.len(), trees);
+        let dialect = NodeDialect::limited(&tokens, trees);
         let mut parser = Parser::new(&dialect)
             .with_recursion_limit(PARSER_RECURSION_MAX)
             .with_tokens_with_locations(tokens);
@@ -350,9 +350,19 @@ pub fn without_secrets(text: &str) -> Cow<'_, str> {
     let of_model = statement_on("model")
         .into_iter()
         .flat_map(|about| [find(about, "("), find(about, "'")]);
+    // Also in a statement whose first words are mistyped.
+    let is_given = |end: &usize| {
+        text[*end..]
+            .trim_start()
+            .trim_start_matches('=')
+            .trim_start()
+            .starts_with(['\'', '$'])
+    };
+    let key = std::iter::successors(find(0, "api_key"), |end| find(*end, "api_key")).find(is_given);
     match of_webhook
         .chain(of_model)
         .chain(of_subscription)
+        .chain([key])
         .chain([password, find(0, "whsec_")])
         .flatten()
         .min()
