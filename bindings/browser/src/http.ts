@@ -3,6 +3,8 @@
 import { asDatabaseError, connectionFailure, DatabaseError, type Problem } from "./error.js";
 import { parseJson } from "./values.js";
 
+const TOKEN_WAIT_MS_MAX = 30_000;
+
 export interface ClientOptions {
   /** The server's HTTP address, such as `https://db.example.com`. It may have a path, and be relative to the page. */
   url: string | URL;
@@ -18,6 +20,8 @@ export interface Request {
   body?: string;
   headers?: Record<string, string | undefined>;
   signal?: AbortSignal;
+  /** In place of the current one. */
+  token?: string;
 }
 
 export class Http {
@@ -34,30 +38,40 @@ export class Http {
     return this.#options.database;
   }
 
-  async #token() {
+  /** The current token. Fails with 08001 if its function fails or takes too long, or if `signal` is aborted first. */
+  async token(signal?: AbortSignal): Promise<string | undefined> {
     const { token } = this.#options;
     if (typeof token !== "function") return token;
+    let giveUp = () => {};
+    const timeout = new Promise<never>(
+      (_, reject) => (giveUp = () => reject(new Error("the token function has not returned"))),
+    );
+    const timer = setTimeout(giveUp, signal?.aborted ? 0 : TOKEN_WAIT_MS_MAX);
+    signal?.addEventListener("abort", giveUp);
     try {
       // Without a token, a server that has no password would run the request as the superuser.
-      return (await token()) ?? "";
+      return (await Promise.race([token(), timeout])) ?? "";
     } catch (error) {
       // The function usually asks another server, so its failure is worth another attempt.
       throw asDatabaseError(error, "08001");
+    } finally {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", giveUp);
     }
   }
 
   /** The address of a WebSocket. Browsers cannot set headers for one, so it carries the credentials. */
-  async socketUrl(path: string): Promise<URL> {
+  async socketUrl(path: string, signal: AbortSignal): Promise<URL> {
     const url = new URL(path, this.base.href.replace(/^http/, "ws"));
-    const token = await this.#token();
+    const token = await this.token(signal);
     if (token !== undefined) url.searchParams.set("access_token", token);
     if (this.database) url.searchParams.set("database", this.database);
     return url;
   }
 
   /** Sends a request, by default a POST. Fails unless the status is 2xx. */
-  async send(path: string, { method = "POST", body, headers, signal }: Request = {}): Promise<Response> {
-    const token = await this.#token();
+  async send(path: string, { method = "POST", body, headers, signal, token: own }: Request = {}): Promise<Response> {
+    const token = own ?? (await this.token(signal));
     const all = Object.entries({
       Authorization: token === undefined ? undefined : `Bearer ${token}`,
       // A header carries bytes, so the name is sent as UTF-8.

@@ -207,7 +207,7 @@ export class LiveSocket {
 
   /** Serves one connection, and returns why it has ended. */
   async #connect(signal: AbortSignal, backoff: Backoff): Promise<DatabaseError> {
-    const url = await this.#http.socketUrl("v1/live");
+    const url = await this.#http.socketUrl("v1/live", signal);
     signal.throwIfAborted();
     const socket = new WebSocket(url);
     let wasRefused = true;

@@ -261,6 +261,30 @@ test("an error of the server is shown, and changes wait until it is over", async
   assert.deepEqual(await stored(), [[1, "first", 1]]);
 });
 
+test("a replica syncs only as its first user, and survives a token function that hangs", async () => {
+  const [{ tab }, own, foreign] = [await world.device(), await world.tokenOf("worker"), await world.tokenOf("nodedb")];
+  const page = await tab();
+  const outcomes = await page.evaluate(
+    async ([own, foreign]) => {
+      let token = () => Promise.resolve(own!);
+      window.replica = await sdk.openReplica(new sdk.Client({ url: address, token: () => token() }), "test");
+      window.tasks = await replica.subscribe("tasks");
+      await replica.sync();
+      token = async () => foreign!;
+      await tasks.increment({ id: 1 }, { votes: 1 });
+      const { code } = await failure(replica.sync());
+      const { rows } = await db.query("SELECT votes FROM tasks");
+      await new Promise<void>((isAsked) => (token = () => new Promise(() => isAsked())));
+      token = async () => own!;
+      dispatchEvent(new Event("offline"));
+      await replica.status.until(({ pending }) => pending === 0);
+      return [code, rows[0]!.votes];
+    },
+    [own, foreign],
+  );
+  assert.deepEqual([outcomes, await stored()], [["28000", 0], [[1, "first", 1]]]);
+});
+
 test("a React page follows a replica", async () => {
   const { page, setOffline } = await device();
   await page.addScriptTag({ type: "module", content: bundle(readFileSync("tests/board.tsx", "utf8")) });

@@ -2,9 +2,10 @@
 // the network and the engine as text. Lost, repeated and late messages are harmless, so every failure leads to a retry.
 
 import { Backoff } from "../backoff.js";
-import { asDatabaseError, connectionFailure, isTransient, type DatabaseError } from "../error.js";
+import { asDatabaseError, connectionFailure, DatabaseError, isTransient } from "../error.js";
 import type { Http } from "../http.js";
 import type { Engine } from "./engine.js";
+import type { Store } from "./store.js";
 import type { Connection } from "./types.js";
 
 /** How long the server holds a pull that has no news. Proxies end idle requests after 30 to 60 seconds. */
@@ -23,6 +24,7 @@ interface Waiter {
 /** The loops run from the construction until `stop`. */
 export class Exchange {
   readonly #http: Http;
+  readonly #store: Store;
   readonly #step: Step;
   readonly #report: (connection: Connection) => void;
   readonly #stop = new AbortController();
@@ -34,9 +36,12 @@ export class Exchange {
   #lastPush: Promise<unknown> = Promise.resolve();
   #pushError?: DatabaseError;
   #pullError?: DatabaseError;
+  /** The last token that has proved to be the owner's. */
+  #checked?: { token?: string };
 
-  constructor(http: Http, step: Step, report: (connection: Connection) => void) {
+  constructor(http: Http, store: Store, step: Step, report: (connection: Connection) => void) {
     this.#http = http;
+    this.#store = store;
     this.#step = step;
     this.#report = report;
     void this.#pullLoop();
@@ -155,6 +160,21 @@ export class Exchange {
     return (this.#lastPush = this.#lastPush.then(push, push));
   }
 
+  /** The current token. Fails with 28000 if it is another user's, who must not send these changes or fill this copy. */
+  async #tokenOfOwner(signal: AbortSignal) {
+    const token = await this.#http.token(signal);
+    if (this.#checked && this.#checked.token === token) return token;
+    const body = '{"sql":"SELECT session_user"}';
+    const [[user]] = (await this.#http.json<{ rows: [[string]] }>("v1/query", { body, signal, token })).rows;
+    const owner = await this.#store.ownerOr(user);
+    if (owner !== user) {
+      const hint = "Give the replica of each user another name.";
+      throw new DatabaseError({ code: "28000", message: `the replica belongs to "${owner}", not to "${user}"`, hint });
+    }
+    this.#checked = { token };
+    return token;
+  }
+
   async #post(route: "push" | "pull", body: string, waitMs: number, signal: AbortSignal): Promise<string> {
     signal.throwIfAborted();
     const connection = new AbortController();
@@ -163,7 +183,8 @@ export class Exchange {
     signal.addEventListener("abort", drop);
     addEventListener("offline", drop);
     try {
-      const response = await this.#http.send(`v1/sync/${route}`, { body, signal: connection.signal });
+      const token = await this.#tokenOfOwner(connection.signal);
+      const response = await this.#http.send(`v1/sync/${route}`, { body, token, signal: connection.signal });
       const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
       let text = "";
       for (let piece; !(piece = await reader.read().catch((cause) => Promise.reject(connectionFailure(cause)))).done;) {

@@ -75,7 +75,7 @@ function storeName({ http }: Client, name: string) {
 
 /**
  * Opens the replica of that name, or creates it. It needs no connection, and syncs whenever it has one.
- * A replica belongs to one user, so `name` must differ between users. Fails with 0A000 outside of a secure context.
+ * A replica belongs to the user of its first sync, so `name` must differ between users. Fails with 0A000 outside of a secure context.
  */
 export async function openReplica(client: Client, name: string, options: ReplicaOptions = {}): Promise<Replica> {
   if (!navigator.locks) {
@@ -194,7 +194,7 @@ export class Replica {
     this.#exchange = undefined;
     if (!isLeader) return;
     const step = <T>(work: (engine: Engine) => T) => this.#step(({ engine }) => work(engine));
-    this.#exchange = new Exchange(this.#client.http, step, ({ connection, error }) => {
+    this.#exchange = new Exchange(this.#client.http, this.#store, step, ({ connection, error }) => {
       this.#connect({ connection, error });
       this.#channel.postMessage({ connection, problem: error && { ...error, message: error.message } });
     });

@@ -1,4 +1,4 @@
-// A replica's database in IndexedDB: the engine's records, the refusals, and a revision that counts the commits.
+// A replica's database in IndexedDB: the engine's records, the refusals, its owner, and a revision that counts the commits.
 
 import { asDatabaseError } from "../error.js";
 import type { Refusal } from "./types.js";
@@ -46,6 +46,17 @@ export class Store {
   /** 0 before the first commit. */
   async revision(): Promise<number> {
     return (await resultOf(this.#database.transaction(STATE).objectStore(STATE).get("revision"))) ?? 0;
+  }
+
+  /** The user to whom the replica belongs. The first call makes that `user`. */
+  ownerOr(user: string): Promise<string> {
+    return new Promise((resolve, reject) => {
+      const transaction = this.#database.transaction(STATE, "readwrite");
+      const stored = transaction.objectStore(STATE).get("owner");
+      stored.onsuccess = () => stored.result ?? transaction.objectStore(STATE).put(user, "owner");
+      transaction.oncomplete = () => resolve(stored.result ?? user);
+      transaction.onabort = () => reject(failure(transaction.error));
+    });
   }
 
   async read(): Promise<{ records: [string, string][]; refused: Refusal[] }> {
