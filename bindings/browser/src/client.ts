@@ -37,8 +37,19 @@ export interface Result<R = Row> {
   notices: (Problem & { level: string })[];
 }
 
+type RawResult = { rows: unknown[][]; command: string };
+
+/** What the code of `ndb generate --lang ts` needs. Rows are the arrays of the HTTP API. */
+export interface Driver {
+  /** Checks the schema now and with each later statement. A mismatch fails with 55N02, and names the `column`. */
+  expectSchema(schema: object): Promise<void>;
+  rawQuery(sql: string, params: unknown[]): Promise<RawResult>;
+  /** Fails with 25001 in a transaction. */
+  rawLive(sql: string, params: unknown[]): AsyncIterable<unknown[][]>;
+}
+
 /** The statements of `Client.transaction`. The server runs them one at a time. */
-export interface Transaction {
+export interface Transaction extends Driver {
   query<R = Row>(
     sql: string,
     params?: readonly unknown[],
@@ -58,10 +69,11 @@ const encoded = ({ sql, params }: Statement) => ({ sql, params: parameters(param
 const cancelled = () => new DatabaseError({ code: "57014", message: "canceling statement due to user request" });
 
 /** A client of one database. It holds no connection, except while a live query runs. Calls fail with `DatabaseError`. */
-export class Client {
+export class Client implements Driver {
   /** @internal */
   readonly http: Http;
   readonly #socket: LiveSocket;
+  #schema?: object;
 
   /** Sends no request, so it also works offline. */
   constructor(options: ClientOptions) {
@@ -89,6 +101,11 @@ export class Client {
       const value = await work({
         query: async (sql, params, options) =>
           resultOf(await this.#run<Reply>(encoded({ sql, params }), options, headers)),
+        expectSchema: (schema) => this.expectSchema(schema),
+        rawQuery: (sql, params) => this.#run(encoded({ sql, params }), {}, headers),
+        rawLive() {
+          throw new DatabaseError({ code: "25001", message: "a live query cannot run in a transaction" });
+        },
       });
       await this.http.json("v1/transactions/commit", { headers });
       return value;
@@ -104,10 +121,35 @@ export class Client {
     return new LiveQuery(this.#socket, sql, params);
   }
 
+  async expectSchema(schema: object): Promise<void> {
+    await this.#run({ sql: "SELECT 1", schema });
+    this.#schema = schema;
+  }
+
+  rawQuery(sql: string, params: unknown[]): Promise<RawResult> {
+    return this.#run(encoded({ sql, params }));
+  }
+
+  rawLive(sql: string, params: unknown[]): AsyncIterable<unknown[][]> {
+    return {
+      [Symbol.asyncIterator]: () => {
+        const query = new LiveQuery<unknown[]>(this.#socket, sql, params, () => (values) => values);
+        const updates = query[Symbol.asyncIterator]() as Required<AsyncIterator<unknown[][]>>;
+        // A WebSocket takes no schema, so a request checks it before the first rows are returned.
+        let checked: Promise<unknown> | undefined;
+        const check = () => this.#run({ sql: "SELECT 1" }).catch((error) => (updates.return(), Promise.reject(error)));
+        return {
+          next: async () => (await (checked ??= this.#schema && check()), updates.next()),
+          return: updates.return,
+        };
+      },
+    };
+  }
+
   async #run<T>(request: object, options: QueryOptions = {}, more?: Record<string, string>): Promise<T> {
     const { signal, timeoutMs, readOnly, idempotencyKey } = options;
     if (signal?.aborted) throw cancelled();
-    const body = toJson({ ...request, timeout_ms: timeoutMs, read_only: readOnly });
+    const body = toJson({ schema: this.#schema, ...request, timeout_ms: timeoutMs, read_only: readOnly });
     const id = signal && randomHex(16);
     const headers = { ...more, "Idempotency-Key": idempotencyKey, "Query-Id": id };
     const connection = new AbortController();

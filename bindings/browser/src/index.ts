@@ -1,6 +1,14 @@
 // The SDK's public names. The React hooks are in `react.ts`.
 
-export { Client, connect, type QueryOptions, type Result, type Statement, type Transaction } from "./client.js";
+export {
+  Client,
+  connect,
+  type Driver,
+  type QueryOptions,
+  type Result,
+  type Statement,
+  type Transaction,
+} from "./client.js";
 export { DatabaseError, type Problem } from "./error.js";
 export type { ClientOptions } from "./http.js";
 export type { LiveQuery, LiveState } from "./live.js";

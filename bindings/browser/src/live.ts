@@ -73,15 +73,17 @@ class OrderedRows<R> {
 
 /** A query that runs on the server while it has subscribers. */
 export class LiveQuery<R> extends Observable<LiveState<R>> {
+  readonly #decoderOf: typeof rowDecoderOf<R>;
   #result?: { columns: Column[]; decode: (values: unknown[]) => R; rows: OrderedRows<R> };
 
   /** @internal */
-  constructor(socket: LiveSocket, sql: string, params?: readonly unknown[]) {
+  constructor(socket: LiveSocket, sql: string, params?: readonly unknown[], decoderOf = rowDecoderOf<R>) {
     const statement = { sql, params: parameters(params) };
     super({ status: "connecting", rows: [], columns: [] }, () => {
       if (this.current.status !== "connecting") this.publish({ status: "connecting", rows: [], columns: [] });
       return socket.add(this, statement);
     });
+    this.#decoderOf = decoderOf;
   }
 
   /** Yields the rows now and after each change. A slow loop skips to the latest. Throws when the query fails. */
@@ -114,7 +116,7 @@ export class LiveQuery<R> extends Observable<LiveState<R>> {
   receive(message: Message) {
     if (message.event === "rows") {
       const { columns } = message;
-      this.#result = { columns, decode: rowDecoderOf<R>(columns), rows: new OrderedRows() };
+      this.#result = { columns, decode: this.#decoderOf(columns), rows: new OrderedRows() };
     }
     const { columns, decode, rows } = this.#result!;
     if (message.event === "rows") for (const { id, row } of message.rows) rows.put(id, decode(row));

@@ -264,3 +264,23 @@ test("the hooks follow writes and parameters, and stop with their component", as
   await page.getByRole("textbox").fill("cheap");
   await see("followed: failed 22P02", "fetched: failed 22P02");
 });
+
+test("a generated client runs, and is refused when its schema no longer fits", async () => {
+  await world.sql("CREATE TABLE books (id BIGINT PRIMARY KEY, title TEXT)");
+  world.files.set("/books.js", bundle(world.generate("books"), "ts"));
+  const page = await open();
+  const [rows, ...failures] = await page.evaluate(async () => {
+    const { connect, tables } = await import("/books.js" as string);
+    const { books } = await connect(db);
+    await db.transaction((transaction) => tables(transaction).books.insert({ id: 2n ** 60n + 1n, title: "Emma" }));
+    const first = async () => {
+      for await (const rows of books.live()) return rows;
+    };
+    const rows = await first();
+    await db.query("ALTER TABLE books ALTER title TYPE INT USING 1");
+    const calls = [books.find(), first(), connect(new sdk.Client({ url: address }))];
+    return [rows, ...(await Promise.all(calls.map(failure))).map(({ code, column }) => `${code} ${column}`)];
+  });
+  assert.deepEqual(rows, [{ id: 2n ** 60n + 1n, title: "Emma" }]);
+  assert.deepEqual(failures, ["55N02 title", "55N02 title", "55N02 title"]);
+});

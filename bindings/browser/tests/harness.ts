@@ -21,6 +21,8 @@ declare global {
   function failure(promise: Promise<unknown>): Promise<Sdk.Problem>;
 }
 
+const NDB = process.env.NDB ?? "../../target/debug/ndb";
+
 const TYPES: Record<string, string> = { ".js": "text/javascript", ".wasm": "application/wasm" };
 
 const PAGE = `<!doctype html><link rel="icon" href="data:,"><div id="root"></div><script type="module">
@@ -79,17 +81,15 @@ export async function start() {
   const origin = await listen(site);
 
   const data = mkdtempSync(join(tmpdir(), "ndb-browser-"));
-  let port = 0;
+  let [port, ready] = [0, ""];
   async function serve() {
     const ports = ["--pg-port", "0", "--http-port", "0", "--native-port", "0"];
-    const server = spawn(
-      process.env.NDB ?? "../../target/debug/ndb",
-      ["serve", "--data-dir", data, "--cores", "2", "--http-allow-origin", origin, ...ports],
-      { stdio: ["ignore", "pipe", "ignore"] },
-    );
+    const server = spawn(NDB, ["serve", "--data-dir", data, "--cores", "2", "--http-allow-origin", origin, ...ports], {
+      stdio: ["ignore", "pipe", "ignore"],
+    });
     process.on("exit", () => server.kill("SIGKILL"));
     for await (const line of createInterface(server.stdout))
-      if ((port = Number(/^ready .*http=[^:]+:(\d+)/.exec(line)?.[1] ?? 0))) return server;
+      if ((port = Number(/^ready .*http=[^:]+:(\d+)/.exec((ready = line))?.[1] ?? 0))) return server;
     throw new Error("the server did not start");
   }
   let server = await serve();
@@ -146,6 +146,16 @@ export async function start() {
     sql,
     tokenOf,
     device,
+    generate: (table: string) =>
+      execFileSync(NDB, [
+        "generate",
+        "--lang",
+        "ts",
+        "--table",
+        table,
+        "--url",
+        `ndb://${/native=(\S+)/.exec(ready)![1]}`,
+      ]).toString(),
     /** Kills the server and starts it again. */
     async restart() {
       await kill();
@@ -163,9 +173,9 @@ export async function start() {
 }
 
 /** A script of `tests/` or of a guide as one module, with React. It imports the built SDK. */
-export const bundle = (contents: string) =>
+export const bundle = (contents: string, loader: "ts" | "tsx" = "tsx") =>
   buildSync({
-    stdin: { contents, loader: "tsx", resolveDir: "tests" },
+    stdin: { contents, loader, resolveDir: "tests" },
     alias: { "@nodedb/browser": "/dist/index.js", "@nodedb/browser/react": "./dist/react.js" },
     external: ["/dist/index.js"],
     tsconfigRaw: {},
