@@ -183,6 +183,38 @@ scenario("rows are inserted, filtered and deleted", async ({ page, visit, click,
   assert.deepEqual(await node.sql("SELECT name FROM twins"), [["number"]]);
 });
 
+scenario("a row of a system-versioned table shows its versions", async (tab) => {
+  const { page, visit, click, see } = tab;
+  await node.sql(
+    "CREATE TABLE stock (id INT PRIMARY KEY, name TEXT, price INT) WITH SYSTEM VERSIONING",
+    "CREATE ROLE clerk",
+    "GRANT ALL ON stock TO clerk",
+    "INSERT INTO stock VALUES (1, 'lamp', 20), (2, 'bell', 0)",
+    "DELETE FROM stock WHERE id = 1",
+    "INSERT INTO stock VALUES (1, 'lamp', 21)",
+    "UPDATE stock SET name = '<b>torch</b>', price = NULL WHERE id = 1",
+    "DO $$ BEGIN SET LOCAL ROLE clerk; UPDATE stock SET price = 25 WHERE id = 1; END $$",
+    ...Array.from({ length: 51 }, () => "UPDATE stock SET price = price + 1 WHERE id = 2"),
+  );
+  await visit("data?table=public.stock");
+  await page.getByRole("gridcell", { name: "torch" }).click();
+  await click("History");
+  await see("Deleted");
+  const lines = page.getByRole("dialog").locator("tbody tr");
+  const shown = await lines.evaluateAll((lines) =>
+    lines.map((line) => [...line.querySelectorAll(".badge, mark")].map((part) => part.textContent).join(" ")),
+  );
+  assert.deepEqual(shown, ["Updated 25", "Updated <b>torch</b> NULL", "Inserted", "Deleted", "Oldest kept"]);
+  assert.match(await lines.first().innerText(), /\d\d:\d\d:\d\d\s+clerk/);
+  await checkAccessibility(tab);
+  await click("Close");
+  await page.getByRole("gridcell", { name: "bell" }).click();
+  await click("History");
+  await click("Show older versions");
+  await see("Oldest kept");
+  assert.equal(await lines.count(), 52);
+});
+
 scenario(
   "pages of a table without a key miss no row, and an edit overwrites nobody's",
   async ({ page, visit, click, see }) => {

@@ -35,6 +35,8 @@ export interface Table {
   /** A storage engine, or `view`, `materialized view` or `topic`. */
   engine: string;
   hasRowSecurity: boolean;
+  /** It is `WITH SYSTEM VERSIONING`. */
+  isVersioned: boolean;
   may: { select: boolean; insert: boolean; update: boolean; delete: boolean; alter: boolean };
   columns: TableColumn[];
   /** The columns of the primary key; empty without one. */
@@ -56,7 +58,8 @@ const STATEMENTS = [
      c.relrowsecurity AS secured, has_table_privilege(c.oid, 'SELECT') AS select,
      has_table_privilege(c.oid, 'INSERT') AS insert,
      has_any_column_privilege(c.oid, 'UPDATE') AS update, has_table_privilege(c.oid, 'DELETE') AS delete,
-     pg_has_role(c.relowner, 'USAGE') AS alter
+     pg_has_role(c.relowner, 'USAGE') AS alter,
+     (n.nspname::text, c.relname::text) IN (SELECT schema_name, table_name FROM pg_catalog.ndb_versioned_tables) AS versioned
    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
    WHERE ${USER_RELATIONS} AND has_schema_privilege(n.oid, 'USAGE') AND has_any_column_privilege(c.oid, 'SELECT')
    ORDER BY n.nspname <> 'public', n.nspname, c.relname`,
@@ -75,7 +78,12 @@ const STATEMENTS = [
 ];
 
 type RelationRow = Table["may"] &
-  Pick<Table, "oid" | "schema" | "name"> & { kind: string; options: string[] | null; secured: boolean };
+  Pick<Table, "oid" | "schema" | "name"> & {
+    kind: string;
+    options: string[] | null;
+    secured: boolean;
+    versioned: boolean;
+  };
 type IndexRow = Omit<Index, "columns"> & { oid: number; numbers: string };
 
 function engineOf({ kind, options }: RelationRow): string {
@@ -115,6 +123,7 @@ function tableOf(row: RelationRow, columns: TableColumn[], indexRows: IndexRow[]
     label: schema === "public" ? name : `${schema}.${name}`,
     sql: `${quoteName(schema)}.${quoteName(name)}`,
     hasRowSecurity: row.secured,
+    isVersioned: row.versioned,
     may: {
       select: row.select,
       insert: isTable && row.insert,

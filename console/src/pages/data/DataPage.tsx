@@ -1,7 +1,7 @@
 // The Data page: a table's rows a page at a time, with filters and editing.
 
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
-import { ChevronLeft, ChevronRight, FileUp, Pencil, Plus, Table2 } from "lucide-react";
+import { ChevronLeft, ChevronRight, FileUp, History, Pencil, Plus, Table2 } from "lucide-react";
 import { useState, type FormEvent } from "react";
 import { chooseTable, readable, useCatalog, type Table } from "../../api/catalog";
 import type { Value } from "../../api/json";
@@ -16,6 +16,7 @@ import { Grid, type Sort } from "../../ui/Grid";
 import { Empty, Loaded } from "../../ui/states";
 import { TablePicker } from "../../ui/TablePicker";
 import { RowEditor } from "./RowEditor";
+import { RowHistory } from "./RowHistory";
 import "./data.css";
 
 const PAGE_ROWS = 200;
@@ -73,6 +74,7 @@ function TableRows({ table }: { table: Table }) {
   const [page, setPage] = useState(0);
   const [selected, setSelected] = useState<number>();
   const [editing, setEditing] = useState<{ key?: Value[] }>();
+  const [historyKey, setHistoryKey] = useState<Value[]>();
   const names = readable(table).map(({ name }) => name);
   const parameters = new Parameters();
   const conditions = filters.map(({ column, operator, value }) =>
@@ -104,7 +106,11 @@ function TableRows({ table }: { table: Table }) {
     ?.count;
   const rows = result.data?.rows ?? [];
   const mayEdit = key.length > 0 && (table.may.update || table.may.delete);
-  const edit = (row: number) => setEditing({ key: rows[row]!.slice(names.length) });
+  // The times and roles of versions need the right to read every column.
+  const hasHistory = table.isVersioned && names.length === table.columns.length;
+  const keyOf = (row: number) => rows[row]!.slice(names.length);
+  const edit = (row: number) => setEditing({ key: keyOf(row) });
+  const showHistory = (row: number) => setHistoryKey(keyOf(row));
   const turnTo = (page: number) => (setPage(page), setSelected(undefined));
   const filterBy = (filters: Filter[]) => (setFilters(filters), turnTo(0));
 
@@ -138,6 +144,11 @@ function TableRows({ table }: { table: Table }) {
           />
         ))}
         <span className="row push">
+          {hasHistory && (
+            <Button icon={History} disabled={!rows[selected ?? -1]} onClick={() => showHistory(selected!)}>
+              History
+            </Button>
+          )}
           {mayEdit && (
             <Button icon={Pencil} disabled={!rows[selected ?? -1]} onClick={() => edit(selected!)}>
               Edit
@@ -164,7 +175,7 @@ function TableRows({ table }: { table: Table }) {
               sort={sort}
               onSort={(sort) => (setSort(sort), turnTo(0))}
               onSelect={setSelected}
-              onOpen={mayEdit ? edit : undefined}
+              onOpen={mayEdit ? edit : hasHistory ? showHistory : undefined}
             />
           )
         }
@@ -192,6 +203,7 @@ function TableRows({ table }: { table: Table }) {
         />
       </div>
       {editing && <RowEditor table={table} rowKey={editing.key} onClose={() => setEditing(undefined)} />}
+      {historyKey && <RowHistory table={table} rowKey={historyKey} onClose={() => setHistoryKey(undefined)} />}
     </div>
   );
 }

@@ -14,7 +14,8 @@ import { ErrorNote, Loading } from "../../ui/states";
 
 const GONE = "the row was deleted or changed meanwhile, or a policy does not let you change it";
 
-const asText = ({ name, type }: Column) =>
+/** SQL for a column's value in the server's text form. */
+export const asText = ({ name, type }: Column) =>
   kindOf(type) === "geometry" ? `ST_AsEWKT(${quoteName(name)})` : `${quoteName(name)}::text`;
 
 /** Without `rowKey` the row is new. */

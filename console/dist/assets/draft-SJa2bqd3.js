@@ -1,4 +1,4 @@
-import{i as e,v}from"./index-Cbr1KVc7.js";import{r}from"./values-CuOLmOai.js";import{n,r as i,t}from"./store-Coq2kZ0u.js";import{r as o}from"./catalog-Dqd1QqYJ.js";var s=[{title:`One question over every engine`,sql:`-- Packages that use zlib, mention profiling and are near Berlin, nearest in meaning first
+import{i as e,v}from"./index-CslYnu6a.js";import{r}from"./values-CuOLmOai.js";import{n,r as i,t}from"./store-CgELMTcI.js";import{r as o}from"./catalog-DKIpjKyB.js";var s=[{title:`One question over every engine`,sql:`-- Packages that use zlib, mention profiling and are near Berlin, nearest in meaning first
 WITH hits AS (
   SELECT id, name, location, embedding <=> (SELECT embedding FROM packages WHERE name = 'liblldb-13') AS distance
   FROM packages
