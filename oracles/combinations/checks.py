@@ -8,7 +8,7 @@ import subprocess
 from dataclasses import dataclass
 from typing import Callable
 
-from . import attacks, consumers, embeddings, escalations, firings, graphs, queries, topics, writes
+from . import attacks, consumers, embeddings, escalations, firings, graphs, queries, topics, versions, writes
 from .connection import GUEST, OWNER, SUPERUSER, Difference
 from .draw import Statement
 from .live import Subscriber
@@ -44,6 +44,7 @@ CATALOG = [
     *topics.CATALOG,
     *graphs.CATALOG,
     *embeddings.CATALOG,
+    *versions.CATALOG,
 ]
 
 
@@ -112,6 +113,7 @@ class Fingerprint:
         self._reads = [(sql, SUPERUSER) for sql in CATALOG] + reads(round_)
         self._reads += [(query.sql, SUPERUSER) for query in samples(round_, queries.QUERIES)]
         self._reads += [(f"CHECK COLLECTION {table.sql}", SUPERUSER) for table in round_.schema.tables]
+        self._reads += [(sql, SUPERUSER) for sql in round_.past.reads()]
         self._writes = [write.sql for write in samples(round_, [writes.insert, writes.update, writes.delete] * 2)]
         self._sequences = [f"SELECT last_value FROM {sequence.sql}" for sequence in round_.schema.sequences]
         self._answers = list(self._ask(round_.node.connection))
@@ -240,6 +242,7 @@ CHECKS = [
     Check(same_as_postgres),
     Check(same_without_indexes),
     Check(same_from_streams),
+    Check(versions.same_in_the_past),
     Check(same_in_incremental_views),
     Check(consumers.check),
     Check(topics.same_from_topic),
@@ -255,4 +258,5 @@ CHECKS = [
     Check(same_live, is_slow=True),
     Check(same_after_pg_dump, is_slow=True),
     Check(embeddings.check),
+    Check(versions.same_in_portions),
 ]

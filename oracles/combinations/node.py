@@ -8,6 +8,7 @@ import urllib.request
 
 from server import Server
 
+from . import versions
 from .attacks import VAULT
 from .connection import GUEST, OWNER, Connection, Difference, quote
 from .escalations import VAULT_ROUTINES
@@ -40,7 +41,7 @@ class Node:
         self.connection.must(ROLES)
         for role in ("nodedb", GUEST):
             self.connection.must(f"ALTER ROLE {quote(role)} PASSWORD '{PASSWORD}'")
-        for sql in VAULT.strip().splitlines() + VAULT_ROUTINES.strip().splitlines():
+        for sql in VAULT.strip().splitlines() + VAULT_ROUTINES.strip().splitlines() + versions.VAULT.strip().splitlines():
             self.connection.must(sql)
         with open(self.secret_file, "w") as file:
             file.write(f"word\n{SECRET}\n")

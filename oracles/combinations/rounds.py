@@ -15,6 +15,7 @@ from .queries import query
 from .schema import SCHEMAS, USER_TYPES, Schema
 from .statements import OPENING, attempt, kind_of, random_kind
 from .streams import Follower
+from .versions import Past
 
 SLOW_EVERY = 10
 CORES = [2, 1, 3, 4]
@@ -27,6 +28,9 @@ REFUSALS = [
     ("55006", "pending trigger events"),
     ("42703", "the time column"),
     ("42701", "appears twice in foreign key"),
+    ("22P02", "An old version of a row"),
+    ("22003", "An old version of a row"),
+    ("22001", "An old version of a row"),
 ]
 # Errors with which PostgreSQL refuses what NodeDB may accept. The statement is skipped.
 REFERENCE_REFUSALS = ["0A000", "55006"]
@@ -58,6 +62,7 @@ class Round:
         self.is_slow = number % SLOW_EVERY == SLOW_EVERY - 1
         self.has_consumers = number % 3 == 0
         self.has_partitions = number % 4 == 1
+        self.past = Past(self, f"{seed} {number}", is_active=number % 2 == 1)
         self.next_cores = cores_of(number + 1)
         self.backup = f"{node.directory}-backup"
         self.history = []
@@ -182,6 +187,7 @@ class Round:
                 self.follow_streams(statement.sql)
         if not answer.code and kind.make is not query:
             firings.compare(self, statement.sql)
+            self.past.after(statement.sql, not is_alone)
 
     def _steer_transaction(self):
         """Sometimes begins or ends a transaction, or goes back to a savepoint."""
