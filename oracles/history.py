@@ -463,7 +463,8 @@ class Run:
             sql = f"SELECT {select_list(table)}, row_start_commit FROM {table} FOR SYSTEM_TIME"
             for clause, end in [("BETWEEN {} AND {}", last), ("FROM {} TO {}", last - (1 if is_number else MICROSECOND))]:
                 clause = clause.format(literal(first), literal(last))
-                self.same(f"{table} {clause}", self.ask(f"{sql} {clause}"), self.model.during(table, first, end))
+                # As in SQL:2011, an empty span has no versions.
+                self.same(f"{table} {clause}", self.ask(f"{sql} {clause}"), self.model.during(table, first, end) if first <= end else [])
             self.check_diff(table, *self.rng.sample([first, last], 2))
             self.counts["spans"] += 1
 
