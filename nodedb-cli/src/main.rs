@@ -9,6 +9,7 @@ mod doctor;
 mod dump;
 mod embedded;
 mod files;
+mod generate;
 mod load;
 mod login;
 mod manual;
@@ -83,6 +84,8 @@ enum Command {
     Dump(dump::Dump),
     /// Run a file of SQL with rows in it, as ndb dump writes it
     Load(script::Load),
+    /// Write types and typed calls for the tables, in TypeScript, Python or Rust
+    Generate(generate::Generate),
     /// Set the password of a user
     Passwd(login::Passwd),
     /// Create a cluster, show its nodes, or change them
@@ -233,6 +236,7 @@ fn run_client(cli: Cli) -> Result<Exit> {
             },
             Some(Command::Dump(wanted)) => dump::run(&wanted).await,
             Some(Command::Load(wanted)) => script::run(&wanted).await,
+            Some(Command::Generate(wanted)) => generate::run(&wanted).await,
             Some(Command::Passwd(wanted)) => login::passwd(&wanted).await,
             Some(Command::Restore(wanted)) => backup::restore(&wanted),
             Some(Command::Check(wanted)) => backup::check(&wanted),

@@ -152,7 +152,10 @@ pub fn skip_blank(text: &str) -> &str {
     loop {
         let after = if rest.starts_with("--") {
             rest.split_once('\n').map_or("", |(_, after)| after)
-        } else if let Some(n) = rest.strip_prefix("/*").and(skip_comment(rest.as_bytes())) {
+        } else if let Some(n) = rest
+            .strip_prefix("/*")
+            .and_then(|_| skip_comment(rest.as_bytes()))
+        {
             &rest[n..]
         } else {
             return rest;
@@ -290,6 +293,7 @@ mod tests {
         assert!(is_blank(""));
         assert!(!is_blank("SELECT 1"));
         assert!(!is_blank("/* open"));
+        assert!(!is_blank("SELECT '*/'"));
         assert_eq!(skip_blank(" -- x\n\\d t"), "\\d t");
     }
 }

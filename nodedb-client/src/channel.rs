@@ -52,6 +52,11 @@ impl Channel {
         self.current().await?.send_sql(text, params).await
     }
 
+    /// Sends any request but a COPY as it is, and streams its rows.
+    pub async fn request(&self, request: &Request) -> Result<Rows> {
+        self.current().await?.send(request).await
+    }
+
     /// Runs one statement to its end; gives the number of rows it returned or changed.
     pub async fn execute(&self, text: &str, params: &[Value]) -> Result<u64> {
         self.sql(text, params)

@@ -204,6 +204,9 @@ impl Connection {
             Request::Query(query) if query.is_search() => wire::SEARCH_VERSION,
             Request::Fetch(_) => wire::FETCH_VERSION,
             Request::Copy { .. } => wire::COPY_VERSION,
+            Request::TypedSql { .. } | Request::ExpectSchema { .. } | Request::DescribeSchema => {
+                wire::SCHEMA_VERSION
+            }
             _ => 0,
         };
         if self.version < needed {

@@ -64,6 +64,7 @@ mod servers;
 mod target;
 mod topic;
 mod transaction;
+pub mod typed;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -82,6 +83,7 @@ pub use query::{
 };
 pub use rows::{Row, Rows};
 pub use search::{FacetValue, Ranking, Step};
+pub use target::Dialer;
 pub use topic::Message;
 pub use transaction::Transaction;
 
@@ -137,6 +139,24 @@ impl Client {
         Client::open(Arc::new(Servers::new(url)?.exclusive())).await
     }
 
+    /// As [`Client::connect_exclusive`], to a node of this process. The host and the port of the URL are not used.
+    pub async fn connect_in_process(url: &str, dialer: &Dialer) -> Result<Client> {
+        Client::open(Arc::new(Servers::new(url)?.exclusive().through(dialer))).await
+    }
+
+    /// Presents the schema that `ndb generate` has written. Fails with 55N02, which names the column, if the database no
+    /// longer fits it. From then on requests fail in the same way for as long as that is so, also those of transactions
+    /// and live queries that begin later.
+    pub async fn expect_schema(&self, schema: &str) -> Result<()> {
+        let request = Request::ExpectSchema {
+            schema: schema.to_owned(),
+        };
+        self.request(&request).await?.finish().await?;
+        *self.spares.servers.schema() = Some(schema.to_owned());
+        self.spares.clear();
+        Ok(())
+    }
+
     async fn open(servers: Arc<Servers>) -> Result<Client> {
         let cluster = servers.is_cluster().then(|| servers.clone());
         Ok(Client {
@@ -173,11 +193,7 @@ impl Client {
     /// Opens another session as the same user: in `database`, or else in that of this client's URL. It also works after
     /// this connection has ended. Fails as [`Client::connect`] does, and with 3D000 for an unknown database.
     pub async fn connect_again(&self, database: Option<&str>) -> Result<Client> {
-        let servers = match database {
-            Some(name) => Arc::new(self.spares.servers.in_database(name)),
-            None => self.spares.servers.clone(),
-        };
-        Client::open(servers).await
+        Client::open(Arc::new(self.spares.servers.in_database(database))).await
     }
 
     /// `host:port` of the server that has accepted the last connection.

@@ -1,13 +1,15 @@
 //! The servers that a URL names: one, or the nodes of a cluster.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use nodedb_types::wire::Request;
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::address::Address;
 use crate::connection::Connection;
-use crate::target::Target;
+use crate::target::{Dialer, Target};
 
 /// The time for one node of several. It is longer than a node waits for a leader.
 const ATTEMPT_MAX: Duration = Duration::from_secs(7);
@@ -16,6 +18,8 @@ pub(crate) struct Servers {
     targets: Vec<Target>,
     /// The one that has answered last. It is tried first.
     preferred: AtomicUsize,
+    /// The schema that each new connection presents.
+    schema: Mutex<Option<String>>,
 }
 
 impl Servers {
@@ -25,6 +29,7 @@ impl Servers {
         Ok(Servers {
             targets: targets.collect::<Result<_>>()?,
             preferred: AtomicUsize::new(0),
+            schema: Mutex::default(),
         })
     }
 
@@ -35,14 +40,26 @@ impl Servers {
         self
     }
 
-    /// The same servers and user, and another database.
-    pub(crate) fn in_database(&self, name: &str) -> Servers {
+    pub(crate) fn through(mut self, dialer: &Dialer) -> Servers {
+        for target in &mut self.targets {
+            target.dialer = Some(dialer.clone());
+        }
+        self
+    }
+
+    pub(crate) fn schema(&self) -> MutexGuard<'_, Option<String>> {
+        self.schema.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The same servers and user: in another database, or else in the same one and with the same schema.
+    pub(crate) fn in_database(&self, name: Option<&str>) -> Servers {
         let mut targets = self.targets.clone();
-        for target in &mut targets {
-            target.address.database = Some(name.to_owned());
+        for target in targets.iter_mut().filter(|_| name.is_some()) {
+            target.address.database = name.map(str::to_owned);
         }
         Servers {
             targets,
+            schema: Mutex::new(self.schema().clone().filter(|_| name.is_none())),
             preferred: AtomicUsize::new(self.preferred.load(Ordering::Relaxed)),
         }
     }
@@ -57,8 +74,19 @@ impl Servers {
         self.targets.len() > 1
     }
 
-    /// Connects to the first server that answers. A refused login is final. Otherwise the last failure is returned.
+    /// Connects, and presents the schema.
     pub(crate) async fn open(&self) -> Result<Connection> {
+        let connection = self.open_any().await?;
+        let schema = self.schema().clone();
+        if let Some(schema) = schema {
+            let request = Request::ExpectSchema { schema };
+            connection.send(&request).await?.finish().await?;
+        }
+        Ok(connection)
+    }
+
+    /// Connects to the first server that answers. A refused login is final. Otherwise the last failure is returned.
+    async fn open_any(&self) -> Result<Connection> {
         if let [only] = &self.targets[..] {
             return Connection::open(only).await;
         }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use nodedb_types::{Failure, Result, SqlState, wire};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::crypto::{self, CryptoProvider};
@@ -25,12 +25,17 @@ pub(crate) type Input = Box<dyn AsyncRead + Send + Unpin>;
 /// What goes to the server. TLS may hold it back until it is flushed.
 pub(crate) type Output = Box<dyn AsyncWrite + Send + Unpin>;
 
+/// Opens a connection to a node of this process.
+pub type Dialer = Arc<dyn Fn() -> Result<DuplexStream> + Send + Sync>;
+
 /// A server, and what a connection to it needs.
 #[derive(Clone)]
 pub(crate) struct Target {
     pub(crate) address: Address,
     /// See [`Client::connect_exclusive`](crate::Client::connect_exclusive).
     pub(crate) is_exclusive: bool,
+    /// It takes the place of the host and the port.
+    pub(crate) dialer: Option<Dialer>,
     /// `None` for connections without TLS.
     tls: Option<TlsConnector>,
 }
@@ -46,6 +51,7 @@ impl Target {
         Ok(Target {
             address,
             is_exclusive: false,
+            dialer: None,
             tls,
         })
     }
@@ -53,6 +59,10 @@ impl Target {
     /// Connects, and verifies the server when the connection has TLS. Fails with 58030, and with 28000 when a
     /// token would be sent in plain text to another machine.
     pub(crate) async fn connect(&self) -> Result<(Input, Output)> {
+        if let Some(dial) = &self.dialer {
+            let (read, write) = tokio::io::split(dial()?);
+            return Ok((Box::new(read), Box::new(write)));
+        }
         let Address { host, port, .. } = &self.address;
         let socket = TcpStream::connect((host.as_str(), *port)).await;
         let socket = socket.map_err(|e| {

@@ -46,6 +46,11 @@ impl Spares {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Closes the idle connections.
+    pub(crate) fn clear(&self) {
+        self.idle().clear();
+    }
+
     fn put(&self, connection: Connection) {
         let mut idle = self.idle();
         if idle.len() < SPARES_MAX {

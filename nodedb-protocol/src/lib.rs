@@ -5,6 +5,7 @@
 
 pub mod buffers;
 mod client_certificate;
+pub mod client_schema;
 pub mod http;
 pub mod line;
 pub mod login;

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use nodedb_bridge::replica::Replica;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::{CipherSuite, ProtocolVersion};
 use tokio_rustls::server::TlsStream;
@@ -47,6 +47,8 @@ enum Transport {
     Tls(Box<Encrypted>),
     /// Through a follower.
     Relayed(Box<(Tunnel, Introduction)>),
+    /// From the process that embeds the node.
+    InProcess(DuplexStream),
     /// A handshake has failed, or was not waited for.
     Closed,
 }
@@ -64,6 +66,12 @@ impl From<TcpStream> for Stream {
     }
 }
 
+impl From<DuplexStream> for Stream {
+    fn from(pipe: DuplexStream) -> Stream {
+        Stream::over(Transport::InProcess(pipe))
+    }
+}
+
 /// Calls a method of whichever connection it is.
 macro_rules! on_transport {
     ($stream:expr, $method:ident($($argument:expr),*), $closed:expr) => {
@@ -71,6 +79,7 @@ macro_rules! on_transport {
             Transport::Plain(socket) => Pin::new(socket).$method($($argument),*),
             Transport::Tls(tls) => Pin::new(&mut tls.stream).$method($($argument),*),
             Transport::Relayed(relayed) => Pin::new(&mut relayed.0).$method($($argument),*),
+            Transport::InProcess(pipe) => Pin::new(pipe).$method($($argument),*),
             Transport::Closed => Poll::Ready($closed),
         }
     };
@@ -105,7 +114,7 @@ impl Stream {
         match &self.transport {
             Transport::Plain(socket) => Some(socket),
             Transport::Tls(tls) => Some(tls.stream.get_ref().0),
-            Transport::Relayed(_) | Transport::Closed => None,
+            Transport::Relayed(_) | Transport::InProcess(_) | Transport::Closed => None,
         }
     }
 

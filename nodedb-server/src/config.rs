@@ -2,7 +2,8 @@
 //!
 //! All of them are in one table, [`SETTINGS`], from which the names of flags, variables and file
 //! keys follow. An unknown key is an error with a suggestion. An unknown variable is only a warning, because
-//! other programs set variables too. `NODEDB_TEST_*` and `NODEDB_TOKEN`, which clients use, are not settings.
+//! other programs set variables too. `NODEDB_TEST_*` are not settings, nor are `NODEDB_TOKEN` and `NODEDB_LIBRARY`,
+//! which clients use.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -606,7 +607,7 @@ impl Config {
             let Some(name) = variable.strip_prefix("NODEDB_") else {
                 continue;
             };
-            if name.starts_with("TEST_") || name == "TOKEN" {
+            if name.starts_with("TEST_") || name == "TOKEN" || name == "LIBRARY" {
                 continue;
             }
             let name = name.to_ascii_lowercase();

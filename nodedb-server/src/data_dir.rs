@@ -127,6 +127,12 @@ impl DataDir {
         DataDir::checked(path, manifest, text, shards, lock)
     }
 
+    /// Another descriptor of the file that is locked.
+    pub(crate) fn duplicate_lock(&self) -> Result<File> {
+        let lock = self._lock.try_clone();
+        lock.map_err(|e| io("cannot lock", &self.path, &e))
+    }
+
     /// Opens an existing data directory whose lock the caller holds.
     pub(crate) fn under_lock(path: &Path, shards: Option<u16>, lock: &File) -> Result<DataDir> {
         let file = path.join("manifest");

@@ -5,6 +5,7 @@ mod certificate;
 pub mod cluster;
 pub mod config;
 pub mod data_dir;
+pub mod embedded;
 pub mod jobs;
 #[cfg(feature = "local-embeddings")]
 mod local_models;
@@ -23,7 +24,7 @@ pub use node::Node;
 pub use nodedb_bridge::account::unpark_after_peaks;
 pub use nodedb_bridge::schedule;
 pub use nodedb_data::io::uring::probe_uring;
-pub use nodedb_protocol::text_file;
+pub use nodedb_protocol::{client_schema, text_file};
 pub use nodedb_query::catalog::{FileWriter, Files, Pieces, ResultColumn, VirtualTable};
 pub use nodedb_query::functions;
 pub use nodedb_sql::statement::{STATEMENTS, Syntax};

@@ -157,6 +157,7 @@ states! {
     ObjectInUse = "55006", "the object is in use";
     LockNotAvailable = "55P03", "another transaction holds the lock of a row";
     FormatVersion = "55N01", "files of another format version, which another release has written";
+    SchemaMismatch = "55N02", "the schema no longer fits the one that the client was generated for";
     QueryCanceled = "57014", "cancelled, or out of time";
     AdminShutdown = "57P01", "the server is shutting down";
     CannotConnectNow = "57P03", "the server is not accepting requests now";

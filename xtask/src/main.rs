@@ -1,5 +1,6 @@
 //! Developer commands that never ship: `cargo xtask tidy` checks the project's rules,
-//! `cargo xtask soak` runs the loops in their long form, and `cargo xtask dist` makes the packages.
+//! `cargo xtask soak` runs the loops in their long form, `cargo xtask dist` makes the packages,
+//! and `cargo xtask header` writes the header of the C library.
 //!
 //! A command is one module and one line in [`COMMANDS`]. Nothing here is linked into `ndb`, so
 //! this crate may use `anyhow` and print to standard output.
@@ -7,6 +8,7 @@
 #![allow(clippy::print_stdout)]
 
 mod dist;
+mod header;
 mod soak;
 mod tidy;
 
@@ -32,6 +34,7 @@ const COMMANDS: &[Command] = &[
         soak::run,
     ),
     ("dist", "make a tarball and a Debian package", dist::run),
+    ("header", "write the header of the C library", header::run),
 ];
 
 fn main() -> ExitCode {

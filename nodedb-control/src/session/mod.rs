@@ -797,7 +797,8 @@ impl Session {
         Arc::new(catalog.along(&self.info.path, self.info.role))
     }
 
-    fn catalog_version(&self) -> u64 {
+    /// Changes whenever [`Session::catalog`] does.
+    pub fn catalog_version(&self) -> u64 {
         match self.transaction() {
             Some(open) => open.catalog_version(),
             None => self.worker.catalog.version(),

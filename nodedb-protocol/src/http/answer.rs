@@ -73,6 +73,9 @@ pub(super) async fn write(
     body: &mut Body,
     at: &mut Option<usize>,
 ) -> Result<()> {
+    if let Some(schema) = &query.schema {
+        schema.check(session)?;
+    }
     let runtime = session.worker.runtime.clone();
     let timeout_ns = query.timeout_ms.map(|ms| ms.saturating_mul(1_000_000));
     let deadline_ns = timeout_ns.map(|ns| runtime.now_ns().saturating_add(ns));

@@ -366,7 +366,8 @@ fn cell_json(array: &dyn Array, row: usize, data_type: &DataType, out: &mut Stri
     Ok(())
 }
 
-fn value_json(value: &Value, out: &mut String) {
+/// Appends a value as replies in JSON have it.
+pub fn value_json(value: &Value, out: &mut String) {
     match value {
         Value::Null => out.push_str("null"),
         Value::Bool(v) => out.push_str(if *v { "true" } else { "false" }),

@@ -53,6 +53,7 @@ use crate::shared::Listening;
 use answer::answer;
 pub(crate) use authenticate::Credentials;
 use body::{Begun, Body as Reply, Refusal, Shape};
+pub use body::{failure_json, value_json};
 use listener::{Listener, NODE_PATHS, Scope};
 use nodedb_control::node::activity::Origin;
 use nodedb_control::node::cluster::Cluster;
@@ -65,6 +66,8 @@ use received::Received;
 use replies::Key;
 pub use replies::ReplyCleanup;
 use request::Query;
+pub(crate) use request::parameter;
+pub use table::{standard_array, standard_field};
 use transactions::Transactions;
 
 /// Pieces of a body that wait for a slow client.
@@ -469,6 +472,7 @@ fn status_of(code: SqlState) -> StatusCode {
         | SqlState::DeadlockDetected
         | SqlState::InFailedTransaction
         | SqlState::SerializationFailure => StatusCode::CONFLICT,
+        SqlState::SchemaMismatch => StatusCode::PRECONDITION_FAILED,
         SqlState::FeatureNotSupported => StatusCode::NOT_IMPLEMENTED,
         // Not 408: browsers and proxies send the request again after that, and the statement would run twice.
         SqlState::QueryCanceled => StatusCode::BAD_REQUEST,

@@ -16,6 +16,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value as Json;
 
 use super::cancel::Named;
+use crate::client_schema::ClientSchema;
 use nodedb_bridge::trace::SpanContext;
 use nodedb_control::node::plans::Prepared;
 use nodedb_control::session::Session;
@@ -39,6 +40,8 @@ pub struct Query {
     pub int8_as_string: bool,
     /// Its session can only read, see [`Session::confine`].
     pub is_read_only: bool,
+    /// What the client was generated for.
+    pub schema: Option<ClientSchema>,
     /// From the headers: its `Query-Id`, and the parent of its spans.
     pub named: Named,
     pub trace: Option<SpanContext>,
@@ -51,13 +54,14 @@ type Refused = (StatusCode, Failure);
 const JSON_VALUES_MAX: usize = 16 << 20;
 
 /// Members of the body.
-const MEMBERS: [&str; 6] = [
+const MEMBERS: [&str; 7] = [
     "sql",
     "params",
     "statements",
     "timeout_ms",
     "int8_as_string",
     "read_only",
+    "schema",
 ];
 /// Members of a statement in a list.
 const STATEMENT_MEMBERS: [&str; 2] = ["sql", "params"];
@@ -359,6 +363,12 @@ fn json(body: &[u8]) -> Result<Query> {
             return Err(invalid(format!("\"timeout_ms\" must be {wanted}")));
         }
     }
+    if let Some(at) = all.iter().position(|(name, _)| name == "schema")
+        && let (_, Member::Json(value)) = all.swap_remove(at)
+        && value != Json::Null
+    {
+        query.schema = Some(ClientSchema::from_json(value)?);
+    }
     for (flag, is_set) in [
         ("int8_as_string", &mut query.int8_as_string),
         ("read_only", &mut query.is_read_only),
@@ -394,7 +404,7 @@ fn json(body: &[u8]) -> Result<Query> {
 
 /// A parameter as JSON has it: its text is read as a literal of the type would be. An array of
 /// numbers is a vector or an array, as the type says; for jsonb anything is a value, strings included.
-fn parameter(json: &Json, data_type: &DataType) -> Result<Value> {
+pub(crate) fn parameter(json: &Json, data_type: &DataType) -> Result<Value> {
     let written = match json {
         Json::Null => return Ok(Value::Null),
         json if data_type.is_json() => match json {

@@ -53,7 +53,7 @@ impl TableWriter {
     pub(super) fn arrow(columns: Arc<[ResultColumn]>) -> Result<TableWriter> {
         let fields = columns
             .iter()
-            .map(|column| field(&column.name, column.data_type));
+            .map(|column| standard_field(&column.name, column.data_type));
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         let stream = StreamWriter::try_new(Vec::new(), &schema).map_err(internal)?;
         let format = Format::Arrow(schema, Box::new(stream));
@@ -73,7 +73,7 @@ impl TableWriter {
                 Ok(())
             }
             Format::Arrow(schema, stream) => {
-                let arrays = columns().map(|(array, of)| standard(array, of.data_type));
+                let arrays = columns().map(|(array, of)| standard_array(array, of.data_type));
                 let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
                 let arrays = arrays.collect::<Result<_>>()?;
                 let batch = RecordBatch::try_new_with_options(schema.clone(), arrays, &options);
@@ -107,9 +107,10 @@ fn sent_as(data_type: DataType) -> DataType {
     }
 }
 
-fn field(name: &str, data_type: DataType) -> Field {
+/// The field of a column, with a type that any Arrow library reads.
+pub fn standard_field(name: &str, data_type: DataType) -> Field {
     let arrow = match data_type {
-        DataType::Array(element) => Arrow::List(Arc::new(field("item", element.into()))),
+        DataType::Array(element) => Arrow::List(Arc::new(standard_field("item", element.into()))),
         other => arrow_map::arrow_type(&sent_as(other)),
     };
     let extension = match data_type {
@@ -122,8 +123,8 @@ fn field(name: &str, data_type: DataType) -> Field {
     Field::new(name, arrow, true).with_metadata(extension.into_iter().chain([own]).collect())
 }
 
-/// A column in the layout of its [`field`].
-fn standard(array: &ArrayRef, data_type: DataType) -> Result<ArrayRef> {
+/// A column in the layout of its [`standard_field`]. Fails with 0A000 for a numeric NaN and for several dimensions.
+pub fn standard_array(array: &ArrayRef, data_type: DataType) -> Result<ArrayRef> {
     let values = (0..array.len()).map(|row| arrow_map::value_at(array, row, &data_type));
     let DataType::Array(element) = data_type else {
         let is_ready = sent_as(data_type) == data_type
@@ -154,7 +155,7 @@ fn standard(array: &ArrayRef, data_type: DataType) -> Result<ArrayRef> {
     }
     let items = checked(built(items.into_iter().map(Ok), element.into())?)?;
     let (item, ends) = (
-        Arc::new(field("item", element.into())),
+        Arc::new(standard_field("item", element.into())),
         OffsetBuffer::from_lengths(lengths),
     );
     let list = ListArray::try_new(item, ends, items, Some(NullBuffer::from(valid)));

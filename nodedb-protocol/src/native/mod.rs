@@ -8,6 +8,7 @@
 mod answer;
 mod copy;
 mod live;
+mod schema;
 mod statement;
 
 use std::cell::{Cell, RefCell};
@@ -90,6 +91,7 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
         certified,
         version: 0,
         is_exclusive: false,
+        expected: schema::Expected::default(),
         buffers: worker.node.shared().buffers.clone(),
     };
     let mut read = BufReader::new(read);
@@ -166,6 +168,7 @@ struct Connection {
     version: u16,
     /// The client does not share its session.
     is_exclusive: bool,
+    expected: schema::Expected,
     /// The one that the client has asked for.
     database: Option<String>,
     buffers: Arc<Buffers>,
@@ -407,12 +410,24 @@ impl Connection {
             Ok(accuracy) => accuracy,
             Err(failure) => return Ok(Err(failure.into())),
         };
+        let fits = self.expected.check(session);
         if let (Request::Copy { text }, Some(data)) = (&request, data) {
+            if let Err(failure) = fits {
+                return Ok(Err(failure.into()));
+            }
             let copied = Box::pin(self.copy(number, text, data, session)).await?;
             return Ok(copied.map_err(Failed::from));
         }
         let controlled = match request {
             Request::Ping => return Ok(Ok(transaction_state(session))),
+            Request::DescribeSchema => {
+                return Ok(match schema::describe(session) {
+                    Ok(tables) => Box::pin(self.rows(number, tables)).await?,
+                    Err(failure) => Err(failure),
+                }
+                .map_err(Failed::from));
+            }
+            Request::ExpectSchema { ref schema } => Some(self.expected.set(schema, session)),
             Request::Begin => Some(session.begin_block(Modes::default())),
             Request::Commit => Some(session.commit_block().await),
             Request::Rollback => {
@@ -424,9 +439,13 @@ impl Connection {
         if let Some(done) = controlled {
             return Ok(done.map(|()| Done::default()).map_err(Failed::from));
         }
-        let (prepared, values) = match prepare(request, session, worker).await {
-            Ok(statement) => statement,
-            Err(failure) => return Ok(Err(failure.into())),
+        let (prepared, values) = match (prepare(request, session, worker).await, fits) {
+            (Ok(statement), Ok(())) => statement,
+            // A client whose schema no longer fits can still end its transaction.
+            (Ok(control), _) if matches!(control.0.parsed.statement, Statement::Transaction(_)) => {
+                control
+            }
+            (_, Err(failure)) | (Err(failure), _) => return Ok(Err(failure.into())),
         };
         if let Statement::Live(_) = prepared.parsed.statement {
             let live = self.live((number, cancelled), session, (prepared, values));
@@ -516,9 +535,13 @@ async fn prepare(
         Request::Query(query) => Some(lookup(session, &query.collection)?),
         _ => None,
     };
+    let hint = match request {
+        Request::TypedSql { .. } => statement::typed_hint,
+        _ => statement::hint,
+    };
     let (prepared, values) = match (request, collection) {
-        (Request::Sql { text, params }, _) => {
-            let hints: Vec<_> = params.iter().map(statement::hint).collect();
+        (Request::Sql { text, params } | Request::TypedSql { text, params }, _) => {
+            let hints: Vec<_> = params.iter().map(hint).collect();
             let prepared = session.prepare_client_text(&text, &hints).await?;
             (
                 prepared

@@ -52,6 +52,14 @@ pub(super) fn hint(value: &Value) -> Option<DataType> {
     }
 }
 
+/// Only texts adapt, as among the literals of SQL.
+pub(super) fn typed_hint(value: &Value) -> Option<DataType> {
+    match value {
+        Value::Null | Value::Text(_) => None,
+        value => hint(value).or_else(|| value.data_type_hint()),
+    }
+}
+
 /// Values that are fitted at a stretch.
 const VALUES_PER_YIELD: usize = 16;
 
@@ -70,6 +78,9 @@ pub(super) fn fit(values: Vec<Value>, types: &[DataType]) -> Result<Arc<[Value]>
 
 fn fit_one(value: Value, data_type: &DataType) -> Result<Value> {
     match value {
+        Value::Text(text) if let Some(json) = as_json(&text, data_type) => {
+            crate::http::parameter(&json, data_type)
+        }
         // Literals of SQL are read by the type they meet; so are texts here.
         Value::Text(text) if !matches!(data_type, DataType::Text(_) | DataType::Char(_)) => {
             nodedb_types::text::parse(&text, data_type)
@@ -86,6 +97,21 @@ fn fit_one(value: Value, data_type: &DataType) -> Result<Value> {
     }
 }
 
+/// The longest text that is read as JSON, bytes. Each of its values takes tens of bytes in memory, however short it is.
+const JSON_BYTES_MAX: usize = 4 << 20;
+
+/// A JSON array for an array, or a JSON object for a row. No literal of those types is such a text. So a client can send
+/// a list without knowing whether it becomes an array, a vector or a document.
+fn as_json(text: &str, data_type: &DataType) -> Option<serde_json::Value> {
+    let first = match data_type {
+        DataType::Array(_) => '[',
+        DataType::Record(_) => '{',
+        _ => return None,
+    };
+    let is_json = text.starts_with(first) && text.len() <= JSON_BYTES_MAX;
+    is_json.then(|| serde_json::from_str(text).ok())?
+}
+
 /// The statement of a request that names one collection. `None` for the others.
 pub(super) fn native(request: Request, collection: &Collection) -> Result<Option<Native>> {
     let mut build = Builder::default();
@@ -93,6 +119,9 @@ pub(super) fn native(request: Request, collection: &Collection) -> Result<Option
         Request::Sql { .. }
         | Request::Fetch(_)
         | Request::Copy { .. }
+        | Request::TypedSql { .. }
+        | Request::ExpectSchema { .. }
+        | Request::DescribeSchema
         | Request::Ping
         | Request::Begin
         | Request::Commit

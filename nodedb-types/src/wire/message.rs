@@ -140,6 +140,17 @@ pub enum Request {
     Copy {
         text: String,
     },
+    /// As [`Request::Sql`], but a number has its own type, as a literal has. It does not take the type that it meets.
+    TypedSql {
+        text: String,
+        params: Vec<Value>,
+    },
+    /// The tables that the client was generated for, as JSON. Later requests fail with 55N02 while they do not fit.
+    ExpectSchema {
+        schema: String,
+    },
+    /// A row for each table and view, with its description in the form that [`Request::ExpectSchema`] takes.
+    DescribeSchema,
     Ping,
     /// Begins a transaction: the requests that follow on the connection are part of it.
     Begin,
@@ -403,6 +414,16 @@ impl Request {
                 w.u8(11);
                 w.text(text);
             }
+            Request::TypedSql { text, params } => {
+                w.u8(12);
+                w.text(text);
+                w.list(params, Writer::value);
+            }
+            Request::ExpectSchema { schema } => {
+                w.u8(13);
+                w.text(schema);
+            }
+            Request::DescribeSchema => w.u8(14),
             Request::Ping => w.u8(5),
             Request::Begin => w.u8(6),
             Request::Commit => w.u8(7),
@@ -443,6 +464,12 @@ impl Request {
             }
             10 => Request::Fetch(Box::new(Fetch::read(&mut r)?)),
             11 => Request::Copy { text: r.text()? },
+            12 => Request::TypedSql {
+                text: r.text()?,
+                params: r.list(Reader::value)?,
+            },
+            13 => Request::ExpectSchema { schema: r.text()? },
+            14 => Request::DescribeSchema,
             _ => return Err(violation("a request of unknown kind")),
         };
         r.finish()?;

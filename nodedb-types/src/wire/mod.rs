@@ -35,7 +35,9 @@ pub const MAGIC: u32 = u32::from_le_bytes(*b"NDB1");
 /// The protocol's name in a TLS handshake (ALPN).
 pub const ALPN: &[u8] = b"ndb";
 /// The version spoken by this build.
-pub const VERSION: u16 = 6;
+pub const VERSION: u16 = 7;
+/// From this version on there are [`Request::TypedSql`] and the requests about the schema.
+pub const SCHEMA_VERSION: u16 = 7;
 /// From this version on there is [`Request::Copy`], and a ping reports the state of the transaction.
 pub const COPY_VERSION: u16 = 6;
 /// From this version on there is the request [`Fetch`].

@@ -63,6 +63,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "nodedb-cli",
         &["nodedb-types", "nodedb-client", "nodedb-server"],
     ),
+    (
+        "nodedb-ffi",
+        &[
+            "nodedb-types",
+            "nodedb-client",
+            "nodedb-protocol",
+            "nodedb-server",
+        ],
+    ),
     (TESTING, &[]),
     ("xtask", &[]),
 ];

@@ -14,7 +14,7 @@
 //!
 //! `…` in an expected output stands for what varies. `NODEDB_TEST_UPDATE=1` writes the real output
 //! into pages where it differs, `NODEDB_TEST_FILE` chooses pages by a part of their name. Otherwise the
-//! quick level runs [`QUICK_PAGES`], and the full level all pages.
+//! quick level runs [`QUICK_PAGES`], and the full level all pages but [`BINDING_PAGES`].
 
 mod page;
 #[path = "../../../../nodedb-client/examples/guide/steps.rs"]
@@ -44,6 +44,19 @@ const PROGRAMS: [(&str, &[&str]); 5] = [
 /// The pages that run at the quick level.
 const QUICK_PAGES: [&str; 3] = ["README.md", "getting-started.md", "question.md"];
 
+/// The pages that need the C library. `bindings/tests/run` provides what they use, and sets `NODEDB_TEST_BINDINGS` to run
+/// only them.
+const BINDING_PAGES: [&str; 4] = [
+    "c.md",
+    "embedded-node.md",
+    "embedded-python.md",
+    "generated-clients.md",
+];
+
+fn tests_bindings() -> bool {
+    std::env::var_os("NODEDB_TEST_BINDINGS").is_some()
+}
+
 /// A command that takes longer is ended.
 const COMMAND_SECONDS_MAX: &str = "60";
 
@@ -58,9 +71,10 @@ fn pages() -> Vec<PathBuf> {
         .collect();
     pages.sort();
     pages.push(project().join("README.md"));
+    pages.retain(|path| BINDING_PAGES.iter().any(|page| path.ends_with(page)) == tests_bindings());
     match std::env::var("NODEDB_TEST_FILE") {
         Ok(only) => pages.retain(|path| path.to_string_lossy().contains(&only)),
-        Err(_) if is_full() => {}
+        Err(_) if is_full() || tests_bindings() => {}
         Err(_) => pages.retain(|path| QUICK_PAGES.iter().any(|page| path.ends_with(page))),
     }
     pages
@@ -135,7 +149,7 @@ fn lacks(steps: &[Step], (program, test): (&str, &[&str])) -> bool {
         let status = command.stderr(Stdio::null()).status();
         status.is_ok_and(|status| status.success())
     };
-    used && !found()
+    used && !tests_bindings() && !found()
 }
 
 /// Where a page runs: a folder, and a node from the first step that needs one.

@@ -101,7 +101,9 @@ pub(super) async fn get(
     let is_socket = is_socket.is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
     match statement_in(request.uri().query().unwrap_or_default()) {
         Ok(None) if is_socket => socket::upgrade(&server, login, request).await,
-        Ok(Some(statement)) if !is_socket => events(&server, login, statement, None).await,
+        Ok(Some(statement)) if !is_socket => {
+            events(&server, login, statement, Query::default()).await
+        }
         Ok(_) => failed(
             &invalid("the request must have either ?sql= or a WebSocket upgrade".to_owned())
                 .with_hint("A WebSocket takes its statements as messages."),
@@ -130,7 +132,7 @@ pub(super) async fn post(
     }
     let is_alone = !query.is_list && !headers.contains_key(super::transactions::HEADER);
     match query.statements.pop().filter(|_| is_alone) {
-        Some(statement) => events(&server, login, statement, query.timeout_ms).await,
+        Some(statement) => events(&server, login, statement, query).await,
         None => problem(
             StatusCode::NOT_IMPLEMENTED,
             &Failure::unsupported("a live query in a list of statements or in a transaction"),
@@ -153,13 +155,8 @@ fn heartbeat() -> Interval {
     interval
 }
 
-/// Answers with the events of one query. `timeout_ms` limits each of its runs.
-async fn events(
-    server: &Server,
-    login: Admitted,
-    statement: Text,
-    timeout_ms: Option<u64>,
-) -> Response {
+/// Answers with the events of one query. The `timeout_ms` of `options` limits each of its runs.
+async fn events(server: &Server, login: Admitted, statement: Text, options: Query) -> Response {
     let (begun_tx, begun) = oneshot::channel::<Result<()>>();
     let (pieces_tx, pieces) = mpsc::channel::<Bytes>(WAITING);
     let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
@@ -169,7 +166,10 @@ async fn events(
                 let mut session = Session::new(&worker, login.origin, &login.role, [], Vec::new())?;
                 // A function that claims to be stable could have effects.
                 session.confine();
-                session.timeout_ns = timeout_ms.map(|ms| ms.saturating_mul(1_000_000));
+                if let Some(schema) = &options.schema {
+                    schema.check(&session)?;
+                }
+                session.timeout_ns = options.timeout_ms.map(|ms| ms.saturating_mul(1_000_000));
                 let cancel = session.cancel().clone();
                 tokio::select! {
                     sent = send(&mut session, &login, &statement, &mut begun, &pieces_tx) => sent,

@@ -1,0 +1,158 @@
+// The Node.js package, with embedded nodes and with a server.
+"use strict";
+
+const assert = require("node:assert/strict");
+const { spawn } = require("node:child_process");
+const { once } = require("node:events");
+const fs = require("node:fs");
+const os = require("node:os");
+const path = require("node:path");
+const readline = require("node:readline");
+const { after, before, beforeEach, describe, test } = require("node:test");
+const { connect, DatabaseError } = require("../node");
+
+const scratch = fs.mkdtempSync(path.join(os.tmpdir(), "nodedb-node-"));
+process.on("exit", () => fs.rmSync(scratch, { recursive: true, force: true }));
+const lines = child => readline.createInterface(child.stdout)[Symbol.asyncIterator]();
+
+for (const where of ["embedded", "remote"]) {
+  describe(where, () => {
+    let db, server;
+    const one = async (...statement) => Object.values((await db.query(...statement)).rows[0])[0];
+
+    before(async () => {
+      let location = path.join(scratch, where);
+      if (where === "remote") {
+        const ports = ["--pg-port", "0", "--http-port", "0", "--native-port", "0"];
+        server = spawn(process.env.NDB, ["serve", "--data-dir", location, ...ports], { stdio: ["ignore", "pipe", "ignore"] });
+        location = "ndb://" + /native=(\S+)/.exec((await lines(server).next()).value)[1];
+      }
+      db = await connect(location);
+      for (const sql of fs.readFileSync(path.join(__dirname, "packages.sql"), "utf8").trim().split("\n")) await db.query(sql);
+      await db.query("CREATE TABLE t (id INT PRIMARY KEY, n INT)");
+    });
+    beforeEach(() => db.query("DELETE FROM t"));
+    after(async () => {
+      await db?.close();
+      if (server?.kill("SIGKILL")) await once(server, "exit");
+    });
+
+    test("the question", async () => {
+      const { rows } = await db.query(
+        `SELECT id, name FROM packages
+         WHERE tenant_id = $1 AND text_match(packages, $2) AND ST_DWithin(location, ST_Point($3, $4), 1500000)
+         ORDER BY embedding <=> $5 LIMIT 10`,
+        [42, "(memory OR performance) AND (debug* OR profil* OR analy*)", 13.4, 52.5, Float32Array.of(1, 0)],
+      );
+      assert.deepEqual(rows, [{ id: 1n, name: "valgrind" }, { id: 2n, name: "heaptrack" }, { id: 6n, name: "sysprof" }]);
+    });
+
+    test("values come back as they were", async () => {
+      for (const [type, value] of [
+        ["bool", false], ["int", -1], ["bigint", 2n ** 63n - 1n], ["float8", NaN], ["real", 0.5], ["numeric", "1.50"],
+        ["text", ""], ["text", "é😀\n"], ["bytea", Buffer.of(0, 255)], ["bytea", Buffer.of()], ["text", null],
+        ["timestamptz", new Date(1e12 + 120)], ["timestamptz", "infinity"], ["date", "2024-02-29"],
+        ["jsonb", { a: [1, null] }], ["vector", [1, 0.5]], ["bigint[]", [2n ** 60n + 1n, null]],
+        ["text[]", ["a,b", "NULL"]], ["bytea[]", [Buffer.of(1)]], ["timestamptz[]", [new Date(0)]],
+      ]) {
+        assert.deepEqual(await one(`SELECT $1::${type}`, [value]), value, type);
+      }
+      await assert.rejects(db.query("SELECT $1", [undefined]), TypeError);
+      await assert.rejects(db.query("SELECT 1\0 + 1"), TypeError);
+    });
+
+    test("errors", async () => {
+      await assert.rejects(db.query("SELECT nme FROM packages"), { name: "DatabaseError", code: "42703", position: 8 });
+      await assert.rejects(db.query("INSERT INTO t VALUES (1), (1)"), DatabaseError);
+    });
+
+    test("native requests", async () => {
+      assert.equal(await db.put("t", [{ id: 1, n: 1 }, { n: 4, id: 2 }]), 2);
+      assert.deepEqual(await db.get("t", [2], ["n"]), [{ n: 4 }]);
+      assert.deepEqual(await db.search({ from: "t", where: ["<", "n", "$1"] }, [2]), [{ id: 1, n: 1 }]);
+      assert.equal(await db.delete("t", [1, 9]), 1);
+    });
+
+    test("more transactions wait for a lock than the thread pool has threads", async () => {
+      await db.query("INSERT INTO t VALUES (1, 0)");
+      const add = async tx => {
+        const { rows } = await tx.query("SELECT n FROM t WHERE id = 1 FOR UPDATE");
+        await tx.query("UPDATE t SET n = $1", [rows[0].n + 1]);
+        return tx;
+      };
+      const [ended] = await Promise.all(Array.from({ length: 12 }, () => db.transaction(add)));
+      await assert.rejects(ended.query("SELECT 1"), { code: "25P01" });
+      await assert.rejects(db.transaction(async tx => { await add(tx); throw new RangeError(); }), RangeError);
+      assert.equal(await one("SELECT n FROM t"), 12);
+    });
+
+    test("a conflict runs the transaction again", async () => {
+      await db.query("INSERT INTO t VALUES (1, 0)");
+      let runs = 0;
+      await db.transaction(async tx => {
+        await tx.query("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ");
+        await tx.query("SELECT n FROM t");
+        if (++runs === 1) await db.query("UPDATE t SET n = 10");
+        await tx.query("UPDATE t SET n = n + 1");
+      });
+      assert.deepEqual([runs, await one("SELECT n FROM t")], [2, 11]);
+    });
+
+    test("streams", async () => {
+      for await (const { x } of db.stream("SELECT * FROM generate_series(1, 100000000000) g (x)")) {
+        if (x === BigInt(await one("SELECT 3"))) break;
+      }
+      const failing = db.stream("SELECT 1 / (9000 - x) FROM generate_series(1, 9000) g (x)");
+      await assert.rejects(async () => { for await (const _ of failing); }, { code: "22012" });
+    });
+
+    test("cancel", async () => {
+      const [running, waiting] = [new AbortController(), new AbortController()];
+      const sleeping = db.query("SELECT pg_sleep(3600)", [], running);
+      const behind = db.query("INSERT INTO t VALUES (1, 0)", [], waiting);
+      waiting.abort();
+      await assert.rejects(behind, { name: "AbortError" });
+      running.abort();
+      await assert.rejects(sleeping, { code: "57014" });
+      assert.equal(await one("SELECT count(*) FROM t"), 0n);
+    });
+
+    test("live queries", async () => {
+      const writes = ["INSERT INTO t VALUES (1, 10), (2, 20)", "UPDATE t SET n = 1 WHERE id = 2", "DELETE FROM t WHERE id = 2"];
+      const seen = [];
+      for await (const { rows } of db.live("LIVE SELECT id, n FROM t WHERE n < $1 ORDER BY n", [100])) {
+        seen.push(rows.map(row => row.id));
+        if (writes.length === 0) break;
+        await db.query(writes.shift());
+      }
+      assert.deepEqual(seen, [[], [1, 2], [2, 1], [1]]);
+      const live = db.live("LIVE SELECT id FROM t");
+      assert.deepEqual((await live.next()).value.changes, [{ kind: "enter", id: 1, row: { id: 1 } }]);
+      const pending = live.next();
+      live.close();
+      assert.equal((await pending).done, true);
+      await assert.rejects(db.live("LIVE SELECT * FROM absent").next(), { code: "42P01" });
+    });
+  });
+}
+
+test("what was acknowledged survives a kill, and close ends what waits", async () => {
+  const data = path.join(scratch, "killed");
+  const writer = `(async () => {
+    const db = await require(process.argv[1]).connect(process.argv[2]);
+    await db.query("CREATE TABLE t (id INT PRIMARY KEY)");
+    for (let id = 0; ; id++) console.log(await db.put("t", [{ id }]));
+  })()`;
+  const child = spawn(process.execPath, ["-e", writer, require.resolve("../node"), data], { stdio: ["ignore", "pipe", "inherit"] });
+  const told = lines(child);
+  for (let count = 0; count < 20; count++) assert.equal((await told.next()).value, "1");
+  child.kill("SIGKILL");
+  await once(child, "exit");
+
+  const db = await connect(data, { cores: 1 });
+  const live = db.live("LIVE SELECT id FROM t WHERE id < 20");
+  assert.equal((await live.next()).value.rows.length, 20);
+  const waiting = [live.next(), db.query("SELECT pg_sleep(3600)").catch(error => error.code)];
+  await db.close();
+  assert.deepEqual(await Promise.all(waiting), [{ done: true, value: undefined }, "08003"]);
+});

@@ -1,0 +1,8 @@
+CREATE TABLE packages (id BIGINT PRIMARY KEY, name TEXT NOT NULL, tenant_id INT, summary TEXT, location GEOGRAPHY(POINT), embedding VECTOR(2))
+CREATE INDEX ON packages (tenant_id)
+CREATE INDEX ON packages USING fulltext (summary) WITH (analyzer = 'english')
+CREATE INDEX ON packages USING rtree (location)
+CREATE INDEX ON packages USING hnsw (embedding vector_cosine_ops)
+INSERT INTO packages VALUES (1, 'valgrind', 42, 'memory debugger and profiler', 'POINT(13.0 52.0)', '[1, 0]'), (2, 'heaptrack', 42, 'heap memory profiler', 'POINT(2.3 48.8)', '[0.9, 0.1]')
+INSERT INTO packages VALUES (3, 'memtest', 42, 'memory game', 'POINT(13.0 52.0)', '[1, 0.01]'), (4, 'perf', 7, 'performance analysis for Linux', 'POINT(13.5 52.5)', '[0, 1]')
+INSERT INTO packages VALUES (5, 'gperftools', 42, 'performance profiling libraries', 'POINT(-70 40)', '[1, 0]'), (6, 'sysprof', 42, 'system-wide performance analyser', 'POINT(12.0 51.0)', '[0.5, 0.5]')

@@ -1,0 +1,171 @@
+export type Json = null | boolean | number | string | Json[] | { [name: string]: Json };
+
+/** What the calls need from a client. Those for Node.js and for browsers both have it. */
+export interface Driver {
+  expectSchema(schema: object): Promise<void>;
+  rawQuery(sql: string, params: unknown[]): Promise<{ rows: unknown[][]; command: string }>;
+  rawLive(sql: string, params: unknown[]): AsyncIterable<unknown[][]>;
+}
+
+/** Presents the schema. Rejects with the code 55N02, and the column named, if the database no longer fits it. */
+export async function connect(driver: Driver): Promise<Database> {
+  await driver.expectSchema(SCHEMA);
+  return tables(driver);
+}
+
+/** With null, `eq` and `ne` are IS NULL and IS NOT NULL. */
+export interface Comparison<T> {
+  eq?: T;
+  ne?: T;
+  lt?: NonNullable<T>;
+  le?: NonNullable<T>;
+  gt?: NonNullable<T>;
+  ge?: NonNullable<T>;
+}
+
+/** All of its conditions must hold. A JSON value needs `eq`. */
+export type Where<R> = { [C in keyof R]?: Comparison<R[C]> | Exclude<R[C], { [name: string]: Json }> };
+
+export interface Query<R> {
+  where?: Where<R>;
+  orderBy?: (keyof R | [keyof R, "asc" | "desc"])[];
+  limit?: number;
+  offset?: number;
+}
+
+export interface Reads<R> {
+  find(query?: Query<R>): Promise<R[]>;
+  count(where?: Where<R>): Promise<number>;
+  /** The rows now, and again after each change. */
+  live(query?: Query<R>): AsyncIterable<R[]>;
+}
+
+export interface Gets<R, K> {
+  get(key: K): Promise<R | undefined>;
+}
+
+export interface Inserts<R, I> {
+  /** Resolves to the row as it was stored. */
+  insert(row: I): Promise<R>;
+}
+
+export interface Updates<R, K, I> {
+  update(key: K, changes: Partial<I>): Promise<R | undefined>;
+  /** Resolves to whether there was such a row. */
+  delete(key: K): Promise<boolean>;
+}
+
+/** For each kind of value: to its form in JSON, and back. */
+const CODECS = {
+  plain: [(value: any) => value, (json: any) => json],
+  bigint: [String, BigInt],
+  float: [String, Number],
+  json: [(value: any) => JSON.stringify(value), (json: any) => json],
+  bytes: [
+    (value: Uint8Array) => "\\x" + Array.from(value, byte => byte.toString(16).padStart(2, "0")).join(""),
+    (json: string) => Uint8Array.from(json.slice(2).match(/../g) ?? [], pair => parseInt(pair, 16)),
+  ],
+} as const;
+
+const OPERATORS = new Map(Object.entries({ eq: "=", ne: "<>", lt: "<", le: "<=", gt: ">", ge: ">=" }));
+
+type Field = [name: string, codec: keyof typeof CODECS, isArray: boolean];
+
+function convert(value: any, [, codec, isArray]: Field, direction: 0 | 1): unknown {
+  const one = (item: any) => (item === null ? null : CODECS[codec][direction](item));
+  return isArray && value !== null ? value.map(one) : one(value);
+}
+
+function calls(driver: Driver, table: string, key: string[], fields: Field[]): any {
+  const quoted = (name: string) => `"${name.replace(/"/g, '""')}"`;
+  const field = (name: string) => {
+    const found = fields.find(([known]) => known === name);
+    if (!found) throw new TypeError(`${table} has no column ${quoted(name)}`);
+    return found;
+  };
+  const column = (name: string) => `t.${quoted(field(name)[0])}`;
+  // JSON numbers cannot hold every bigint.
+  const columns = fields
+    .map(([name, codec, isArray]) => column(name) + (codec !== "bigint" ? "" : isArray ? "::text[]" : "::text"))
+    .join(", ");
+  const decode = (rows: unknown[][]) =>
+    rows.map(row => Object.fromEntries(fields.map((of, at) => [of[0], convert(row[at], of, 1)])));
+  const rows = async (sql: string, params: unknown[]) => decode((await driver.rawQuery(sql, params)).rows);
+  const given = (row: object) => Object.entries(row).filter(([, value]) => value !== undefined);
+  const bind = (params: unknown[], name: string, value: unknown) => `$${params.push(convert(value, field(name), 0))}`;
+
+  const where = (params: unknown[], conditions: object = {}) => {
+    const terms = Object.entries(conditions).flatMap(([name, condition]) => {
+      const isValue = typeof condition !== "object" || condition === null || "length" in condition;
+      return Object.entries(isValue ? { eq: condition } : condition).map(([word, value]) => {
+        const operator = OPERATORS.get(word);
+        if (!operator) throw new TypeError(`${word} is not a comparison`);
+        // To leave it out would widen the query.
+        if (value === undefined) throw new TypeError(`the condition on ${quoted(name)} is undefined`);
+        if (value === null && word === "eq") return `${column(name)} IS NULL`;
+        if (value === null && word === "ne") return `${column(name)} IS NOT NULL`;
+        return `${column(name)} ${operator} ${bind(params, name, value)}`;
+      });
+    });
+    return terms.length ? ` WHERE ${terms.join(" AND ")}` : "";
+  };
+  const hasKey = (params: unknown[], values: any) => {
+    if (!key.length) throw new TypeError(`${table} has no primary key`);
+    return where(params, Object.fromEntries(key.map(name => [name, { eq: values[name] }])));
+  };
+  const select = (query: Query<Record<string, unknown>> = {}): [string, unknown[]] => {
+    const params: unknown[] = [];
+    let sql = `SELECT ${columns} FROM ${table} AS t${where(params, query.where)}`;
+    const order = (query.orderBy ?? []).map(by =>
+      typeof by === "string" ? column(by) : column(by[0]) + (by[1] === "desc" ? " DESC" : ""),
+    );
+    if (order.length) sql += ` ORDER BY ${order.join(", ")}`;
+    if (query.limit !== undefined) sql += ` LIMIT $${params.push(query.limit)}`;
+    if (query.offset !== undefined) sql += ` OFFSET $${params.push(query.offset)}`;
+    return [sql, params];
+  };
+  const get = async (values: object, params: unknown[] = []) =>
+    (await rows(`SELECT ${columns} FROM ${table} AS t${hasKey(params, values)}`, params))[0];
+
+  return {
+    get: (values: object) => get(values),
+    find: async (query?: object) => rows(...select(query)),
+    async count(conditions?: object) {
+      const params: unknown[] = [];
+      const reply = await driver.rawQuery(`SELECT count(*) FROM ${table} AS t${where(params, conditions)}`, params);
+      return Number(reply.rows[0]?.[0]);
+    },
+    live: (query?: object): AsyncIterable<unknown> => ({
+      // Not a generator, whose return() would wait for the next update.
+      [Symbol.asyncIterator]() {
+        const [sql, params] = select(query);
+        const updates = driver.rawLive(`LIVE ${sql}`, params)[Symbol.asyncIterator]();
+        return {
+          next: () => updates.next().then(step => (step.done ? step : { done: false, value: decode(step.value) })),
+          return: async () => (await updates.return?.(), { done: true, value: undefined }),
+        };
+      },
+    }),
+    async insert(row: object) {
+      const params: unknown[] = [];
+      const names = given(row).map(([name]) => quoted(name));
+      const values = given(row).map(([name, value]) => bind(params, name, value));
+      const source = names.length ? `(${names.join(", ")}) VALUES (${values.join(", ")})` : "DEFAULT VALUES";
+      const [stored] = await rows(`INSERT INTO ${table} AS t ${source} RETURNING ${columns}`, params);
+      if (!stored) throw new Error("no row was inserted");
+      return stored;
+    },
+    async update(values: object, changes: object) {
+      const params: unknown[] = [];
+      const set = given(changes).map(([name, value]) => `${quoted(name)} = ${bind(params, name, value)}`);
+      if (!set.length) return get(values);
+      const sql = `UPDATE ${table} AS t SET ${set.join(", ")}${hasKey(params, values)} RETURNING ${columns}`;
+      return (await rows(sql, params))[0];
+    },
+    async delete(values: object) {
+      const params: unknown[] = [];
+      const reply = await driver.rawQuery(`DELETE FROM ${table} AS t${hasKey(params, values)}`, params);
+      return reply.command !== "DELETE 0";
+    },
+  };
+}

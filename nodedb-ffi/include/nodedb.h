@@ -1,0 +1,304 @@
+/* The C library of NodeDB. Written by `cargo xtask header`; do not edit it.
+ *
+ * Strings are UTF-8. A function that returns a status takes `error` last. If that is not NULL, it gets an ndb_error when
+ * the status is NDB_ERROR, and otherwise NULL. Any thread may call any function. In the child of a fork with open
+ * connections, calls fail with 55000.
+ */
+
+#ifndef NODEDB_H
+#define NODEDB_H
+
+#include <stddef.h>
+#include <stdint.h>
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+/* A session with an embedded node or with a server. */
+typedef struct ndb_connection ndb_connection;
+
+/* The answer to a request, as it arrives. */
+typedef struct ndb_result ndb_result;
+
+/* What the functions return. */
+#define NDB_OK 0
+#define NDB_ERROR 1
+/* A result has no more rows. */
+#define NDB_DONE 2
+#define NDB_TIMEOUT 3
+
+/* What ndb_result_wait waits for: rows that can be read at once, or the end if there are no more. */
+#define NDB_UNTIL_ROWS 0
+/* The end of the request. All its rows are kept in memory. */
+#define NDB_UNTIL_END 1
+
+/* A flag of ndb_result_json: a bigint is a string, also in an array. */
+#define NDB_BIGINT_AS_STRING 1
+
+/* The kinds of ndb_value. */
+#define NDB_NULL 0
+/* `integer` is 0 for false. */
+#define NDB_BOOL 1
+/* `integer`. As a literal of SQL, it is an integer if it fits and otherwise a bigint. */
+#define NDB_INT 2
+/* `real`, as double precision. */
+#define NDB_DOUBLE 3
+/* `length` bytes of UTF-8 at `data`. As a quoted literal of SQL, it takes the type that it meets. For an array it can
+ * also be a JSON array of up to 4 MiB. */
+#define NDB_TEXT 4
+/* `length` bytes at `data`, as bytea. */
+#define NDB_BYTES 5
+/* `length` floats at `data`, as a vector. */
+#define NDB_VECTOR 6
+
+/* A parameter. The call that takes it copies its data. */
+typedef struct ndb_value {
+    int kind;
+    int64_t integer;
+    double real;
+    const void *data;
+    size_t length;
+    /* NULL, or the type of an NDB_TEXT by its name in pg_type, such as "numeric" or "timestamptz". */
+    const char *type_name;
+} ndb_value;
+
+/* Why a call has failed. Only the first two strings are never NULL. Free it with ndb_error_free. */
+typedef struct ndb_error {
+    /* Five characters, such as "23505". */
+    const char *sqlstate;
+    const char *message;
+    const char *detail;
+    const char *hint;
+    const char *context;
+    const char *table;
+    const char *column;
+    const char *constraint;
+    /* The character of the statement, from 1; otherwise 0. */
+    uint32_t position;
+} ndb_error;
+
+/* Apache Arrow's C data and C stream interfaces, under the guards that they prescribe. */
+#ifndef ARROW_C_DATA_INTERFACE
+#define ARROW_C_DATA_INTERFACE
+#define ARROW_FLAG_DICTIONARY_ORDERED 1
+#define ARROW_FLAG_NULLABLE 2
+#define ARROW_FLAG_MAP_KEYS_SORTED 4
+
+struct ArrowSchema {
+    const char *format;
+    const char *name;
+    const char *metadata;
+    int64_t flags;
+    int64_t n_children;
+    struct ArrowSchema **children;
+    struct ArrowSchema *dictionary;
+    void (*release)(struct ArrowSchema *);
+    void *private_data;
+};
+
+struct ArrowArray {
+    int64_t length;
+    int64_t null_count;
+    int64_t offset;
+    int64_t n_buffers;
+    int64_t n_children;
+    const void **buffers;
+    struct ArrowArray **children;
+    struct ArrowArray *dictionary;
+    void (*release)(struct ArrowArray *);
+    void *private_data;
+};
+
+#endif
+#ifndef ARROW_C_STREAM_INTERFACE
+#define ARROW_C_STREAM_INTERFACE
+
+struct ArrowArrayStream {
+    int (*get_schema)(struct ArrowArrayStream *, struct ArrowSchema *);
+    int (*get_next)(struct ArrowArrayStream *, struct ArrowArray *);
+    const char *(*get_last_error)(struct ArrowArrayStream *);
+    void (*release)(struct ArrowArrayStream *);
+    void *private_data;
+};
+
+#endif
+
+/* The version of the library, such as "0.1.0". */
+const char *ndb_version(void);
+
+/* Frees an error. NULL is allowed. */
+void ndb_error_free(ndb_error *error);
+
+/* ---- Parameters ---- */
+ndb_value ndb_null(void);
+
+ndb_value ndb_bool(int value);
+
+ndb_value ndb_int(int64_t value);
+
+ndb_value ndb_double(double value);
+
+/* The value points to the string. NULL gives NDB_NULL. */
+ndb_value ndb_text(const char *text);
+
+ndb_value ndb_bytes(const void *bytes, size_t length);
+
+ndb_value ndb_vector(const float *elements, size_t length);
+
+/* ---- Connections ---- */
+/* Connects to a server, if `location` is a URL such as ndb://user:password@host:6433/database. Otherwise it is the path
+ * of a data directory, which is made if needed. Its node runs in this process and opens no port. All connections of the
+ * process to that directory share the node. While another process has it open, the call fails with 55006.
+ *
+ * `options` is NULL, or strings "name=value" followed by NULL. They are for a data directory only: database, and the
+ * settings shards, cores, io, memory, temp_file_limit, checkpoint_log, backup_log, outbound_allow and consumer_runners. */
+int ndb_connect(const char *location, const char *const *options, ndb_connection **connection, ndb_error **error);
+
+/* Opens another session with the user, the database and the expected schema of `first`. */
+int ndb_connect_again(ndb_connection *first, ndb_connection **connection, ndb_error **error);
+
+/* Ends the session, and rolls its transaction back. Its results that have not ended fail with 08003, and must still be
+ * freed. The last connection to a data directory stops the node. NULL and a closed connection are allowed. */
+int ndb_close(ndb_connection *connection, ndb_error **error);
+
+/* Asks to stop the connection's current request, which then fails with 57014 unless it ends first. It does not wait.
+ * Any thread may call it, but no signal handler. */
+void ndb_cancel(ndb_connection *connection);
+
+/* For event loops: a non-blocking descriptor that gets bytes when results of the connection make progress. Discard them,
+ * and call ndb_result_wait with a timeout of 0. A connection gives one descriptor, which the caller closes. */
+int ndb_descriptor(ndb_connection *connection, int *descriptor, ndb_error **error);
+
+/* ---- Requests ----
+ *
+ * If `result` is NULL, the call waits for the end of the request and discards its rows. Otherwise it returns at once,
+ * and the result tells whether the request succeeds. The connection takes its next request when that result has been
+ * read to its end or freed. Before that, a request fails with 55006.
+ */
+/* Runs one statement, with values for $1, $2 and so on. */
+int ndb_query(
+    ndb_connection *connection,
+    const char *sql,
+    const ndb_value *params,
+    size_t count,
+    ndb_result **result,
+    ndb_error **error);
+
+/* Starts a LIVE SELECT in a session of its own, so the connection stays free. `result` is required. Its rows are events,
+ * with the columns event, row_id, after_id and more before those of the query. Freeing the result ends the query. */
+int ndb_live(
+    ndb_connection *connection,
+    const char *sql,
+    const ndb_value *params,
+    size_t count,
+    ndb_result **result,
+    ndb_error **error);
+
+/* Reads rows by their primary key, which has one column. `columns` is NULL for all, or names followed by NULL. */
+int ndb_get(
+    ndb_connection *connection,
+    const char *table,
+    const char *const *columns,
+    const ndb_value *keys,
+    size_t count,
+    ndb_result **result,
+    ndb_error **error);
+
+/* Inserts or replaces rows, all or none. `columns` are names followed by NULL; the other columns get their defaults.
+ * `values` holds one row after the other, `count` values in all. */
+int ndb_put(
+    ndb_connection *connection,
+    const char *table,
+    const char *const *columns,
+    const ndb_value *values,
+    size_t count,
+    ndb_result **result,
+    ndb_error **error);
+
+/* Deletes rows by their primary key, all or none. ndb_result_count tells how many there were. */
+int ndb_delete(
+    ndb_connection *connection,
+    const char *table,
+    const ndb_value *keys,
+    size_t count,
+    ndb_result **result,
+    ndb_error **error);
+
+/* Runs a set query that is given as JSON, such as
+ * {"from": "notes", "where": ["text_match", "*", "$1"], "rank_by": ["<=>", "meaning", "$2"], "limit": 10}. */
+int ndb_search(
+    ndb_connection *connection,
+    const char *query,
+    const ndb_value *params,
+    size_t count,
+    ndb_result **result,
+    ndb_error **error);
+
+/* Begins a transaction. BEGIN, COMMIT, ROLLBACK and savepoints also work as SQL. */
+int ndb_begin(ndb_connection *connection, ndb_result **result, ndb_error **error);
+
+/* Fails with 25P02, and rolls back, if a request of the transaction has failed. */
+int ndb_commit(ndb_connection *connection, ndb_result **result, ndb_error **error);
+
+int ndb_rollback(ndb_connection *connection, ndb_result **result, ndb_error **error);
+
+/* The command of its result is "IN TRANSACTION", "IN FAILED TRANSACTION", or empty. */
+int ndb_ping(ndb_connection *connection, ndb_result **result, ndb_error **error);
+
+/* Presents the schema that ndb generate has written. Fails with 55N02, which names the column, if the database does not
+ * fit it. After a later change of the database, requests fail in the same way. */
+int ndb_expect_schema(ndb_connection *connection, const char *schema, ndb_result **result, ndb_error **error);
+
+/* ---- Results ----
+ *
+ * One thread at a time reads a result. The functions that read rows wait for them, and each row is read once.
+ */
+/* Waits for NDB_UNTIL_ROWS or NDB_UNTIL_END, without a limit if `timeout_ms` is negative. Returns NDB_OK, NDB_TIMEOUT, or
+ * NDB_ERROR if the request has failed. */
+int ndb_result_wait(ndb_result *result, int until, int timeout_ms, ndb_error **error);
+
+/* Moves to the next row. Returns NDB_OK, NDB_DONE or NDB_ERROR. */
+int ndb_result_next(ndb_result *result, ndb_error **error);
+
+/* A value of the current row in PostgreSQL's text form, valid until the next row is read. Columns count from 0. Returns
+ * NULL for SQL's NULL, and if there is no such value. */
+const char *ndb_result_text(ndb_result *result, size_t column);
+
+/* Reads the next batch of rows as a JSON array of arrays, with values as in replies over HTTP. `rows` is valid until the
+ * next call. Returns NDB_OK, NDB_DONE or NDB_ERROR. */
+int ndb_result_json(ndb_result *result, int flags, const char **rows, ndb_error **error);
+
+/* Waits for the columns, and gives the remaining rows as an Arrow stream. Types that Arrow lacks are text, and each
+ * field's metadata has its SQL type. The caller releases the stream, which stays valid after ndb_result_free. */
+int ndb_result_arrow(ndb_result *result, struct ArrowArrayStream *stream, ndb_error **error);
+
+/* The columns are known after a row was read or a wait has succeeded. Before that it returns 0. */
+size_t ndb_result_column_count(ndb_result *result);
+
+/* NULL if there is no such column. This string and those of the next functions are valid until the result is freed. */
+const char *ndb_result_column_name(ndb_result *result, size_t column);
+
+/* The columns as JSON, such as [{"name": "id", "type": "bigint"}]. NULL if there are none. */
+const char *ndb_result_columns(ndb_result *result);
+
+/* The command tag, such as "INSERT 0 2". NULL until the request has succeeded. */
+const char *ndb_result_command(ndb_result *result);
+
+/* The notices of a request that has ended, as a JSON array of objects with level, code and message. NULL if it has none. */
+const char *ndb_result_notices(ndb_result *result);
+
+/* The number of rows that were returned or changed. -1 until the request has succeeded. */
+int64_t ndb_result_count(ndb_result *result);
+
+/* As ndb_cancel, for the request of this result. It also ends a live query. */
+void ndb_result_cancel(ndb_result *result);
+
+/* Frees a result. A request that has not ended is cancelled, so wait for a write first. NULL is allowed. */
+void ndb_result_free(ndb_result *result);
+
+#ifdef __cplusplus
+}
+#endif
+
+#endif

@@ -1,0 +1,512 @@
+//! The exported functions. Their documentation is that of the header, so it is written for C.
+
+use std::ffi::{c_char, c_int, c_void};
+use std::os::fd::IntoRawFd;
+use std::ptr::null;
+use std::time::Duration;
+
+use nodedb_types::Result;
+use nodedb_types::wire::Request;
+
+use super::arguments::{
+    ConnectionHandle, ErrorOut, Out, ResultHandle, Text, Texts, Values, guarded, status,
+};
+use super::export;
+use super::types::*;
+use crate::answer::Until;
+use crate::connection::Connection;
+use crate::handles::{CONNECTIONS, RESULTS};
+use crate::reader::Reader;
+use crate::{invalid, search};
+
+const NULL: ndb_value = ndb_value {
+    kind: NDB_NULL,
+    integer: 0,
+    real: 0.0,
+    data: null(),
+    length: 0,
+    type_name: null(),
+};
+
+fn connect(
+    out: &Out<ConnectionHandle>,
+    error: &ErrorOut,
+    open: impl FnOnce() -> Result<Connection>,
+) -> c_int {
+    out.set(ConnectionHandle(0));
+    status(error, || {
+        out.require()?;
+        out.set(ConnectionHandle(CONNECTIONS.insert(open()?)));
+        Ok(NDB_OK)
+    })
+}
+
+fn send(
+    connection: &ConnectionHandle,
+    result: &Out<ResultHandle>,
+    error: &ErrorOut,
+    request: impl FnOnce() -> Result<Request>,
+) -> c_int {
+    result.set(ResultHandle(0));
+    status(error, || {
+        let reader = Reader::new(connection.get()?.send(request()?)?);
+        match result.is_wanted() {
+            true => result.set(ResultHandle(RESULTS.insert(reader))),
+            false => while reader.answer.take()?.is_some() {},
+        }
+        Ok(NDB_OK)
+    })
+}
+
+/// For the functions that have no status. `None` also if the handle is not valid.
+fn about<T>(result: &ResultHandle, read: impl FnOnce(&Reader) -> Option<T>) -> Option<T> {
+    guarded(|| Ok(read(&*result.get()?))).ok()?
+}
+
+fn owned(names: &Texts) -> Result<Vec<String>> {
+    Ok(names.read()?.into_iter().map(str::to_owned).collect())
+}
+
+/// The version of the library, such as "0.1.0".
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_version() -> *const c_char {
+    concat!(env!("CARGO_PKG_VERSION"), "\0").as_ptr().cast()
+}
+
+/// Frees an error. NULL is allowed.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_error_free(error: Option<Box<ndb_error>>) {
+    drop(error);
+}
+
+// C: /* ---- Parameters ---- */
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_null() -> ndb_value {
+    NULL
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_bool(value: c_int) -> ndb_value {
+    ndb_value {
+        kind: NDB_BOOL,
+        integer: value.into(),
+        ..NULL
+    }
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_int(value: i64) -> ndb_value {
+    ndb_value {
+        kind: NDB_INT,
+        integer: value,
+        ..NULL
+    }
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_double(value: f64) -> ndb_value {
+    ndb_value {
+        kind: NDB_DOUBLE,
+        real: value,
+        ..NULL
+    }
+}
+
+/// The value points to the string. NULL gives NDB_NULL.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_text(text: Text) -> ndb_value {
+    text.as_c_str().map_or(NULL, |text| ndb_value {
+        kind: NDB_TEXT,
+        data: text.as_ptr().cast(),
+        length: text.count_bytes(),
+        ..NULL
+    })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_bytes(bytes: *const c_void, length: usize) -> ndb_value {
+    ndb_value {
+        kind: NDB_BYTES,
+        data: bytes,
+        length,
+        ..NULL
+    }
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_vector(elements: *const f32, length: usize) -> ndb_value {
+    ndb_value {
+        kind: NDB_VECTOR,
+        data: elements.cast(),
+        length,
+        ..NULL
+    }
+}
+
+// C: /* ---- Connections ---- */
+/// Connects to a server, if `location` is a URL such as ndb://user:password@host:6433/database. Otherwise it is the path
+/// of a data directory, which is made if needed. Its node runs in this process and opens no port. All connections of the
+/// process to that directory share the node. While another process has it open, the call fails with 55006.
+///
+/// `options` is NULL, or strings "name=value" followed by NULL. They are for a data directory only: database, and the
+/// settings shards, cores, io, memory, temp_file_limit, checkpoint_log, backup_log, outbound_allow and consumer_runners.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_connect(
+    location: Text,
+    options: Texts,
+    connection: Out<ConnectionHandle>,
+    error: ErrorOut,
+) -> c_int {
+    connect(&connection, &error, || {
+        Connection::open(location.read()?, &options.read()?)
+    })
+}
+
+/// Opens another session with the user, the database and the expected schema of `first`.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_connect_again(
+    first: ConnectionHandle,
+    connection: Out<ConnectionHandle>,
+    error: ErrorOut,
+) -> c_int {
+    connect(&connection, &error, || first.get()?.open_again())
+}
+
+/// Ends the session, and rolls its transaction back. Its results that have not ended fail with 08003, and must still be
+/// freed. The last connection to a data directory stops the node. NULL and a closed connection are allowed.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_close(connection: ConnectionHandle, error: ErrorOut) -> c_int {
+    status(&error, || {
+        let connection = CONNECTIONS.remove(connection.0);
+        connection.map_or(Ok(()), |open| open.close())?;
+        Ok(NDB_OK)
+    })
+}
+
+/// Asks to stop the connection's current request, which then fails with 57014 unless it ends first. It does not wait.
+/// Any thread may call it, but no signal handler.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_cancel(connection: ConnectionHandle) {
+    // A closed connection has nothing to cancel.
+    let _ = guarded(|| connection.get().map(|open| open.cancel()));
+}
+
+/// For event loops: a non-blocking descriptor that gets bytes when results of the connection make progress. Discard them,
+/// and call ndb_result_wait with a timeout of 0. A connection gives one descriptor, which the caller closes.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_descriptor(
+    connection: ConnectionHandle,
+    descriptor: Out<c_int>,
+    error: ErrorOut,
+) -> c_int {
+    status(&error, || {
+        descriptor.require()?;
+        descriptor.set(connection.get()?.notifications()?.into_raw_fd());
+        Ok(NDB_OK)
+    })
+}
+
+// C: /* ---- Requests ----
+// C:  *
+// C:  * If `result` is NULL, the call waits for the end of the request and discards its rows. Otherwise it returns at once,
+// C:  * and the result tells whether the request succeeds. The connection takes its next request when that result has been
+// C:  * read to its end or freed. Before that, a request fails with 55006.
+// C:  */
+/// Runs one statement, with values for $1, $2 and so on.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_query(
+    connection: ConnectionHandle,
+    sql: Text,
+    params: Values,
+    count: usize,
+    result: Out<ResultHandle>,
+    error: ErrorOut,
+) -> c_int {
+    send(&connection, &result, &error, || {
+        let (text, params) = (sql.read()?.to_owned(), params.read(count)?);
+        Ok(Request::TypedSql { text, params })
+    })
+}
+
+/// Starts a LIVE SELECT in a session of its own, so the connection stays free. `result` is required. Its rows are events,
+/// with the columns event, row_id, after_id and more before those of the query. Freeing the result ends the query.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_live(
+    connection: ConnectionHandle,
+    sql: Text,
+    params: Values,
+    count: usize,
+    result: Out<ResultHandle>,
+    error: ErrorOut,
+) -> c_int {
+    result.set(ResultHandle(0));
+    status(&error, || {
+        result.require()?;
+        let (text, params) = (sql.read()?.to_owned(), params.read(count)?);
+        if !matches!(text.trim_start().get(..4), Some(word) if word.eq_ignore_ascii_case("live")) {
+            return Err(invalid("a live query must begin with LIVE SELECT"));
+        }
+        let request = Request::TypedSql { text, params };
+        let reader = Reader::new(connection.get()?.send_aside(request)?);
+        result.set(ResultHandle(RESULTS.insert(reader)));
+        Ok(NDB_OK)
+    })
+}
+
+/// Reads rows by their primary key, which has one column. `columns` is NULL for all, or names followed by NULL.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_get(
+    connection: ConnectionHandle,
+    table: Text,
+    columns: Texts,
+    keys: Values,
+    count: usize,
+    result: Out<ResultHandle>,
+    error: ErrorOut,
+) -> c_int {
+    send(&connection, &result, &error, || {
+        Ok(Request::Get {
+            collection: table.read()?.to_owned(),
+            keys: keys.read_untyped(count)?,
+            columns: owned(&columns)?,
+        })
+    })
+}
+
+/// Inserts or replaces rows, all or none. `columns` are names followed by NULL; the other columns get their defaults.
+/// `values` holds one row after the other, `count` values in all.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_put(
+    connection: ConnectionHandle,
+    table: Text,
+    columns: Texts,
+    values: Values,
+    count: usize,
+    result: Out<ResultHandle>,
+    error: ErrorOut,
+) -> c_int {
+    send(&connection, &result, &error, || {
+        let names = owned(&columns)?;
+        if count == 0 || !count.is_multiple_of(names.len()) {
+            return Err(invalid("the values are not one or more whole rows"));
+        }
+        let mut values = values.read_untyped(count)?.into_iter();
+        let row = |_| names.iter().cloned().zip(&mut values).collect();
+        Ok(Request::Put {
+            collection: table.read()?.to_owned(),
+            rows: (0..count / names.len()).map(row).collect(),
+        })
+    })
+}
+
+/// Deletes rows by their primary key, all or none. ndb_result_count tells how many there were.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_delete(
+    connection: ConnectionHandle,
+    table: Text,
+    keys: Values,
+    count: usize,
+    result: Out<ResultHandle>,
+    error: ErrorOut,
+) -> c_int {
+    send(&connection, &result, &error, || {
+        Ok(Request::Delete {
+            collection: table.read()?.to_owned(),
+            keys: keys.read_untyped(count)?,
+        })
+    })
+}
+
+/// Runs a set query that is given as JSON, such as
+/// {"from": "notes", "where": ["text_match", "*", "$1"], "rank_by": ["<=>", "meaning", "$2"], "limit": 10}.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_search(
+    connection: ConnectionHandle,
+    query: Text,
+    params: Values,
+    count: usize,
+    result: Out<ResultHandle>,
+    error: ErrorOut,
+) -> c_int {
+    send(&connection, &result, &error, || {
+        search::set_query(query.read()?, &params.read_untyped(count)?).map(Request::Query)
+    })
+}
+
+/// Begins a transaction. BEGIN, COMMIT, ROLLBACK and savepoints also work as SQL.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_begin(
+    connection: ConnectionHandle,
+    result: Out<ResultHandle>,
+    error: ErrorOut,
+) -> c_int {
+    send(&connection, &result, &error, || Ok(Request::Begin))
+}
+
+/// Fails with 25P02, and rolls back, if a request of the transaction has failed.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_commit(
+    connection: ConnectionHandle,
+    result: Out<ResultHandle>,
+    error: ErrorOut,
+) -> c_int {
+    send(&connection, &result, &error, || Ok(Request::Commit))
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_rollback(
+    connection: ConnectionHandle,
+    result: Out<ResultHandle>,
+    error: ErrorOut,
+) -> c_int {
+    send(&connection, &result, &error, || Ok(Request::Rollback))
+}
+
+/// The command of its result is "IN TRANSACTION", "IN FAILED TRANSACTION", or empty.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_ping(
+    connection: ConnectionHandle,
+    result: Out<ResultHandle>,
+    error: ErrorOut,
+) -> c_int {
+    send(&connection, &result, &error, || Ok(Request::Ping))
+}
+
+/// Presents the schema that ndb generate has written. Fails with 55N02, which names the column, if the database does not
+/// fit it. After a later change of the database, requests fail in the same way.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_expect_schema(
+    connection: ConnectionHandle,
+    schema: Text,
+    result: Out<ResultHandle>,
+    error: ErrorOut,
+) -> c_int {
+    send(&connection, &result, &error, || {
+        let schema = schema.read()?.to_owned();
+        Ok(Request::ExpectSchema { schema })
+    })
+}
+
+// C: /* ---- Results ----
+// C:  *
+// C:  * One thread at a time reads a result. The functions that read rows wait for them, and each row is read once.
+// C:  */
+/// Waits for NDB_UNTIL_ROWS or NDB_UNTIL_END, without a limit if `timeout_ms` is negative. Returns NDB_OK, NDB_TIMEOUT, or
+/// NDB_ERROR if the request has failed.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_result_wait(
+    result: ResultHandle,
+    until: c_int,
+    timeout_ms: c_int,
+    error: ErrorOut,
+) -> c_int {
+    status(&error, || {
+        let until = match until {
+            NDB_UNTIL_ROWS => Until::Rows,
+            NDB_UNTIL_END => Until::End,
+            other => return Err(invalid(format!("{other} is nothing to wait for"))),
+        };
+        let timeout = u64::try_from(timeout_ms).ok().map(Duration::from_millis);
+        let is_ready = result.get()?.wait(until, timeout)?;
+        Ok(if is_ready { NDB_OK } else { NDB_TIMEOUT })
+    })
+}
+
+/// Moves to the next row. Returns NDB_OK, NDB_DONE or NDB_ERROR.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_result_next(result: ResultHandle, error: ErrorOut) -> c_int {
+    status(&error, || {
+        let has_row = result.get()?.next_row()?;
+        Ok(if has_row { NDB_OK } else { NDB_DONE })
+    })
+}
+
+/// A value of the current row in PostgreSQL's text form, valid until the next row is read. Columns count from 0. Returns
+/// NULL for SQL's NULL, and if there is no such value.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_result_text(result: ResultHandle, column: usize) -> *const c_char {
+    about(&result, |reader| reader.cell(column)).unwrap_or(null())
+}
+
+/// Reads the next batch of rows as a JSON array of arrays, with values as in replies over HTTP. `rows` is valid until the
+/// next call. Returns NDB_OK, NDB_DONE or NDB_ERROR.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_result_json(
+    result: ResultHandle,
+    flags: c_int,
+    rows: Out<*const c_char>,
+    error: ErrorOut,
+) -> c_int {
+    rows.set(null());
+    status(&error, || {
+        rows.require()?;
+        let json = result.get()?.next_json(flags & NDB_BIGINT_AS_STRING != 0)?;
+        rows.set(json.unwrap_or(null()));
+        Ok(json.map_or(NDB_DONE, |_| NDB_OK))
+    })
+}
+
+/// Waits for the columns, and gives the remaining rows as an Arrow stream. Types that Arrow lacks are text, and each
+/// field's metadata has its SQL type. The caller releases the stream, which stays valid after ndb_result_free.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_result_arrow(
+    result: ResultHandle,
+    stream: Out<ArrowArrayStream>,
+    error: ErrorOut,
+) -> c_int {
+    status(&error, || {
+        stream.require()?;
+        stream.set(export::stream(result.get()?)?);
+        Ok(NDB_OK)
+    })
+}
+
+/// The columns are known after a row was read or a wait has succeeded. Before that it returns 0.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_result_column_count(result: ResultHandle) -> usize {
+    about(&result, |reader| Some(reader.names().len())).unwrap_or(0)
+}
+
+/// NULL if there is no such column. This string and those of the next functions are valid until the result is freed.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_result_column_name(result: ResultHandle, column: usize) -> *const c_char {
+    about(&result, |reader| Some(reader.names().get(column)?.as_ptr())).unwrap_or(null())
+}
+
+/// The columns as JSON, such as [{"name": "id", "type": "bigint"}]. NULL if there are none.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_result_columns(result: ResultHandle) -> *const c_char {
+    about(&result, Reader::columns_json).unwrap_or(null())
+}
+
+/// The command tag, such as "INSERT 0 2". NULL until the request has succeeded.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_result_command(result: ResultHandle) -> *const c_char {
+    about(&result, Reader::command).unwrap_or(null())
+}
+
+/// The notices of a request that has ended, as a JSON array of objects with level, code and message. NULL if it has none.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_result_notices(result: ResultHandle) -> *const c_char {
+    about(&result, Reader::notices_json).unwrap_or(null())
+}
+
+/// The number of rows that were returned or changed. -1 until the request has succeeded.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_result_count(result: ResultHandle) -> i64 {
+    about(&result, Reader::row_count).map_or(-1, |rows| rows as i64)
+}
+
+/// As ndb_cancel, for the request of this result. It also ends a live query.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_result_cancel(result: ResultHandle) {
+    // A freed result has nothing to cancel.
+    let _ = guarded(|| result.get().map(|reader| reader.answer.cancel()));
+}
+
+/// Frees a result. A request that has not ended is cancelled, so wait for a write first. NULL is allowed.
+#[unsafe(no_mangle)]
+pub extern "C" fn ndb_result_free(result: ResultHandle) {
+    // There is nobody to tell of a failure.
+    let _ = guarded(|| Ok(RESULTS.remove(result.0).map(drop)));
+}

@@ -1,0 +1,8 @@
+//! The border to C. [`types`] and [`api`] are the source of the header.
+
+mod allocator;
+mod api;
+mod arguments;
+mod export;
+pub mod signals;
+mod types;

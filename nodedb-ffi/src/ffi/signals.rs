@@ -1,0 +1,25 @@
+//! Keeps signals away from the library's threads.
+
+use std::mem::MaybeUninit;
+
+/// Blocks all signals on this thread but those that report a fault in it. So the host's handlers run on the host's threads,
+/// and a write to a closed socket fails instead of ending the process with `SIGPIPE`.
+pub fn block() {
+    let mut set = MaybeUninit::<libc::sigset_t>::zeroed();
+    // SAFETY: the pointer is to a set, which this initialises.
+    unsafe { libc::sigfillset(set.as_mut_ptr()) };
+    let faults = [
+        libc::SIGSEGV,
+        libc::SIGBUS,
+        libc::SIGFPE,
+        libc::SIGILL,
+        libc::SIGTRAP,
+        libc::SIGSYS,
+    ];
+    for fault in faults {
+        // SAFETY: the set is initialised.
+        unsafe { libc::sigdelset(set.as_mut_ptr(), fault) };
+    }
+    // SAFETY: the set is initialised, and the old one is not asked for.
+    unsafe { libc::pthread_sigmask(libc::SIG_BLOCK, set.as_ptr(), std::ptr::null_mut()) };
+}

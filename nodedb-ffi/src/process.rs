@@ -1,0 +1,192 @@
+//! What the connections of a process share: the runtime of their tasks, and one node for each data directory.
+//!
+//! Each starts with its first connection and stops with its last. So a process without connections has no threads of the
+//! library, and can fork. A child of any other process lacks those threads, and all its calls are refused.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
+
+use nodedb_client::Dialer;
+use nodedb_server::Config;
+use nodedb_server::embedded::{EMBEDDED_SETTINGS, EmbeddedNode};
+use nodedb_types::{Failure, Result, SqlState};
+use tokio::runtime::{Builder, Handle, Runtime};
+
+use crate::ffi::signals;
+use crate::{cannot, invalid, lock, panicked};
+
+/// The stack of the library's threads, bytes. That of a caller may be much smaller.
+const STACK_BYTES: usize = 8 << 20;
+/// The most threads that read and write connections.
+const THREADS_MAX: usize = 4;
+
+/// The process in which the runtime runs; 0 if there is none.
+static OWNER: AtomicU32 = AtomicU32::new(0);
+/// With the number of its connections.
+static RUNTIME: Mutex<Option<(Runtime, usize)>> = Mutex::new(None);
+/// By canonical path. The lock is held while a node starts or stops.
+static NODES: Mutex<BTreeMap<PathBuf, Open>> = Mutex::new(BTreeMap::new());
+
+struct Open {
+    node: EmbeddedNode,
+    settings: BTreeMap<String, String>,
+    connections: usize,
+}
+
+/// Fails with 55000 in the child of a process that had connections. It takes no lock.
+pub fn check_not_forked() -> Result<()> {
+    let owner = OWNER.load(Ordering::Relaxed);
+    if owner == 0 || owner == std::process::id() {
+        return Ok(());
+    }
+    let message = "the library cannot be used after a fork with open connections";
+    Err(
+        Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+            .with_hint("Close all connections before the fork, or start a new program."),
+    )
+}
+
+/// Runs work on a new thread with a large stack and without signals. Threads that it starts have none either.
+pub fn on_own_thread<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+        let started = thread.spawn_scoped(scope, || {
+            signals::block();
+            work()
+        });
+        let ended = started.map_err(|e| cannot("start a thread", &e))?.join();
+        ended.unwrap_or_else(|payload| Err(panicked(&*payload)))
+    })
+}
+
+/// Keeps the runtime, and maybe a node, running. Make it and drop it [`on_own_thread`].
+pub struct Lease {
+    pub runtime: Handle,
+    node: Option<PathBuf>,
+}
+
+impl Lease {
+    pub fn new() -> Result<Lease> {
+        let mut shared = lock(&RUNTIME);
+        let (runtime, connections) = match &mut *shared {
+            Some(running) => running,
+            none => {
+                let processors = std::thread::available_parallelism().map_or(1, usize::from);
+                let runtime = Builder::new_multi_thread()
+                    .worker_threads((processors / 2).clamp(1, THREADS_MAX))
+                    .thread_name("nodedb-client")
+                    .thread_stack_size(STACK_BYTES)
+                    .on_thread_start(signals::block)
+                    .enable_all()
+                    .build();
+                none.insert((runtime.map_err(|e| cannot("start a thread", &e))?, 0))
+            }
+        };
+        OWNER.store(std::process::id(), Ordering::Relaxed);
+        *connections += 1;
+        Ok(Lease {
+            runtime: runtime.handle().clone(),
+            node: None,
+        })
+    }
+
+    /// Opens a data directory, or joins the node that has it open. Returns the pass to log in with.
+    pub fn embed(
+        &mut self,
+        path: &Path,
+        settings: &BTreeMap<String, String>,
+    ) -> Result<(String, Dialer)> {
+        let mut config = configured(settings)?;
+        let mut nodes = lock(&NODES);
+        // The host may change its working directory later.
+        config.data_dir = std::path::absolute(path).map_err(|e| cannot("use the path", &e))?;
+        let canonical = || config.data_dir.canonicalize();
+        let path = match canonical() {
+            Ok(path) if nodes.contains_key(&path) => path,
+            _ => {
+                let node = EmbeddedNode::open(&config).map_err(|failure| match failure.code() {
+                    SqlState::ObjectInUse => failure.with_hint(
+                        "One process at a time can embed a data directory. Several can share a server.",
+                    ),
+                    _ => failure,
+                })?;
+                let path = canonical().unwrap_or_else(|_| config.data_dir.clone());
+                let open = Open {
+                    node,
+                    settings: settings.clone(),
+                    connections: 0,
+                };
+                nodes.insert(path.clone(), open);
+                path
+            }
+        };
+        let open = nodes.get_mut(&path).expect("it was found or inserted");
+        let mut given = settings.iter();
+        if let Some((name, _)) = given.find(|(name, value)| open.settings.get(*name) != Some(value))
+        {
+            let message = format!("the data directory is open with another value of \"{name}\"");
+            return Err(Failure::new(SqlState::ObjectInUse, message));
+        }
+        open.connections += 1;
+        self.node = Some(path);
+        Ok((open.node.pass().to_owned(), Arc::new(open.node.dialer())))
+    }
+
+    /// Another lease of the same things.
+    pub fn duplicate(&self) -> Result<Lease> {
+        let mut lease = Lease::new()?;
+        if let Some(path) = &self.node {
+            let mut nodes = lock(&NODES);
+            nodes.get_mut(path).expect("it is leased").connections += 1;
+            lease.node = Some(path.clone());
+        }
+        Ok(lease)
+    }
+
+    /// Stops the node if this was its last lease.
+    pub fn release_node(&mut self) -> Result<()> {
+        let Some(path) = self.node.take() else {
+            return Ok(());
+        };
+        let mut nodes = lock(&NODES);
+        let open = nodes.get_mut(&path).expect("it is leased");
+        open.connections -= 1;
+        if open.connections > 0 {
+            return Ok(());
+        }
+        nodes.remove(&path).map_or(Ok(()), |open| open.node.stop())
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        // A caller that needs the outcome has released it before.
+        let _ = self.release_node();
+        let mut shared = lock(&RUNTIME);
+        let last = shared.take_if(|(_, connections)| {
+            *connections -= 1;
+            *connections == 0
+        });
+        if let Some(runtime) = last {
+            drop(runtime);
+            OWNER.store(0, Ordering::Relaxed);
+        }
+    }
+}
+
+fn configured(settings: &BTreeMap<String, String>) -> Result<Config> {
+    let mut config = Config::default();
+    for (name, value) in settings {
+        if !EMBEDDED_SETTINGS.contains(&name.as_str()) {
+            let hint = format!(
+                "The options are database, {}.",
+                EMBEDDED_SETTINGS.join(", ")
+            );
+            return Err(invalid(format!("unknown option \"{name}\"")).with_hint(hint));
+        }
+        config.set(name, value, "the options")?;
+    }
+    Ok(config)
+}

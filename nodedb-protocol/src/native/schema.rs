@@ -1,0 +1,57 @@
+//! The requests about the schema, and the check that precedes the other requests of a generated client.
+
+use std::sync::Arc;
+
+use nodedb_control::session::Session;
+use nodedb_control::session::execution::{Execution, Tag};
+use nodedb_query::catalog::ResultColumn;
+use nodedb_types::arrow_map::BatchBuilder;
+use nodedb_types::{DataType, Failure, Result, Value};
+
+use crate::client_schema::ClientSchema;
+
+/// The schema that the client has presented, and the version of the catalog that it was last found to fit.
+#[derive(Default)]
+pub(super) struct Expected(Option<(ClientSchema, u64)>);
+
+impl Expected {
+    /// Replaces the schema, if the new one fits.
+    pub(super) fn set(&mut self, text: &str, session: &Session) -> Result<()> {
+        let (schema, version) = (ClientSchema::parse(text)?, session.catalog_version());
+        schema.check(session)?;
+        self.0 = Some((schema, version));
+        Ok(())
+    }
+
+    /// Compares again if the catalog has changed.
+    pub(super) fn check(&mut self, session: &Session) -> Result<()> {
+        let Some((schema, fitted)) = &mut self.0 else {
+            return Ok(());
+        };
+        let version = session.catalog_version();
+        if *fitted != version {
+            schema.check(session)?;
+            *fitted = version;
+        }
+        Ok(())
+    }
+}
+
+/// One row for each table, with its description as JSON text.
+pub(super) fn describe(session: &Session) -> Result<Execution> {
+    let (name, data_type) = ("table".to_owned(), DataType::Text(None));
+    let mut rows = BatchBuilder::new(&[(name.clone(), data_type)]);
+    for table in ClientSchema::describe(session).tables {
+        let json = serde_json::to_string(&table).map_err(|e| Failure::internal(e.to_string()))?;
+        rows.push_value(0, &Value::Text(json))?;
+        rows.end_row();
+    }
+    let columns = Arc::new([ResultColumn {
+        name,
+        data_type,
+        shown_as: None,
+        source: Default::default(),
+    }]);
+    let (tag, rows) = (Tag::Rows("SELECT"), vec![rows.finish()?]);
+    Ok(Execution::ready(columns, tag, rows))
+}

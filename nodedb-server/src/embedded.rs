@@ -1,0 +1,96 @@
+//! A node inside of another program. It has no socket, so only its own process can reach it.
+//!
+//! A connection is a pipe in memory that carries the native protocol. The node starts no log and handles no signal.
+
+use std::fs::File;
+use std::sync::Arc;
+
+use nodedb_control::worker::pool::Pool;
+use nodedb_protocol::native;
+use nodedb_protocol::shared::Listening;
+use nodedb_types::{Failure, Result};
+use tokio::io::DuplexStream;
+
+use crate::config::Config;
+use crate::data_dir::DataDir;
+use crate::data_dir::convert::convert;
+use crate::planes::{self, Planes, Setup, random_word};
+use crate::time::MachineTime;
+
+/// Bytes that a connection buffers in each direction.
+const PIPE_BYTES: usize = 256 << 10;
+
+/// The settings that have an effect on an embedded node.
+pub const EMBEDDED_SETTINGS: [&str; 9] = [
+    "shards",
+    "cores",
+    "io",
+    "memory",
+    "temp_file_limit",
+    "checkpoint_log",
+    "backup_log",
+    "outbound_allow",
+    "consumer_runners",
+];
+
+/// A node without listeners. End it with [`EmbeddedNode::stop`].
+pub struct EmbeddedNode {
+    planes: Planes,
+    lock: File,
+    pass: String,
+}
+
+impl EmbeddedNode {
+    /// Opens the data directory, making it if needed. Fails with 55006 if another process has it open, and with 0A000 if
+    /// it belongs to a cluster.
+    pub fn open(config: &Config) -> Result<EmbeddedNode> {
+        if crate::cluster::is_member(&config.data_dir) {
+            return Err(Failure::unsupported("embedding a node of a cluster")
+                .with_hint("Start it with ndb serve, and connect with its URL."));
+        }
+        let setup = Setup {
+            config: config.clone(),
+            files: None,
+            tls: None,
+            time: Arc::new(MachineTime::new()),
+            is_replica: false,
+        };
+        let (random, processors) = ([random_word()?, random_word()?], planes::processors());
+        let mut data_dir = DataDir::open(&config.data_dir, config.shards, processors, random)?;
+        convert(&mut data_dir)?;
+        let lock = data_dir.duplicate_lock()?;
+        let mut planes = Planes::open(&setup, data_dir)?;
+        let activated = planes.activate(config);
+        let pass = match activated.and_then(|()| planes.node.shared().logins.pass()) {
+            Ok(pass) => pass,
+            Err(failure) => return planes.stop().and(Err(failure)),
+        };
+        planes.start_jobs();
+        Ok(EmbeddedNode { planes, lock, pass })
+    }
+
+    /// What a client logs in with, as the superuser and whatever passwords there are.
+    pub fn pass(&self) -> &str {
+        &self.pass
+    }
+
+    /// A function that opens a connection. It fails with 57P01 after the stop.
+    pub fn dialer(&self) -> impl Fn() -> Result<DuplexStream> + Send + Sync + use<> {
+        let pool: Pool = self.planes.pool.clone();
+        move || {
+            let (client, server) = tokio::io::duplex(PIPE_BYTES);
+            pool.submit(Box::new(|worker| {
+                Box::pin(native::serve(server.into(), worker))
+            }))?;
+            Ok(client)
+        }
+    }
+
+    /// Ends the sessions, closes the files and releases the lock.
+    pub fn stop(self) -> Result<()> {
+        let stopped = self.planes.stop();
+        // A forked child shares the lock, and would keep it after this process has closed the file.
+        let unlocked = self.lock.unlock();
+        stopped.and(unlocked.map_err(|e| planes::cannot("cannot unlock the data directory", &e)))
+    }
+}
