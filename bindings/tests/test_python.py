@@ -125,6 +125,9 @@ class Embedded(unittest.TestCase):
             self.assertRaises(nodedb.OperationalError, self.one, "SELECT 1")
         cursor = self.db.cursor(stream=True).execute("SELECT 1 / (20000 - x) FROM generate_series(1, 20000) g (x)")
         self.assertRaisesRegex(OSError, "22012", pyarrow.RecordBatchReader.from_stream(cursor).read_all)
+        self.assertRaisesRegex(OSError, "0A000", lambda: pyarrow.table(self.db.execute("SELECT ARRAY[[1], [2]]")))
+        # A stream that nobody has taken is cancelled too.
+        self.db.cursor(stream=True).execute("SELECT * FROM generate_series(1, 100000000000)").__arrow_c_stream__()
         self.assertEqual(self.one("SELECT 1"), 1)
 
     def test_transactions(self):
@@ -149,6 +152,7 @@ class Embedded(unittest.TestCase):
         search = {"from": "t", "where": ["and", [">", "n", "$1"], ["not", ["is null", "n"]]], "count": True}
         self.assertEqual(self.db.search(search, [1]).fetchall(), [(1,)])
         self.assertRaises(nodedb.DataError, self.db.search, search, [1.5])
+        self.assertRaisesRegex(nodedb.OperationalError, "too many values", self.db.delete, "t", range(65536))
         self.assertEqual(self.db.delete("t", [1, 9]), 1)
 
     def test_arrow_and_pandas(self):
@@ -270,6 +274,17 @@ in_child(lambda: nodedb.connect(sys.argv[1]).execute("SELECT 2").fetchone())"""
         with python(program, folder() / "data") as process:
             self.assertEqual(process.stdout.read().split(), ["55000", "55000", "(1,)", "(2,)"])
 
+    def test_a_panic_is_an_error(self):
+        program = """
+os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
+os.environ["NODEDB_TEST_FAULT"] = "panic_in_connect"
+try:
+    nodedb.connect(sys.argv[1])
+except nodedb.InternalError as error:
+    print(error.sqlstate)"""
+        with python(program, folder() / "data") as process:
+            self.assertEqual(process.stdout.read(), "XX000\n")
+
     def test_options_and_limits(self):
         data = folder() / "data"
         self.assertRaisesRegex(nodedb.DataError, "unknown option", nodedb.connect, data, pg_port=1)
@@ -283,11 +298,11 @@ in_child(lambda: nodedb.connect(sys.argv[1]).execute("SELECT 2").fetchone())"""
 
     def test_a_lost_server(self):
         server, url, _ = serve()
+        self.assertRaises(nodedb.OperationalError, nodedb.connect, url + "/absent")
         with self.assertRaises(nodedb.OperationalError), nodedb.connect(url) as db:
             db.execute("SELECT 1")
             server.kill()
             server.wait()
-        self.assertRaises(nodedb.OperationalError, nodedb.connect, url.replace("//", "//nobody@"))
 
 
 def sockets(pid: int) -> set[str]:

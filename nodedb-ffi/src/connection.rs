@@ -32,10 +32,10 @@ pub struct Connection {
     turn: Arc<tokio::sync::Mutex<()>>,
     notifier: Arc<Notifier>,
     /// `None` once it is closed.
-    open: Mutex<Option<Open>>,
+    open: Mutex<Option<Running>>,
 }
 
-struct Open {
+struct Running {
     lease: Lease,
     tasks: JoinSet<()>,
     current: Weak<Answer>,
@@ -77,6 +77,10 @@ async fn in_time(connecting: impl Future<Output = Result<Client>>) -> Result<Cli
 impl Connection {
     /// `location`: a URL, or the path of a data directory. `options`: `name=value` each.
     pub fn open(location: &str, options: &[&str]) -> Result<Connection> {
+        // A debug build has this fault on purpose, for the test that no panic reaches the caller.
+        debug_assert!(
+            std::env::var_os("NODEDB_TEST_FAULT").is_none_or(|fault| fault != "panic_in_connect")
+        );
         let mut settings = BTreeMap::new();
         for option in options {
             let pair = option.split_once('=');
@@ -125,7 +129,7 @@ impl Connection {
             client,
             turn: Arc::default(),
             notifier: Arc::default(),
-            open: Mutex::new(Some(Open {
+            open: Mutex::new(Some(Running {
                 lease,
                 tasks: JoinSet::new(),
                 current: Weak::new(),
@@ -174,7 +178,7 @@ impl Connection {
         )
     }
 
-    fn spawn<F>(&self, open: &mut Open, work: impl FnOnce(Arc<Answer>) -> F) -> Arc<Answer>
+    fn spawn<F>(&self, open: &mut Running, work: impl FnOnce(Arc<Answer>) -> F) -> Arc<Answer>
     where
         F: Future<Output = Result<Done>> + Send + 'static,
     {

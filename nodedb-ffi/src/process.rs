@@ -27,9 +27,9 @@ static OWNER: AtomicU32 = AtomicU32::new(0);
 /// With the number of its connections.
 static RUNTIME: Mutex<Option<(Runtime, usize)>> = Mutex::new(None);
 /// By canonical path. The lock is held while a node starts or stops.
-static NODES: Mutex<BTreeMap<PathBuf, Open>> = Mutex::new(BTreeMap::new());
+static NODES: Mutex<BTreeMap<PathBuf, Running>> = Mutex::new(BTreeMap::new());
 
-struct Open {
+struct Running {
     node: EmbeddedNode,
     settings: BTreeMap<String, String>,
     connections: usize,
@@ -113,7 +113,7 @@ impl Lease {
                     _ => failure,
                 })?;
                 let path = canonical().unwrap_or_else(|_| config.data_dir.clone());
-                let open = Open {
+                let open = Running {
                     node,
                     settings: settings.clone(),
                     connections: 0,

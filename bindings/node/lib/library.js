@@ -98,14 +98,25 @@ function call(name, ...given) {
   return checked(library()[name](...given, failure), failure);
 }
 
+/** koffi refuses more than 256 calls on the thread pool. */
+const ASIDE_MAX = 64;
+const asideWaiting = [];
+let asideCount = 0;
+
 /** The same on the thread pool, for connecting and closing. */
 async function callAside(name, ...given) {
   checkStrings(given);
   const failure = [null];
-  const status = await new Promise((resolve, reject) =>
-    library()[name].async(...given, failure, (thrown, status) => (thrown ? reject(thrown) : resolve(status))),
-  );
-  return checked(status, failure);
+  if (asideCount++ >= ASIDE_MAX) await new Promise(resolve => asideWaiting.push(resolve));
+  try {
+    const status = await new Promise((resolve, reject) =>
+      library()[name].async(...given, failure, (thrown, status) => (thrown ? reject(thrown) : resolve(status))),
+    );
+    return checked(status, failure);
+  } finally {
+    asideCount--;
+    asideWaiting.shift()?.();
+  }
 }
 
 module.exports = { OK, DONE, TIMEOUT, UNTIL_ROWS, UNTIL_END, BIGINT_AS_STRING, KIND };

@@ -4,7 +4,9 @@ import ctypes
 import functools
 import json
 import os
+import sys
 import time
+from collections import deque
 from collections.abc import Callable, Iterable
 from ctypes import POINTER, byref, c_char_p, c_double, c_int, c_int64, c_size_t, c_uint32, c_void_p
 from pathlib import Path
@@ -108,6 +110,8 @@ class Result:
 
     def __init__(self, request: str, *arguments: Any) -> None:
         self._library, self._handle = library(), c_void_p()
+        if _exported:
+            _release_dropped()
         call(getattr(self._library, request), *arguments, byref(self._handle))
 
     def free(self) -> None:
@@ -152,24 +156,29 @@ class Result:
 
     def arrow_capsule(self) -> object:
         """The remaining rows, as Arrow's PyCapsule interface passes a stream."""
-        address = _allocate(1, ctypes.sizeof(_ArrowStream))
-        capsule = _new_capsule(address, _CAPSULE_NAME, _destroy_capsule)
-        call(self._library.ndb_result_arrow, self._handle, address)
+        stream = _ArrowStream()
+        capsule = _new_capsule(ctypes.addressof(stream), _CAPSULE_NAME, None)
+        call(self._library.ndb_result_arrow, self._handle, byref(stream))
+        _exported.append((capsule, stream, object()))
         return capsule
 
 
 _CAPSULE_NAME = b"arrow_array_stream"
-_Callback = ctypes.CFUNCTYPE(None, _P)
-_allocate = ctypes.PYFUNCTYPE(_P, c_size_t, c_size_t)(("PyMem_RawCalloc", ctypes.pythonapi))
-_free = ctypes.PYFUNCTYPE(None, _P)(("PyMem_RawFree", ctypes.pythonapi))
-_new_capsule = ctypes.PYFUNCTYPE(ctypes.py_object, _P, c_char_p, _Callback)(("PyCapsule_New", ctypes.pythonapi))
-_capsule_pointer = ctypes.PYFUNCTYPE(_P, _P, c_char_p)(("PyCapsule_GetPointer", ctypes.pythonapi))
+_new_capsule = ctypes.PYFUNCTYPE(ctypes.py_object, _P, c_char_p, _P)(("PyCapsule_New", ctypes.pythonapi))
+
+# The capsules have no destructor: one in Python would swallow an exception that is being raised. So their streams are
+# kept here until nobody else refers to the capsule. The third item shows the reference count of that state.
+_exported: deque[tuple[object, _ArrowStream, object]] = deque()
 
 
-@_Callback
-def _destroy_capsule(capsule: int) -> None:
-    address = _capsule_pointer(capsule, _CAPSULE_NAME)
-    # A consumer that has taken the stream has cleared this.
-    if release := _ArrowStream.from_address(address).release:
-        _Callback(release)(address)
-    _free(address)
+def _release_dropped() -> None:
+    for _ in range(len(_exported)):
+        try:
+            entry = _exported.popleft()
+        except IndexError:
+            return
+        if sys.getrefcount(entry[0]) > sys.getrefcount(entry[2]):
+            _exported.append(entry)
+        elif release := entry[1].release:
+            # A consumer that has taken the stream has cleared this.
+            ctypes.CFUNCTYPE(None, _P)(release)(byref(entry[1]))

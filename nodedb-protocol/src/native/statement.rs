@@ -11,6 +11,7 @@ use std::sync::{Arc, LazyLock};
 
 use nodedb_bridge::op::text;
 use nodedb_bridge::schedule;
+use nodedb_types::limits::PARAMETERS_MAX;
 use nodedb_types::schema::Identity;
 use nodedb_types::wire::{Argument, Order, Request, Row, SetQuery, Term};
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value};
@@ -138,6 +139,11 @@ pub(super) fn native(request: Request, collection: &Collection) -> Result<Option
             }
         }
     };
+    if build.values.len() > PARAMETERS_MAX {
+        let message = format!("too many values in one request: the limit is {PARAMETERS_MAX}");
+        return Err(Failure::new(SqlState::ProgramLimitExceeded, message)
+            .with_hint("Send fewer rows at a time. A put counts all columns of the table."));
+    }
     Ok(Some(build.finish(statement)))
 }
 
