@@ -64,6 +64,19 @@ pub trait Catalog: Send + Sync {
     /// The indexes of a collection, in every state.
     fn indexes(&self, collection: CollectionId) -> Vec<Arc<Index>>;
 
+    /// The same for a table or for its history.
+    fn indexes_of(&self, collection: &Collection) -> Vec<Arc<Index>> {
+        let all = self.indexes(collection.table_id());
+        match collection.history_columns() {
+            None => all,
+            Some(_) => all
+                .iter()
+                .filter_map(|index| index.of_history(collection.id))
+                .map(Arc::new)
+                .collect(),
+        }
+    }
+
     /// Columns of a collection that foreign keys refer to.
     fn referred(&self, collection: CollectionId) -> BTreeSet<usize>;
 
@@ -446,6 +459,18 @@ pub struct SessionInfo {
     pub path: Arc<SearchPath>,
     /// Row policies leave rows out; if not, a statement fails where they would.
     pub row_security: bool,
+    pub system_time: Option<Arc<SystemTime>>,
+    /// Set in a nested statement that runs as another role: the role of the statement that has caused it.
+    pub acts_for: Option<String>,
+}
+
+/// The setting `system_time`: the moment at which system-versioned tables are read.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct SystemTime {
+    /// A timestamp, or the number of a commit.
+    pub moment: String,
+    /// The role that has set it.
+    pub role: RoleId,
 }
 
 /// Whether PostgreSQL has an operator class of this name for B-tree, hash or BRIN indexes.
