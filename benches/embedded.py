@@ -18,10 +18,11 @@ import nodedb
 
 
 def microseconds(read, keys):
-    start = time.perf_counter()
+    """The elapsed time of a read, and the processor time of all threads."""
+    start, cpu = time.perf_counter(), time.process_time()
     for key in keys:
         read(key)
-    return (time.perf_counter() - start) / len(keys) * 1e6
+    return [seconds / len(keys) * 1e6 for seconds in (time.perf_counter() - start, time.process_time() - cpu)]
 
 
 def main():
@@ -49,7 +50,8 @@ def main():
                 times[name].append(microseconds(read, keys))
         peer.close()
     for name, rounds in times.items():
-        print(f"{name}: {statistics.median(rounds):.1f} µs for a read")
+        elapsed, cpu = map(statistics.median, zip(*rounds))
+        print(f"{name}: {elapsed:.1f} µs for a read, {cpu:.1f} µs of processor time")
 
 
 if __name__ == "__main__":

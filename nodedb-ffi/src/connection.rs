@@ -64,8 +64,13 @@ impl Drop for Session {
 }
 
 async fn in_time(connecting: impl Future<Output = Result<Client>>) -> Result<Client> {
+    let admitted = async {
+        let client = connecting.await?;
+        // The server refuses an unknown database only after the login.
+        client.ping().await.map(|()| client)
+    };
     // reason: a machine that is gone does not refuse the connection.
-    let connected = tokio::time::timeout(CONNECT_MAX, connecting).await;
+    let connected = tokio::time::timeout(CONNECT_MAX, admitted).await;
     connected.unwrap_or_else(|_| {
         Err(Failure::new(
             SqlState::IoError,

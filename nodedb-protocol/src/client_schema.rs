@@ -180,14 +180,17 @@ fn too_large() -> Failure {
 }
 
 impl ClientSchema {
-    /// The tables and views in the schemas that the session may use, by name. Temporary ones and partitions are left out.
+    /// The tables and views in the schemas that the session may use, by name. Temporary tables, partitions and histories are
+    /// left out.
     pub(crate) fn describe(session: &Session) -> ClientSchema {
         let catalog = session.catalog();
         let is_listed = |name: &RelationName| {
             !name.is_temporary() && catalog.check_uses(Some(name.schema())).is_ok()
         };
         let tables = catalog.all_collections().filter(|table| {
-            !table.id.is_system() && table.properties.partition.is_none() && is_listed(&table.name)
+            let is_part =
+                table.properties.partition.is_some() || table.properties.history_of.is_some();
+            !table.id.is_system() && !is_part && is_listed(&table.name)
         });
         let views = catalog.all_views().filter(|view| is_listed(&view.name));
         let tables = tables.map(|table| Table::of_collection(table));

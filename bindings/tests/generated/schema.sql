@@ -4,7 +4,7 @@ CREATE TABLE notes (
   id BIGINT GENERATED ALWAYS AS IDENTITY (START WITH 9007199254740993) PRIMARY KEY,
   title VARCHAR(40) NOT NULL, stars INT NOT NULL DEFAULT 0, body TEXT, meaning VECTOR(2), tags TEXT[], extra JSONB,
   picture BYTEA, price NUMERIC(6, 2), weight REAL, due DATE, mood mood, size size, refs BIGINT[]
-);
+) WITH SYSTEM VERSIONING;
 CREATE VIEW titles AS SELECT title FROM notes;
 CREATE SCHEMA shop;
 CREATE TABLE shop."order ""items"" */ 100%" (
