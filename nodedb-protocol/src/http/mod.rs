@@ -53,12 +53,14 @@ use tokio::sync::mpsc;
 use crate::shared::Listening;
 use answer::answer;
 pub(crate) use authenticate::Credentials;
+pub use body::failure_json;
 use body::{Begun, Body as Reply, Refusal, Shape};
 use listener::{Listener, NODE_PATHS, Scope};
 use nodedb_control::node::activity::Origin;
 use nodedb_control::node::cluster::Cluster;
 use nodedb_control::node::{Node, Worker};
 use nodedb_control::session::Session;
+pub use nodedb_control::session::json_value::write as value_json;
 use nodedb_control::shutdown::{Stage, stopping};
 use nodedb_control::worker::pool::Pool;
 pub use origins::Origins;
@@ -66,6 +68,7 @@ use received::Received;
 use replies::Key;
 pub use replies::ReplyCleanup;
 use request::Query;
+pub use table::{standard_array, standard_field};
 use transactions::Transactions;
 
 /// Pieces of a body that wait for a slow client.
@@ -470,6 +473,7 @@ fn status_of(code: SqlState) -> StatusCode {
         | SqlState::DeadlockDetected
         | SqlState::InFailedTransaction
         | SqlState::SerializationFailure => StatusCode::CONFLICT,
+        SqlState::SchemaMismatch => StatusCode::PRECONDITION_FAILED,
         SqlState::FeatureNotSupported => StatusCode::NOT_IMPLEMENTED,
         // Not 408: browsers and proxies send the request again after that, and the statement would run twice.
         SqlState::QueryCanceled => StatusCode::BAD_REQUEST,

@@ -14,6 +14,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value as Json;
 
 use super::cancel::Named;
+use crate::client_schema::ClientSchema;
 use nodedb_bridge::trace::SpanContext;
 use nodedb_control::node::plans::Prepared;
 use nodedb_control::session::Session;
@@ -38,6 +39,8 @@ pub struct Query {
     pub int8_as_string: bool,
     /// Its session can only read, see [`Session::confine`].
     pub is_read_only: bool,
+    /// What the client was generated for.
+    pub schema: Option<ClientSchema>,
     /// From the headers: its `Query-Id`, and the parent of its spans.
     pub named: Named,
     pub trace: Option<SpanContext>,
@@ -50,13 +53,14 @@ type Refused = (StatusCode, Failure);
 const JSON_VALUES_MAX: usize = 16 << 20;
 
 /// Members of the body.
-const MEMBERS: [&str; 6] = [
+const MEMBERS: [&str; 7] = [
     "sql",
     "params",
     "statements",
     "timeout_ms",
     "int8_as_string",
     "read_only",
+    "schema",
 ];
 /// Members of a statement in a list.
 const STATEMENT_MEMBERS: [&str; 2] = ["sql", "params"];
@@ -357,6 +361,12 @@ fn json(body: &[u8]) -> Result<Query> {
             let wanted = "a whole number of milliseconds, at least 1";
             return Err(invalid(format!("\"timeout_ms\" must be {wanted}")));
         }
+    }
+    if let Some(at) = all.iter().position(|(name, _)| name == "schema")
+        && let (_, Member::Json(value)) = all.swap_remove(at)
+        && value != Json::Null
+    {
+        query.schema = Some(ClientSchema::from_json(value)?);
     }
     for (flag, is_set) in [
         ("int8_as_string", &mut query.int8_as_string),

@@ -11,6 +11,7 @@ use std::sync::{Arc, LazyLock};
 
 use nodedb_bridge::op::text;
 use nodedb_bridge::schedule;
+use nodedb_types::limits::PARAMETERS_MAX;
 use nodedb_types::schema::Identity;
 use nodedb_types::wire::{Argument, Order, Request, Row, SetQuery, Term};
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value};
@@ -52,6 +53,14 @@ pub(super) fn hint(value: &Value) -> Option<DataType> {
     }
 }
 
+/// Only texts adapt, as among the literals of SQL.
+pub(super) fn typed_hint(value: &Value) -> Option<DataType> {
+    match value {
+        Value::Null | Value::Text(_) => None,
+        value => hint(value).or_else(|| value.data_type_hint()),
+    }
+}
+
 /// Values that are fitted at a stretch.
 const VALUES_PER_YIELD: usize = 16;
 
@@ -70,6 +79,9 @@ pub(super) fn fit(values: Vec<Value>, types: &[DataType]) -> Result<Arc<[Value]>
 
 fn fit_one(value: Value, data_type: &DataType) -> Result<Value> {
     match value {
+        Value::Text(text) if let Some(json) = as_json(&text, data_type) => {
+            nodedb_control::session::json_value::parameter(&json, data_type)
+        }
         // Literals of SQL are read by the type they meet; so are texts here.
         Value::Text(text) if !matches!(data_type, DataType::Text(_) | DataType::Char(_)) => {
             nodedb_types::text::parse(&text, data_type)
@@ -86,6 +98,21 @@ fn fit_one(value: Value, data_type: &DataType) -> Result<Value> {
     }
 }
 
+/// The longest text that is read as JSON, bytes. Each of its values takes tens of bytes in memory, however short it is.
+const JSON_BYTES_MAX: usize = 4 << 20;
+
+/// A JSON array for an array, or a JSON object for a row. No literal of those types is such a text. So a client can send
+/// a list without knowing whether it becomes an array, a vector or a document.
+fn as_json(text: &str, data_type: &DataType) -> Option<serde_json::Value> {
+    let first = match data_type {
+        DataType::Array(_) => '[',
+        DataType::Record(_) => '{',
+        _ => return None,
+    };
+    let is_json = text.starts_with(first) && text.len() <= JSON_BYTES_MAX;
+    is_json.then(|| serde_json::from_str(text).ok())?
+}
+
 /// The statement of a request that names one collection. `None` for the others.
 pub(super) fn native(request: Request, collection: &Collection) -> Result<Option<Native>> {
     let mut build = Builder::default();
@@ -93,6 +120,9 @@ pub(super) fn native(request: Request, collection: &Collection) -> Result<Option
         Request::Sql { .. }
         | Request::Fetch(_)
         | Request::Copy { .. }
+        | Request::TypedSql { .. }
+        | Request::ExpectSchema { .. }
+        | Request::DescribeSchema
         | Request::Ping
         | Request::Begin
         | Request::Commit
@@ -109,6 +139,11 @@ pub(super) fn native(request: Request, collection: &Collection) -> Result<Option
             }
         }
     };
+    if build.values.len() > PARAMETERS_MAX {
+        let message = format!("too many values in one request: the limit is {PARAMETERS_MAX}");
+        return Err(Failure::new(SqlState::ProgramLimitExceeded, message)
+            .with_hint("Send fewer rows at a time. A put counts all columns of the table."));
+    }
     Ok(Some(build.finish(statement)))
 }
 
