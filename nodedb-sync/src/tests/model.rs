@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::Change;
 
+/// A change after its time and its replica, which order it.
+type Stamped = (u64, String, Change);
+
 pub struct Write<'a> {
     pub replica: &'a str,
     pub change: &'a Change,
@@ -19,7 +22,7 @@ pub struct Write<'a> {
 #[derive(Default)]
 pub struct Model {
     /// For each key, the number of its life, and the writes of that life unless it has ended.
-    keys: BTreeMap<i64, (usize, Vec<(u64, String, Change)>)>,
+    keys: BTreeMap<i64, (usize, Vec<Stamped>)>,
 }
 
 impl Model {
