@@ -16,10 +16,13 @@ pub struct Write<'a> {
     pub life: Option<usize>,
 }
 
+/// A change with its time and its replica.
+type Stamped = (u64, String, Change);
+
 #[derive(Default)]
 pub struct Model {
     /// For each key, the number of its life, and the writes of that life unless it has ended.
-    keys: BTreeMap<i64, (usize, Vec<(u64, String, Change)>)>,
+    keys: BTreeMap<i64, (usize, Vec<Stamped>)>,
 }
 
 impl Model {
@@ -48,7 +51,7 @@ impl Model {
 
     /// Each field has the value with the greatest time and replica, and the counter is the sum of all.
     pub fn rows(&self) -> BTreeMap<i64, Values> {
-        let row = |writes: &[(u64, String, Change)]| {
+        let row = |writes: &[Stamped]| {
             let values = |name| {
                 writes
                     .iter()
