@@ -19,6 +19,9 @@ pub struct Write<'a> {
     pub life: Option<usize>,
 }
 
+/// A change with its time and its replica.
+type Stamped = (u64, String, Change);
+
 #[derive(Default)]
 pub struct Model {
     /// For each key, the number of its life, and the writes of that life unless it has ended.
@@ -51,7 +54,7 @@ impl Model {
 
     /// Each field has the value with the greatest time and replica, and the counter is the sum of all.
     pub fn rows(&self) -> BTreeMap<i64, Values> {
-        let row = |writes: &[(u64, String, Change)]| {
+        let row = |writes: &[Stamped]| {
             let values = |name| {
                 writes
                     .iter()
