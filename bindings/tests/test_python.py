@@ -100,6 +100,8 @@ class Embedded(unittest.TestCase):
         self.assertEqual(self.db.execute("SELECT %s, %s, %s, %s, %s, %s, %s", plain).fetchone(), plain)
         self.assertEqual(self.one("SELECT count(*) FROM packages WHERE id > %s AND id = ANY(%s)", [1.5, [1, 2, 3]]), 2)
         self.assertEqual(self.one("SELECT %s::jsonb", [nodedb.Json("x")]), "x")
+        self.assertRaises(nodedb.DataError, self.one, "SELECT %s::numeric[]", [[2**70]])
+        self.assertEqual(self.one("SELECT %s::numeric[]", [[Decimal(2**70)]]), [2**70])
         self.assertRaises(nodedb.DataError, self.one, "SELECT 'infinity'::date")
         self.assertRaises(nodedb.DataError, self.one, "SELECT %s", ["a\0"])
 
@@ -168,6 +170,7 @@ class Embedded(unittest.TestCase):
         frame = pandas.DataFrame({"id": [1, 2], "n": pandas.array([5, None], dtype="Int32")})
         self.db.executemany("INSERT INTO t VALUES (%s, %s)", frame.itertuples(index=False))
         self.assertEqual(self.db.execute("SELECT * FROM t").fetch_df()["n"].sum(), 5)
+        self.assertEqual(self.db.execute("VALUES (9007199254740993), (NULL)").fetch_df().iloc[0, 0], 2**53 + 1)
         with warnings.catch_warnings(action="ignore"):
             self.assertEqual(len(pandas.read_sql("SELECT * FROM t WHERE id > %s", self.db, params=[1])), 1)
 
@@ -288,6 +291,7 @@ except nodedb.InternalError as error:
     def test_options_and_limits(self):
         data = folder() / "data"
         self.assertRaisesRegex(nodedb.DataError, "unknown option", nodedb.connect, data, pg_port=1)
+        self.assertRaises(nodedb.ProgrammingError, nodedb.connect, "host=127.0.0.1 password=x")
         self.assertRaises(nodedb.NotSupportedError, nodedb.connect, ":memory:")
         with nodedb.connect(data, autocommit=True, memory="256MB", cores=1) as db:
             self.assertRaises(nodedb.OperationalError, nodedb.connect, data, cores=2)

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import threading
 import weakref
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -33,6 +34,8 @@ class Connection:
 
     def __init__(self, location: str | os.PathLike[str], *, autocommit: bool = False, **options: str | int) -> None:
         self._handle = c_void_p()
+        if re.match(r"\s*(host|hostaddr|port|dbname|user|password)\s*=", os.fspath(location)):
+            raise ProgrammingError("the location must be a path or a URL, not a connection string of PostgreSQL")
         pairs = c_strings(f"{name}={value}" for name, value in options.items())
         call(library().ndb_connect, c_string(os.fspath(location)), pairs, byref(self._handle))
         self._finalizer = weakref.finalize(self, library().ndb_close, self._handle, None)

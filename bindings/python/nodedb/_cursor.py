@@ -155,8 +155,11 @@ class Cursor:
         return pyarrow.RecordBatchReader.from_stream(self).read_all()
 
     def fetch_df(self) -> Any:
-        """The rows as a `pandas.DataFrame`. It needs pyarrow."""
-        return self.fetch_arrow_table().to_pandas()
+        """The rows as a `pandas.DataFrame`. It needs pyarrow. Integers have pandas' nullable types, so none is rounded."""
+        import pandas  # type: ignore
+
+        integers = {"int16": pandas.Int16Dtype(), "int32": pandas.Int32Dtype(), "int64": pandas.Int64Dtype()}
+        return self.fetch_arrow_table().to_pandas(types_mapper=lambda of: integers.get(str(of)))
 
     def setinputsizes(self, sizes: object) -> None:
         """Does nothing, as DB-API allows."""

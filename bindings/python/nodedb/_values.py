@@ -88,11 +88,19 @@ def _text_form(value: Any) -> tuple[str, bytes | None]:
     if isinstance(value, Json):
         return str(value), None
     if isinstance(value, (list, tuple, dict)):
+        if _has_huge_integer(value):
+            raise ValueError("in a list, an integer beyond 64 bits would be rounded: use Decimal, or nodedb.Json")
         try:
             return str(Json(value)), None
         except ValueError:
             return str(Json(_finite(value))), None
     raise ProgrammingError(f"a value of the type {type(value).__name__} cannot be a parameter")
+
+
+def _has_huge_integer(value: Any) -> bool:
+    if isinstance(value, (list, tuple)):
+        return any(map(_has_huge_integer, value))
+    return isinstance(value, int) and not -(2**63) <= value < 2**64
 
 
 def _finite(value: Any) -> Any:

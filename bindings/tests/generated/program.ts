@@ -1,7 +1,7 @@
 // Uses the generated code. A line that ends with "misuse" must not compile.
 import assert from "node:assert/strict";
 import { connect as open } from "@nodedb/node";
-import { connect, tables, type Database, type Driver } from "./schema";
+import { connect, ge, gt, lt, tables, type Database, type Driver } from "./schema";
 
 export function misuse(db: Database) {
   db.notes.insert({ stars: 1 }); // misuse
@@ -10,7 +10,7 @@ export function misuse(db: Database) {
   db.notes.update({ id: 1n }, { title: null }); // misuse
   db.notes.get({ id: "1" }); // misuse
   db.notes.find({ where: { titel: "a" } }); // misuse
-  db.notes.find({ where: { stars: { gt: "1" } } }); // misuse
+  db.notes.find({ where: { stars: gt("1") } }); // misuse
   db.notes.find({ orderBy: ["titel"] }); // misuse
   db.notes.find().then(rows => rows[0].body.length); // misuse
   db.titles.insert({ title: "a" }); // misuse
@@ -40,9 +40,12 @@ async function use(db: Database) {
   assert.deepEqual(note, { ...given, id: note.id, stars: 0, body: null });
   assert.ok(note.id > 2n ** 53n);
   assert.equal((await db.notes.update(note, { stars: 3 }))?.stars, 3);
-  const found = await db.notes.find({ where: { stars: { ge: 1, lt: 5 }, body: null, weight: 0.1 }, orderBy: [["id", "desc"]], limit: 1 });
+  const found = await db.notes.find({ where: { stars: ge(1).and(lt(5)), body: null, weight: 0.1 }, orderBy: [["id", "desc"]], limit: 1 });
   assert.deepEqual(found, [await db.notes.get({ id: note.id })]);
   assert.equal(await db.titles.count({ title: "a" }), 1);
+  for (const hostile of ["{}", '{"ne": ""}']) {
+    assert.equal(await db.notes.count({ title: JSON.parse(hostile) }).catch(() => 0), 0);
+  }
   await assert.rejects(db.notes.find({ where: { title: undefined } }), TypeError);
   assert.deepEqual([await db.notes.delete(note), await db.notes.delete(note)], [true, false]);
   const item = await db.shop_order_items_100.insert({ order: 1, type: "t", 'a"b\\ ${c}': true, größe: 2 });

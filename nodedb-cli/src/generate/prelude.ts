@@ -13,18 +13,33 @@ export async function connect(driver: Driver): Promise<Database> {
   return tables(driver);
 }
 
-/** With null, `eq` and `ne` are IS NULL and IS NOT NULL. */
-export interface Comparison<T> {
-  eq?: T;
-  ne?: T;
-  lt?: NonNullable<T>;
-  le?: NonNullable<T>;
-  gt?: NonNullable<T>;
-  ge?: NonNullable<T>;
-}
+/** Only the functions below make one, so data from outside, such as parsed JSON, is always a value and never an operator. */
+class Comparison<T> {
+  readonly #terms: [operator: string, value: T][];
 
-/** All of its conditions must hold. A JSON value needs `eq`. */
-export type Where<R> = { [C in keyof R]?: Comparison<R[C]> | Exclude<R[C], { [name: string]: Json }> };
+  constructor(...terms: [string, T][]) {
+    this.#terms = terms;
+  }
+
+  terms(): readonly [string, T][] {
+    return this.#terms;
+  }
+
+  and<U>(other: Comparison<U>): Comparison<T | U> {
+    return new Comparison<T | U>(...this.#terms, ...other.#terms);
+  }
+}
+export type { Comparison };
+
+/** With null it is IS NOT NULL. */
+export const ne = <T>(value: T) => new Comparison(["<>", value]);
+export const lt = <T>(value: T) => new Comparison(["<", value]);
+export const le = <T>(value: T) => new Comparison(["<=", value]);
+export const gt = <T>(value: T) => new Comparison([">", value]);
+export const ge = <T>(value: T) => new Comparison([">=", value]);
+
+/** All of its conditions must hold. A plain value means equality, and null means IS NULL. */
+export type Where<R> = { [C in keyof R]?: R[C] | Comparison<R[C]> };
 
 export interface Query<R> {
   where?: Where<R>;
@@ -67,8 +82,6 @@ const CODECS = {
   ],
 } as const;
 
-const OPERATORS = new Map(Object.entries({ eq: "=", ne: "<>", lt: "<", le: "<=", gt: ">", ge: ">=" }));
-
 type Field = [name: string, codec: keyof typeof CODECS, isArray: boolean];
 
 function convert(value: any, [, codec, isArray]: Field, direction: 0 | 1): unknown {
@@ -96,14 +109,12 @@ function calls(driver: Driver, table: string, key: string[], fields: Field[]): a
 
   const where = (params: unknown[], conditions: object = {}) => {
     const terms = Object.entries(conditions).flatMap(([name, condition]) => {
-      const isValue = typeof condition !== "object" || condition === null || "length" in condition;
-      return Object.entries(isValue ? { eq: condition } : condition).map(([word, value]) => {
-        const operator = OPERATORS.get(word);
-        if (!operator) throw new TypeError(`${word} is not a comparison`);
+      const comparison: Comparison<unknown> = condition instanceof Comparison ? condition : new Comparison(["=", condition]);
+      return comparison.terms().map(([operator, value]) => {
         // To leave it out would widen the query.
         if (value === undefined) throw new TypeError(`the condition on ${quoted(name)} is undefined`);
-        if (value === null && word === "eq") return `${column(name)} IS NULL`;
-        if (value === null && word === "ne") return `${column(name)} IS NOT NULL`;
+        if (value === null && operator === "=") return `${column(name)} IS NULL`;
+        if (value === null && operator === "<>") return `${column(name)} IS NOT NULL`;
         return `${column(name)} ${operator} ${bind(params, name, value)}`;
       });
     });
@@ -111,7 +122,7 @@ function calls(driver: Driver, table: string, key: string[], fields: Field[]): a
   };
   const hasKey = (params: unknown[], values: any) => {
     if (!key.length) throw new TypeError(`${table} has no primary key`);
-    return where(params, Object.fromEntries(key.map(name => [name, { eq: values[name] }])));
+    return where(params, Object.fromEntries(key.map(name => [name, values[name]])));
   };
   const select = (query: Query<Record<string, unknown>> = {}): [string, unknown[]] => {
     const params: unknown[] = [];
