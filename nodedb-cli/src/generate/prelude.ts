@@ -32,11 +32,11 @@ class Comparison<T> {
 export type { Comparison };
 
 /** With null it is IS NOT NULL. */
-export const ne = <T>(value: T) => new Comparison(["<>", value]);
-export const lt = <T>(value: T) => new Comparison(["<", value]);
-export const le = <T>(value: T) => new Comparison(["<=", value]);
-export const gt = <T>(value: T) => new Comparison([">", value]);
-export const ge = <T>(value: T) => new Comparison([">=", value]);
+export const ne = <T,>(value: T) => new Comparison(["<>", value]);
+export const lt = <T,>(value: T) => new Comparison(["<", value]);
+export const le = <T,>(value: T) => new Comparison(["<=", value]);
+export const gt = <T,>(value: T) => new Comparison([">", value]);
+export const ge = <T,>(value: T) => new Comparison([">=", value]);
 
 /** All of its conditions must hold. A plain value means equality, and null means IS NULL. */
 export type Where<R> = { [C in keyof R]?: R[C] | Comparison<R[C]> };
