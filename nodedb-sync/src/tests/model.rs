@@ -8,9 +8,6 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::Change;
 
-/// A change after its time and its replica, which order it.
-type Stamped = (u64, String, Change);
-
 pub struct Write<'a> {
     pub replica: &'a str,
     pub change: &'a Change,
