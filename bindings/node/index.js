@@ -12,6 +12,7 @@ const SPARES_MAX = 4;
 /** How often a transaction runs before a conflict is reported. */
 const RUNS_MAX = 10;
 const CONFLICTS = ["40001", "40P01"];
+const SETS_ROLE = /^\s*set\s+(session\s+)?(role|session\s+authorization)\b/i;
 
 const closed = () => new DatabaseError({ code: "08003", message: "the connection is closed" });
 
@@ -89,6 +90,12 @@ class Connection extends Requests {
   #open() {
     if (this.#closing) throw closed();
     return this.#main;
+  }
+
+  async query(sql, params, options) {
+    // Transactions, streams and live queries have sessions of their own, which would keep all rights.
+    if (SETS_ROLE.test(sql)) throw new TypeError("SET ROLE would not apply to all requests: use it in transaction()");
+    return super.query(sql, params, options);
   }
 
   async #discard(session) {

@@ -47,6 +47,25 @@ for (const where of ["embedded", "remote"]) {
       assert.deepEqual(rows, [{ id: 1n, name: "valgrind" }, { id: 2n, name: "heaptrack" }, { id: 6n, name: "sysprof" }]);
     });
 
+    test("a parameter is sent as it was at the call, or refused", async () => {
+      const bytes = Uint8Array.of(1, 2);
+      const sent = [bytes, bytes.buffer, new DataView(bytes.buffer)].map(value => one("SELECT $1::bytea::text", [value]));
+      bytes.fill(0);
+      assert.deepEqual(await Promise.all(sent), Array(3).fill("\\x0102"));
+      assert.equal(await one("SELECT $1::bigint", [2 ** 62]), 2n ** 62n);
+      for (const value of [new Map(), { inner: Promise.resolve() }]) await assert.rejects(one("SELECT $1::jsonb", [value]), TypeError);
+    });
+
+    test("a role is set only where it applies to every request", async () => {
+      await db.query("CREATE ROLE low");
+      await assert.rejects(db.query("SET ROLE low"), TypeError);
+      const asLow = db.transaction(async transaction => {
+        await transaction.query("SET ROLE low");
+        await transaction.query("TABLE t");
+      });
+      await assert.rejects(asLow, { code: "42501" });
+    });
+
     test("values come back as they were", async () => {
       for (const [type, value] of [
         ["bool", false], ["int", -1], ["bigint", 2n ** 63n - 1n], ["float8", NaN], ["real", 0.5], ["numeric", "1.50"],

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 import unittest
 import uuid
 import warnings
@@ -205,6 +206,17 @@ class Embedded(unittest.TestCase):
             list(pool.map(add, range(24)))
         self.assertEqual(self.one("SELECT n FROM t"), 48)
 
+    def test_an_interrupt_at_any_moment_leaves_no_transaction(self):
+        self.addCleanup(signal.signal, signal.SIGALRM, signal.signal(signal.SIGALRM, signal.default_int_handler))
+        for delay_us in range(10, 3000, 30):
+            with self.assertRaises(KeyboardInterrupt):
+                signal.setitimer(signal.ITIMER_REAL, delay_us / 1e6)
+                with self.db.transaction():
+                    self.db.execute("SELECT 1")
+                while True:
+                    time.sleep(0.001)
+            self.assertFalse(self.db.in_transaction, delay_us)
+
     def test_cancel_and_interrupt(self):
         def interrupt():
             os.kill(os.getpid(), signal.SIGINT)
@@ -299,6 +311,13 @@ except nodedb.InternalError as error:
             with nodedb.connect(data, database="other") as other:
                 self.assertEqual(other.execute("SELECT current_database()").fetchone(), ("other",))
             self.assertRaises(nodedb.OperationalError, db.execute, "SELECT length(repeat('x', 120000000) || 'y')")
+
+    def test_a_directory_that_is_renamed_while_it_is_open(self):
+        data = folder() / "data"
+        with nodedb.connect(data):
+            moved = data.rename(data.with_name("moved"))
+            self.assertRaisesRegex(nodedb.OperationalError, "renamed", nodedb.connect, data)
+            moved.rename(data)
 
     def test_a_lost_server(self):
         server, url, _ = serve()

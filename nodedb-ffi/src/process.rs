@@ -4,6 +4,8 @@
 //! library, and can fork. A child of any other process lacks those threads, and all its calls are refused.
 
 use std::collections::BTreeMap;
+use std::fs::{File, Metadata};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -31,8 +33,27 @@ static NODES: Mutex<BTreeMap<PathBuf, Running>> = Mutex::new(BTreeMap::new());
 
 struct Running {
     node: EmbeddedNode,
+    /// Kept open, so that no other directory gets its inode number.
+    directory: Option<File>,
     settings: BTreeMap<String, String>,
     connections: usize,
+}
+
+impl Running {
+    /// Whether `path` still names the directory that the node has opened.
+    fn is_at(&self, path: &Path) -> bool {
+        let identity = |metadata: Metadata| (metadata.dev(), metadata.ino());
+        let opened = self
+            .directory
+            .as_ref()
+            .and_then(|file| file.metadata().ok());
+        opened.map(identity) == path.metadata().ok().map(identity)
+    }
+}
+
+fn replaced() -> Failure {
+    let message = "the data directory was removed or renamed while it was open";
+    Failure::new(SqlState::ObjectInUse, message).with_hint("Close its connections first.")
 }
 
 /// Fails with 55000 in the child of a process that had connections. It takes no lock.
@@ -103,6 +124,10 @@ impl Lease {
         // The host may change its working directory later.
         config.data_dir = std::path::absolute(path).map_err(|e| cannot("use the path", &e))?;
         let canonical = || config.data_dir.canonicalize();
+        let known = canonical().unwrap_or_else(|_| config.data_dir.clone());
+        if nodes.get(&known).is_some_and(|open| !open.is_at(&known)) {
+            return Err(replaced());
+        }
         let path = match canonical() {
             Ok(path) if nodes.contains_key(&path) => path,
             _ => {
@@ -112,9 +137,15 @@ impl Lease {
                     ),
                     _ => failure,
                 })?;
-                let path = canonical().unwrap_or_else(|_| config.data_dir.clone());
+                let path = canonical().unwrap_or(known);
+                // Only with the directory there does a path through a link resolve.
+                if nodes.contains_key(&path) {
+                    node.stop()?;
+                    return Err(replaced());
+                }
                 let open = Running {
                     node,
+                    directory: File::open(&path).ok(),
                     settings: settings.clone(),
                     connections: 0,
                 };

@@ -3,12 +3,22 @@
 
 const { KIND } = require("./library.js");
 
-const asBuffer = bytes => Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
+/** A copy of binary data, because a request may be sent later. Undefined for other values. */
+function bytesOf(value) {
+  if (value instanceof ArrayBuffer) return Buffer.from(value.slice(0));
+  if (!(value instanceof Uint8Array || value instanceof DataView)) return undefined;
+  return Buffer.from(new Uint8Array(value.buffer, value.byteOffset, value.byteLength));
+}
+
+/** JSON.stringify would write these as {}. */
+const OPAQUE = [Map, Set, WeakMap, WeakSet, Promise, RegExp];
 
 /** The replacer for values inside of arrays and objects. */
 function jsonForm(key, value) {
-  const original = this[key];
-  if (original instanceof Uint8Array) return `\\x${asBuffer(original).toString("hex")}`;
+  const bytes = bytesOf(this[key]);
+  if (bytes) return `\\x${bytes.toString("hex")}`;
+  const opaque = OPAQUE.find(type => value instanceof type);
+  if (opaque) throw new TypeError(`a parameter cannot be or contain a ${opaque.name}`);
   if (ArrayBuffer.isView(value)) return Array.from(value);
   return typeof value === "bigint" || (typeof value === "number" && !Number.isFinite(value)) ? String(value) : value;
 }
@@ -16,6 +26,8 @@ function jsonForm(key, value) {
 function textForm(value) {
   if (value instanceof Date) return value.toISOString();
   if (typeof value === "object") return JSON.stringify(value, jsonForm);
+  // String() would end a large integer with zeros instead of its digits.
+  if (Number.isInteger(value) && Math.abs(value) < 1e21) return String(BigInt(value));
   if (["string", "number", "bigint"].includes(typeof value)) return String(value);
   throw new TypeError(`a parameter cannot be ${typeof value}`);
 }
@@ -27,7 +39,8 @@ function cValues(values = []) {
   const converted = Array.from(values, value => {
     if (value === null) return none;
     if (typeof value === "boolean") return { ...none, kind: KIND.BOOL, integer: Number(value) };
-    const [kind, data] = value instanceof Uint8Array ? [KIND.BYTES, value] : [KIND.TEXT, Buffer.from(textForm(value))];
+    const bytes = bytesOf(value);
+    const [kind, data] = bytes ? [KIND.BYTES, bytes] : [KIND.TEXT, Buffer.from(textForm(value))];
     return { ...none, kind, data, length: data.length };
   });
   return [converted, converted.length];

@@ -11,7 +11,7 @@ from ctypes import byref, c_void_p
 from typing import Any, Self
 
 from ._cursor import Cursor
-from ._errors import DataError, InterfaceError, ProgrammingError
+from ._errors import DataError, InterfaceError, OperationalError, ProgrammingError
 from ._library import UNTIL_END, Result, c_string, c_strings, call, library
 from ._live import Live
 from ._values import Parameters, bound, c_values
@@ -132,27 +132,35 @@ class Connection:
             name = f"nodedb_block_{self._blocks}" if self.in_transaction else None
             if name:
                 self.execute(f"SAVEPOINT {name}")
-            else:
-                self._control("ndb_begin")
-            self._blocks += 1
+            depth = self._blocks
             try:
+                self._blocks = depth + 1
+                # Ctrl-C during BEGIN or COMMIT must not leave the transaction open.
+                if not name:
+                    self._control("ndb_begin")
                 yield
                 self._end_stream()
+                if not name:
+                    self._control("ndb_commit")
             except BaseException:
-                if self.closed:
-                    raise
-                self._end_stream()
-                if name:
-                    self.execute(f"ROLLBACK TO {name}").execute(f"RELEASE {name}")
-                else:
-                    self._control("ndb_rollback")
+                self._undo_block(name)
                 raise
             finally:
-                self._blocks -= 1
+                self._blocks = depth
             if name:
                 self.execute(f"RELEASE {name}")
-            else:
-                self._control("ndb_commit")
+
+    def _undo_block(self, savepoint: str | None) -> None:
+        if self.closed:
+            return
+        self._end_stream()
+        if savepoint:
+            self.execute(f"ROLLBACK TO {savepoint}").execute(f"RELEASE {savepoint}")
+            return
+        # A lost connection has no transaction, and the first failure says more.
+        with contextlib.suppress(OperationalError):
+            if self.in_transaction:
+                self._control("ndb_rollback")
 
     def cursor(self, *, stream: bool = False) -> Cursor:
         self._check_open()

@@ -112,7 +112,12 @@ class Result:
         self._library, self._handle = library(), c_void_p()
         if _exported:
             _release_dropped()
-        call(getattr(self._library, request), *arguments, byref(self._handle))
+        try:
+            call(getattr(self._library, request), *arguments, byref(self._handle))
+        except BaseException:
+            # The traceback of a KeyboardInterrupt would keep the request, and so the connection busy.
+            self.free()
+            raise
 
     def free(self) -> None:
         self._library.ndb_result_free(self._handle)

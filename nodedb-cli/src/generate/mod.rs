@@ -126,12 +126,17 @@ fn schema_json(tables: &[Named]) -> String {
 /// A name in lower case that begins with a letter, and is none of `reserved` or `taken`. It is added to `taken`.
 fn identifier(name: &str, reserved: &[&str], taken: &mut HashSet<String>) -> String {
     let (mut spaced, mut was_lower) = (String::new(), false);
+    let has_letters = name.contains(|c: char| c.is_ascii_alphanumeric());
     for c in name.chars() {
         if was_lower && c.is_ascii_uppercase() {
             spaced.push(' ');
         }
         was_lower = c.is_ascii_lowercase();
-        spaced.push(c.to_ascii_lowercase());
+        match has_letters {
+            true => spaced.push(c.to_ascii_lowercase()),
+            // A number instead would change with the other names.
+            false => spaced.push_str(&format!(" u{:x} ", u32::from(c))),
+        }
     }
     let words = spaced.split(|c: char| !c.is_ascii_alphanumeric());
     let mut base = Vec::from_iter(words.filter(|word| !word.is_empty())).join("_");
@@ -153,13 +158,20 @@ fn identifier(name: &str, reserved: &[&str], taken: &mut HashSet<String>) -> Str
 }
 
 fn with_names(tables: Vec<Table>, reserved: &[&str]) -> Vec<Named> {
-    let mut taken = HashSet::new();
-    let named = tables.into_iter().map(|table| {
-        let name = match &*table.schema {
-            "public" => table.name.clone(),
-            schema => format!("{schema}_{}", table.name),
-        };
-        let snake = identifier(&name, reserved, &mut taken);
+    let names = Vec::from_iter(tables.iter().map(|table| match &*table.schema {
+        "public" => table.name.clone(),
+        schema => format!("{schema}_{}", table.name),
+    }));
+    // Tables whose names are identifiers already choose first, so that no other table takes them.
+    let mut order = Vec::from_iter(0..tables.len());
+    order.sort_by_cached_key(|&at| {
+        identifier(&names[at], reserved, &mut HashSet::new()) != tables[at].name
+    });
+    let (mut snakes, mut taken) = (vec![String::new(); tables.len()], HashSet::new());
+    for at in order {
+        snakes[at] = identifier(&names[at], reserved, &mut taken);
+    }
+    let named = tables.into_iter().zip(snakes).map(|(table, snake)| {
         let words = snake.split('_').filter(|word| !word.is_empty());
         let pascal = words.map(|word| word[..1].to_ascii_uppercase() + &word[1..]);
         Named {
@@ -231,6 +243,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_table_keeps_its_own_name() {
+        let tables = ["UserData", "user_data"].map(|name| Table {
+            schema: "public".into(),
+            name: name.into(),
+            key: Vec::new(),
+            columns: Vec::new(),
+            read_only: false,
+        });
+        let named = with_names(tables.into(), &[]);
+        assert_eq!(
+            [&named[0].snake, &named[1].snake],
+            ["user_data2", "user_data"]
+        );
+    }
+
+    #[test]
     fn any_names_become_distinct_identifiers() {
         let mut taken = HashSet::new();
         let names = ["orderItems", "order items", "type", "1st", "é", "*/ x", "ñ"];
@@ -241,9 +269,9 @@ mod tests {
                 "order_items2",
                 "type_",
                 "n1st",
-                "n",
+                "ue9",
                 "x",
-                "n2"
+                "uf1"
             ]
         );
     }
