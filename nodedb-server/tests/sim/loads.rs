@@ -231,6 +231,8 @@ fn a_commit_after_a_query_with_a_limit_keeps_all_loaded_rows() {
     let sql = format!("BEGIN;\nCOPY t FROM STDIN\n{lines};\nTABLE t LIMIT 1;\nCOMMIT");
     for seed in 0..12 {
         let mut machine = Machine::new(seed);
+        // Any shard may get all rows.
+        machine.space.id_ranges = 128;
         let mut server = machine.start(4).expect("power");
         server.rows("CREATE TABLE t (n INT)").expect("power");
         let mut client = server.connect();
