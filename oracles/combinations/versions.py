@@ -221,9 +221,10 @@ def same_in_portions(round_):
     except NothingFits:
         return
     # Triggers and referential actions would also change the remainders.
-    for relation, _ in round_.schema.triggers:
+    # By name, because an async trigger cannot be disabled.
+    for relation, name in round_.schema.triggers:
         if relation is table:
-            node.run(f"ALTER TABLE {table.sql} DISABLE TRIGGER USER")
+            node.run(f"ALTER TABLE {table.sql} DISABLE TRIGGER {quote(name)}")
     for name, kind, _ in table.constraints:
         if kind in "uf":
             node.run(f"ALTER TABLE {table.sql} DROP CONSTRAINT {quote(name)} CASCADE")
