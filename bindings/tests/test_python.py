@@ -1,5 +1,6 @@
 """The Python package, with embedded nodes and with a server."""
 
+import contextlib
 import datetime as dt
 import math
 import os
@@ -209,12 +210,13 @@ class Embedded(unittest.TestCase):
     def test_an_interrupt_at_any_moment_leaves_no_transaction(self):
         self.addCleanup(signal.signal, signal.SIGALRM, signal.signal(signal.SIGALRM, signal.default_int_handler))
         for delay_us in range(10, 3000, 30):
-            with self.assertRaises(KeyboardInterrupt):
+            # Python discards an interrupt that arrives in a finalizer, so there may be none.
+            with contextlib.suppress(KeyboardInterrupt):
                 signal.setitimer(signal.ITIMER_REAL, delay_us / 1e6)
                 with self.db.transaction():
                     self.db.execute("SELECT 1")
-                while True:
-                    time.sleep(0.001)
+                signal.setitimer(signal.ITIMER_REAL, 0)
+                time.sleep(0.001)
             self.assertFalse(self.db.in_transaction, delay_us)
 
     def test_cancel_and_interrupt(self):
