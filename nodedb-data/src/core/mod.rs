@@ -191,6 +191,7 @@ impl Core {
             hints: Default::default(),
             lock_waits: lock_waits::LockWaits::default(),
             maintenance: maintenance::Maintenance::default(),
+            index_added_ts: Cell::new(nodedb_types::CommitTs(0)),
             loads_applied: Cell::new(0),
             fixed_memory: memory::FixedMemory::default(),
             apply_held: Cell::new(0),

@@ -99,7 +99,28 @@ impl State {
             let active = self.active.borrow();
             open.iter().any(|o| active.iter().any(|a| Rc::ptr_eq(o, a)))
         };
-        while is_open() {
+        self.wait_while(is_open, reply).await
+    }
+
+    /// Waits for the transactions that began before the last index was added, and are being committed now. Their rows may not
+    /// have been checked against that index, so its build has to see them.
+    async fn await_commits(&self, reply: &Reply) -> Result<()> {
+        let ids: Vec<_> = {
+            let all = self.transactions.borrow();
+            all.values()
+                .filter(|one| one.has_client() && one.id.0 <= self.index_added_ts.get().0)
+                .map(|one| one.id)
+                .collect()
+        };
+        let is_open = || {
+            ids.iter()
+                .any(|id| self.transactions.borrow().contains_key(id))
+        };
+        self.wait_while(is_open, reply).await
+    }
+
+    async fn wait_while(&self, condition: impl Fn() -> bool, reply: &Reply) -> Result<()> {
+        while condition() {
             if !first_of(self.changed.wait(), reply.cancelled()).await {
                 return Err(cancelled());
             }
@@ -145,6 +166,7 @@ impl State {
             SchemaRecord::DropCollection(id) => {
                 catalog.remove(id);
             }
+            SchemaRecord::AddIndex(_) => self.index_added_ts.set(self.clock.now()),
             _ => {}
         }
         drop(catalog);
@@ -206,6 +228,7 @@ impl State {
     }
 
     async fn build(&self, id: IndexId, reply: &Reply) -> Result<()> {
+        self.await_commits(reply).await?;
         let parts = self.index_parts(id)?;
         let total: u64 = parts.iter().map(|(t, _)| t.rows()).sum();
         let mut done = 0;

@@ -67,6 +67,8 @@ pub struct State {
     pub upcalls_waiting: RefCell<VecDeque<Upcall>>,
     pub shards: BTreeMap<ShardId, Shard>,
     pub catalog: RefCell<BTreeMap<CollectionId, Arc<Collection>>>,
+    /// When the last index was added. A row that was checked before may not fit it.
+    pub index_added_ts: Cell<CommitTs>,
     /// Set at the end of the recovery.
     pub wal: OnceCell<Rc<Wal<Work>>>,
     /// Durable work in log order, with the ticket of each.

@@ -172,6 +172,11 @@ impl OwnTable {
 }
 
 impl Transaction {
+    /// False for a recovered transaction, and for a chunk of a load, which is prepared long before its commit.
+    pub fn has_client(&self) -> bool {
+        self.account.is_some()
+    }
+
     fn new(id: TxnId, actor: ActorId, account: Option<Arc<MemoryAccount>>) -> Transaction {
         Transaction {
             id,

@@ -60,6 +60,8 @@ type ByKey = SplitMap<(ShardId, Arc<[u8]>), usize>;
 /// The checked rows of a statement. Dropping it before the append releases their write intents.
 pub struct Plan<'a> {
     state: &'a State,
+    /// [`State::index_added_ts`] before the first row was checked.
+    index_added_ts: CommitTs,
     pub owner: Rc<IntentOwner>,
     pub rows: Vec<PlannedRow>,
     /// Where the rows of a batch of several are.
@@ -194,7 +196,8 @@ impl State {
         holder.is_some_and(|txn| self.open.borrow().contains_key(&txn))
     }
 
-    /// Logs a plan. `None` when a row that it depends on was aborted: the plan must be made again.
+    /// Logs a plan. `None` when a row that it depends on was aborted, or an index was added: the plan
+    /// must be made again.
     pub async fn log_plan<'a>(
         &self,
         mut plan: Plan<'a>,
@@ -214,7 +217,9 @@ impl State {
         let drafts = self.drafts(&parts, statement).await;
         self.reserve(drafts.iter().map(Draft::bytes).sum()).await?;
         // From here to the append one turn: what is checked now is true then.
-        if dependencies.state() == DependencyState::Lost {
+        if dependencies.state() == DependencyState::Lost
+            || plan.index_added_ts != self.index_added_ts.get()
+        {
             return Ok(None);
         }
         self.check_schema_versions(statement)?;
@@ -281,6 +286,7 @@ impl<'a> Plan<'a> {
     pub fn new(state: &'a State, rows: usize) -> Plan<'a> {
         Plan {
             state,
+            index_added_ts: state.index_added_ts.get(),
             owner: IntentOwner::new(None),
             rows: Vec::with_capacity(rows),
             by_key: None,

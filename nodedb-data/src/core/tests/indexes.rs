@@ -77,13 +77,13 @@ fn a_build_finds_rows_that_come_late_with_lower_surrogates() {
             }
         };
         fill(&mut node, 0..5);
+        node.schema(SchemaStep::AddIndex(index_on_n(INDEX)))
+            .unwrap()
+            .unwrap();
         let late = [(100, Some(encode(100, Some(1), "late")))];
         let staged = node.stage(&late).unwrap();
         node.prepare(&staged).unwrap().unwrap();
         fill(&mut node, 5..10);
-        node.schema(SchemaStep::AddIndex(index_on_n(INDEX)))
-            .unwrap()
-            .unwrap();
         let ts = node.decide(&staged).unwrap();
         let finish = Op::Finish(Finish {
             txn: staged.txn,
@@ -200,4 +200,33 @@ fn changes_become_events_in_order_and_the_mark_follows() {
         .low
         .load(std::sync::atomic::Ordering::SeqCst);
     assert_eq!(low, u64::MAX, "nothing is under way");
+}
+
+#[test]
+fn a_build_fails_at_a_row_that_was_checked_before_the_index_was_added() {
+    for is_prepared in [false, true] {
+        let mut machine = Machine::new(16, 1);
+        let mut node = with_collection(&mut machine, 1);
+        let long = encode(1, None, &"x".repeat(70_000));
+        let staged = node.stage(&[(1, Some(long))]).unwrap();
+        if is_prepared {
+            node.prepare(&staged).unwrap().unwrap();
+        }
+        let mut on_text = index_on_n(INDEX);
+        std::sync::Arc::make_mut(&mut on_text).columns = vec![2];
+        node.schema(SchemaStep::AddIndex(on_text)).unwrap().unwrap();
+        let build = SchemaStep::BuildIndex {
+            index: INDEX,
+            snapshot: CommitTs(0),
+        };
+        let build = node.send(CoreId(0), node.statement(), Op::Schema(build));
+        (0..100).for_each(|_| node.step());
+        if !is_prepared {
+            node.prepare(&staged).unwrap().unwrap();
+        }
+        let outcome = Outcome::Committed(node.decide(&staged).unwrap());
+        node.finish_transaction(&staged, outcome).unwrap();
+        let failure = node.finish(build).unwrap().result.unwrap_err();
+        assert_eq!(failure.code(), SqlState::ProgramLimitExceeded);
+    }
 }
