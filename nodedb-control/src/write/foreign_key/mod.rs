@@ -90,7 +90,8 @@ pub(super) async fn enforce(
                 _ => {
                     // The default may be the removed key itself.
                     if action == ReferenceAction::SetDefault {
-                        checks.push(unused(removed.iter().map(|g| g.before.clone()).collect()));
+                        let keys = removed.iter().filter(|removed| !removed.is_there);
+                        checks.push(unused(keys.map(|removed| removed.before.clone()).collect()));
                     }
                     // One command number for all chunks, so that none sees the changes of another.
                     let (caller, _) = newest(caller, command);
@@ -231,7 +232,7 @@ struct RemovedKey {
     before: Vec<Value>,
     /// What the row has now; `None` when it was deleted.
     after: Option<Vec<Value>>,
-    /// Another row of the statement has it now.
+    /// A row of the statement has an equal key now.
     is_there: bool,
 }
 
@@ -247,22 +248,23 @@ fn removed(written: &Written, reference: &Reference) -> Result<Vec<RemovedKey>> 
     let mut removed: HashMap<Vec<u8>, RemovedKey> = HashMap::new();
     let mut there = BTreeSet::new();
     for change in &written.changes {
-        let (before, after) = (values(&change.before), values(&change.after));
-        if let Some(after) = &after {
+        if let Some(after) = &values(&change.after) {
             there.insert(key(after)?);
         }
-        let Some(before) = before else {
+        let Some(before) = values(&change.before) else {
             continue;
         };
-        let bytes = key(&before)?;
-        let is_same = after.as_ref().map(key).transpose()?.as_ref() == Some(&bytes);
-        if !is_same {
-            // What an update leaves NULL refers to nothing.
-            let nulls = || reference.to_columns.iter().map(|_| Value::Null).collect();
-            let after = change.after.as_ref().map(|_| after.unwrap_or_else(nulls));
+        let after = change
+            .after
+            .as_ref()
+            .map(|row| row.of(&written.watched, &reference.to_columns));
+        if !after
+            .as_ref()
+            .is_some_and(|after| before.iter().zip(after).all(is_identical))
+        {
             let is_there = false;
             removed.insert(
-                bytes,
+                key(&before)?,
                 RemovedKey {
                     before,
                     after,
@@ -276,6 +278,15 @@ fn removed(written: &Written, reference: &Reference) -> Result<Vec<RemovedKey>> 
         removed
     });
     Ok(removed.collect())
+}
+
+/// Whether a value is unchanged. As in PostgreSQL, an equal one in another form is a change: 1.00 for 1.0, or another case
+/// in a `citext`.
+fn is_identical(pair: (&Value, &Value)) -> bool {
+    match pair {
+        (old @ (Value::Int4(_) | Value::Int8(_) | Value::Text(_)), new) => old == new,
+        (old, new) => !new.is_null() && as_text(old) == as_text(new),
+    }
 }
 
 /// Keys by what becomes of the rows that refer to them.
@@ -384,13 +395,15 @@ impl<'a> Referring<'a> {
         for key in keys {
             let new = key.after.as_ref().and_then(|after| after.get(at));
             let new = new.cloned().unwrap_or(Value::Null).coerce(&data_type)?;
-            cases.push(sql!(
-                " WHEN {} THEN {}",
-                self.is(&key.before),
+            // A parameter that is NULL would be a text.
+            let new = if new.is_null() {
+                sql!("NULL")
+            } else {
                 self.parameter(new)
-            ));
+            };
+            cases.push(sql!(" WHEN {} THEN {}", self.is(&key.before), new));
         }
-        Ok(sql!("CASE{} END", cases))
+        Ok(sql!("CASE{} ELSE {} END", cases, self.column(at)))
     }
 }
 
@@ -484,13 +497,14 @@ fn violation(message: String, of: &Collection, reference: &Reference) -> Failure
     })
 }
 
+fn as_text(value: &Value) -> String {
+    let mut text = String::new();
+    nodedb_types::text::format(value, &mut text);
+    text
+}
+
 fn shown(collection: &Collection, columns: &[usize], values: &[Value]) -> String {
-    let shown = values.iter().map(|value| {
-        let mut text = String::new();
-        nodedb_types::text::format(value, &mut text);
-        text
-    });
-    let shown: Vec<String> = shown.collect();
+    let shown: Vec<String> = values.iter().map(as_text).collect();
     let names = collection.names_of(columns);
     format!("Key ({names})=({})", shown.join(", "))
 }
