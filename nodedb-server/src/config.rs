@@ -111,7 +111,7 @@ pub struct Given {
 }
 
 /// Settings whose values are never shown.
-const SECRETS: &[&str] = &["join_token"];
+const SECRETS: &[&str] = &["join_token", "otlp_endpoint"];
 
 /// How the consumers of events run.
 #[derive(Clone, PartialEq, Debug)]

@@ -45,7 +45,8 @@ fn the_doctor_says_what_to_change_and_leaves_nothing() {
 fn settings_name_their_origin_and_hide_secrets() {
     let folder = Folder::new("config");
     let line = "printf 'cores = 3\\npg_port = 1\\njoin_token = \"ndb1-x\"' >n.toml; \
-        NODEDB_PG_PORT=2 NODEDB_HTTP_PORT=2 NODEDB_PGPORT=9 $0 config print --config n.toml --http-port 3";
+        NODEDB_PG_PORT=2 NODEDB_HTTP_PORT=2 NODEDB_PGPORT=9 $0 config print --config n.toml --http-port 3 \
+        --otlp-endpoint http://localhost/key";
     let (code, said) = run(&folder, line);
     assert_eq!(code, Some(0), "{said}");
     for expected in [
@@ -54,6 +55,7 @@ fn settings_name_their_origin_and_hide_secrets() {
         "http_port --http-port 3",
         "native_port default 6433",
         "join_token n.toml (hidden)",
+        "otlp_endpoint --otlp-endpoint (hidden)",
         "did you mean NODEDB_PG_PORT?",
     ] {
         assert!(said.contains(expected), "{expected}: {said}");

@@ -431,6 +431,11 @@ impl DdlContext {
         period::check(changed)?;
         key_value::drop_void_ttl(changed);
         let catalog = self.catalog();
+        if let Some(old) = catalog.collection_by_id(changed.id)
+            && !self.who().is_superuser
+        {
+            super::sync::refuse_new_columns(old, changed)?;
+        }
         crate::catalog::type_use::qualify_table(&catalog, changed);
         let indexes = catalog.indexes_of(changed.id);
         key_value::check_constraints(changed, indexes.map(|index| &**index))?;

@@ -7,6 +7,7 @@ use nodedb_types::properties::Synced;
 use nodedb_types::{Collection, DataType, Engine, Failure, Result, SqlState, Value, budget, text};
 
 use super::columns;
+use crate::catalog::sync::shared_columns;
 
 /// In the order in which they are applied.
 pub(super) const OPTIONS: [&str; 3] = ["sync", "sync_counters", "sync_retention"];
@@ -128,6 +129,27 @@ pub(in crate::ddl) fn fit(table: &mut Collection, epoch: impl FnOnce() -> u64) -
         }
     }
     Ok(())
+}
+
+/// Fails with 42501 if the change makes a subscription read another column. Its login may have more rights on the server
+/// than the table's owner is meant to use.
+pub(super) fn refuse_new_columns(old: &Collection, new: &Collection) -> Result<()> {
+    if new.properties.subscribed.is_none() {
+        return Ok(());
+    }
+    let known = shared_columns(old);
+    let is_known =
+        |at: &usize| known.contains(at) && old.columns[*at].name == new.columns[*at].name;
+    match shared_columns(new).iter().all(is_known) {
+        true => Ok(()),
+        false => Err(Failure::new(
+            SqlState::InsufficientPrivilege,
+            format!(
+                "must be superuser to add or rename a synced column of subscribed table \"{}\"",
+                new.name
+            ),
+        )),
+    }
 }
 
 /// Fails with 0A000 for a subscribed table: its rows would change without the server.
