@@ -1,6 +1,7 @@
 """The Python package, with embedded nodes and with a server."""
 
 import contextlib
+import copy
 import datetime as dt
 import math
 import os
@@ -102,7 +103,11 @@ class Embedded(unittest.TestCase):
         self.assertEqual(self.db.execute("SELECT %s, %s, %s, %s, %s, %s, %s", plain).fetchone(), plain)
         self.assertEqual(self.one("SELECT count(*) FROM packages WHERE id > %s AND id = ANY(%s)", [1.5, [1, 2, 3]]), 2)
         self.assertEqual(self.one("SELECT %s::jsonb", [nodedb.Json("x")]), "x")
-        self.assertRaises(nodedb.DataError, self.one, "SELECT %s::numeric[]", [[2**70]])
+        self.assertEqual(self.one("SELECT %s::numeric[]", [[2**70 + 1]]), [2**70 + 1])
+        for text in ["1 year 2 mons", "-1 mons +3 days", "25:00:00", "-00:00:01", "2 days"]:
+            interval = copy.deepcopy(self.one("SELECT %s::interval", [text]))
+            self.assertEqual(self.one("SELECT %s::text", [interval]), text)
+            self.assertEqual(self.one("SELECT %s", [2 * interval]), 2 * interval)
         self.assertEqual(self.one("SELECT %s::numeric[]", [[Decimal(2**70)]]), [2**70])
         self.assertRaises(nodedb.DataError, self.one, "SELECT 'infinity'::date")
         self.assertRaises(nodedb.DataError, self.one, "SELECT %s", ["a\0"])

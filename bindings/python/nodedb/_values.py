@@ -27,6 +27,15 @@ class Json:
         return json.dumps(self.value, ensure_ascii=False, allow_nan=False, default=_json_form)
 
 
+class _Interval(datetime.timedelta):
+    """An interval that a timedelta only approximates, such as a month or 25 hours. As a parameter it is exact again."""
+
+    text: str
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _interval, (self.text,)
+
+
 _PLACEHOLDER = re.compile(r"%(?:\(([^)]*)\))?(.?)", re.DOTALL)
 
 
@@ -81,6 +90,8 @@ def _text_form(value: Any) -> tuple[str, bytes | None]:
         return value.isoformat(), b"date"
     if isinstance(value, datetime.time):
         return value.isoformat(), b"time" if value.utcoffset() is None else b"timetz"
+    if isinstance(value, _Interval):
+        return value.text, b"interval"
     if isinstance(value, datetime.timedelta):
         return f"{value.days} days +{value.seconds}.{value.microseconds:06} seconds", b"interval"
     if isinstance(value, uuid.UUID):
@@ -88,19 +99,11 @@ def _text_form(value: Any) -> tuple[str, bytes | None]:
     if isinstance(value, Json):
         return str(value), None
     if isinstance(value, (list, tuple, dict)):
-        if _has_huge_integer(value):
-            raise ValueError("in a list, an integer beyond 64 bits would be rounded: use Decimal, or nodedb.Json")
         try:
             return str(Json(value)), None
         except ValueError:
             return str(Json(_finite(value))), None
     raise ProgrammingError(f"a value of the type {type(value).__name__} cannot be a parameter")
-
-
-def _has_huge_integer(value: Any) -> bool:
-    if isinstance(value, (list, tuple)):
-        return any(map(_has_huge_integer, value))
-    return isinstance(value, int) and not -(2**63) <= value < 2**64
 
 
 def _finite(value: Any) -> Any:
@@ -161,7 +164,12 @@ def _interval(text: str) -> datetime.timedelta:
         raise ValueError(f"{text!r} is not a finite interval")
     years, months, days, sign, hours, minutes, seconds = match.groups("0")
     clock = datetime.timedelta(hours=int(hours), minutes=int(minutes), seconds=float(seconds))
-    return datetime.timedelta(365 * int(years) + 30 * int(months) + int(days)) + (-clock if sign == "-" else clock)
+    length = datetime.timedelta(365 * int(years) + 30 * int(months) + int(days)) + (-clock if sign == "-" else clock)
+    if years == months == "0" and length.days == int(days):
+        return length
+    exact = _Interval(length.days, length.seconds, length.microseconds)
+    exact.text = text
+    return exact
 
 
 Decoder = Callable[[Any], Any]

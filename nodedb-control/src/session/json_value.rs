@@ -1,74 +1,97 @@
 //! Values as the JSON of requests and replies has them.
 
-use nodedb_types::value::{Array, Dimension, Element};
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
-use serde_json::Value as Json;
+use std::collections::BTreeMap;
 
-/// A parameter as JSON has it: its text is read as a literal of the type would be. An array of
-/// numbers is a vector or an array, as the type says; for jsonb anything is a value, strings included.
-pub fn parameter(json: &Json, data_type: &DataType) -> Result<Value> {
-    let written = match json {
-        Json::Null => return Ok(Value::Null),
-        json if data_type.is_json() => match json {
-            // A string is JSON text, as it would be in SQL.
-            Json::String(text) => text.clone(),
-            json => json.to_string(),
-        },
-        Json::String(text) => text.clone(),
-        Json::Bool(_) | Json::Number(_) => json.to_string(),
-        Json::Array(_) if data_type.is_dense_vector() => json.to_string(),
-        Json::Array(items) if let DataType::Array(element) = data_type => {
-            return array(items, *element).map(Value::Array);
-        }
-        Json::Object(members)
-            if let DataType::Record(of) = data_type
-                && let Some(fields) = of.fields()
-                && members
-                    .keys()
-                    .all(|key| fields.iter().any(|field| field.name == *key)) =>
-        {
-            let values = fields.iter();
-            let values = values.map(|field| parameter(&json[&field.name], &field.data_type));
-            let values = values.collect::<Result<Vec<Value>>>()?;
-            return nodedb_types::value::Record::new(*of, &values).map(Value::Record);
-        }
-        Json::Array(_) | Json::Object(_) => {
-            return Err(Failure::new(
-                SqlState::DatatypeMismatch,
-                format!(
-                    "invalid JSON value for a parameter of type {}",
-                    data_type.name()
-                ),
-            ));
-        }
+use nodedb_types::value::{Array, Dimension, Element, Record};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
+use serde::Deserialize;
+use serde_json::Value as Json;
+use serde_json::value::RawValue;
+
+/// Reads a parameter from its JSON text, which is valid and has no space around it. It is not taken as a parsed value,
+/// because that would round long numbers.
+///
+/// A string or a number is read as a literal of the type, so a string for `jsonb` is JSON text. An array is a vector, an array
+/// or a document, and an object is a row or a document. Fails with 42804 for any other type.
+pub fn parameter(json: &str, data_type: &DataType) -> Result<Value> {
+    match data_type {
+        DataType::Array(element) if json.starts_with('[') => array(json, *element, parameter),
+        _ if json.starts_with('"') => text::parse(&decode::<String>(json)?, data_type),
+        _ => read(json, data_type),
+    }
+}
+
+/// The inverse of [`write()`]. It is like [`parameter`], but a string for `json` or `jsonb` is a JSON string.
+pub fn read(json: &str, data_type: &DataType) -> Result<Value> {
+    let mismatch = || {
+        let message = format!(
+            "invalid JSON value for a parameter of type {}",
+            data_type.name()
+        );
+        Failure::new(SqlState::DatatypeMismatch, message)
     };
-    text::parse(&written, data_type)
+    match (json.as_bytes().first(), data_type) {
+        (Some(b'n'), _) => Ok(Value::Null),
+        _ if data_type.is_json() => text::parse(json, data_type),
+        (Some(b'"'), _) => text::parse(&decode::<String>(json)?, data_type),
+        (Some(b'['), _) if data_type.is_dense_vector() => text::parse(json, data_type),
+        (Some(b'['), DataType::Array(element)) => array(json, *element, read),
+        (Some(b'{'), DataType::Record(of)) if let Some(fields) = of.fields() => {
+            let mut members: BTreeMap<String, &RawValue> = decode(json)?;
+            let values = fields
+                .iter()
+                .map(|field| match members.remove(&field.name) {
+                    Some(member) => read(member.get(), &field.data_type),
+                    None => Ok(Value::Null),
+                });
+            let values = values.collect::<Result<Vec<Value>>>()?;
+            match members.is_empty() {
+                true => Record::new(*of, &values).map(Value::Record),
+                false => Err(mismatch()),
+            }
+        }
+        (Some(b'[' | b'{'), _) => Err(mismatch()),
+        _ => text::parse(json, data_type),
+    }
+}
+
+/// Fails with 22P02, such as for half of a surrogate pair.
+fn decode<'a, T: Deserialize<'a>>(json: &'a str) -> Result<T> {
+    serde_json::from_str(json).map_err(|error| {
+        Failure::new(
+            SqlState::InvalidTextRepresentation,
+            format!("invalid JSON in a parameter: {error}"),
+        )
+    })
 }
 
 /// An array parameter. Nested JSON arrays are further dimensions, unless the elements are written as arrays themselves.
-fn array(items: &[Json], element: Element) -> Result<Array> {
+fn array(
+    json: &str,
+    element: Element,
+    read: fn(&str, &DataType) -> Result<Value>,
+) -> Result<Value> {
     let of = DataType::from(element);
+    let is_nested =
+        |item: &&RawValue| item.get().starts_with('[') && !of.is_json() && !of.is_dense_vector();
+    let mut items: Vec<&RawValue> = decode(json)?;
     let mut shape = vec![Dimension::of_length(items.len())];
-    let mut items: Vec<&Json> = items.iter().collect();
-    while let Some(Json::Array(first)) = items
-        .first()
-        .filter(|_| !of.is_json() && !of.is_dense_vector())
-    {
-        let length = first.len();
-        shape.push(Dimension::of_length(length));
-        let parts = items
-            .iter()
-            .map(|part| part.as_array().filter(|part| part.len() == length));
-        let parts = parts.collect::<Option<Vec<_>>>().ok_or_else(|| {
-            Failure::new(
-                SqlState::InvalidTextRepresentation,
-                "nested arrays must have matching dimensions",
-            )
-        })?;
-        items = parts.into_iter().flatten().collect();
+    while items.first().is_some_and(is_nested) {
+        Dimension::check_count(shape.len() + 1)?;
+        let mut length = None;
+        for part in std::mem::take(&mut items) {
+            match decode::<Vec<&RawValue>>(part.get()) {
+                Ok(part) if part.len() == *length.get_or_insert(part.len()) => items.extend(part),
+                _ => {
+                    let message = "nested arrays must have matching dimensions";
+                    return Err(Failure::new(SqlState::InvalidTextRepresentation, message));
+                }
+            }
+        }
+        shape.extend(length.map(Dimension::of_length));
     }
-    let items = items.into_iter().map(|item| parameter(item, &of));
-    Array::shaped(element, &shape, &items.collect::<Result<Vec<_>>>()?)
+    let items = items.into_iter().map(|item| read(item.get(), &of));
+    Array::shaped(element, &shape, &items.collect::<Result<Vec<_>>>()?).map(Value::Array)
 }
 
 /// Appends a value: int8 as a number, JSON embedded, vectors and arrays as arrays, and what JSON lacks as a string.

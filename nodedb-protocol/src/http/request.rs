@@ -12,6 +12,7 @@ use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value as Json;
+use serde_json::value::RawValue;
 
 use super::cancel::Named;
 use crate::client_schema::ClientSchema;
@@ -23,11 +24,14 @@ use nodedb_control::session::json_value::parameter;
 use nodedb_sql::parse::Statement;
 
 /// One statement.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default)]
 pub struct Text {
     pub sql: String,
-    pub params: Vec<Json>,
+    pub params: Params,
 }
+
+/// The parameters as they were written, so that numbers keep all digits.
+pub type Params = Vec<Box<RawValue>>;
 
 /// A request: a statement, or a list of them that takes effect as a whole.
 #[derive(Debug, Default)]
@@ -141,13 +145,14 @@ impl Text {
                 ),
             ));
         }
-        let read = |params: &[Json], types: &[DataType]| -> Result<Arc<[Value]>> {
+        let read = |params: &Params, types: &[DataType]| -> Result<Arc<[Value]>> {
             let values = params.iter().zip(types);
             values
-                .map(|(json, data_type)| parameter(json, data_type))
+                .map(|(json, data_type)| parameter(json.get(), data_type))
                 .collect()
         };
-        let values = match self.params.iter().map(text_bytes).sum::<usize>() > ROW_BYTES_MAX {
+        let bytes: usize = self.params.iter().map(|json| json.get().len()).sum();
+        let values = match bytes > ROW_BYTES_MAX {
             false => nodedb_types::budget::scope(|| read(&self.params, &prepared.parameters))?,
             true => {
                 let (params, types) = (self.params.clone(), prepared.parameters.to_vec());
@@ -158,19 +163,6 @@ impl Text {
             }
         };
         Ok(Some((prepared, values)))
-    }
-}
-
-/// About the length of a value as text.
-fn text_bytes(json: &Json) -> usize {
-    match json {
-        Json::String(text) => text.len(),
-        Json::Array(items) => items.iter().map(text_bytes).sum(),
-        Json::Object(members) => members
-            .iter()
-            .map(|(name, value)| name.len() + text_bytes(value))
-            .sum(),
-        _ => 1,
     }
 }
 
@@ -263,6 +255,7 @@ struct Members(Vec<(String, Member)>);
 
 enum Member {
     Json(Json),
+    Params(Box<RawValue>),
     Statements(Vec<Members>),
 }
 
@@ -284,6 +277,7 @@ impl<'de> Deserialize<'de> for Members {
                 while let Some(name) = map.next_key::<String>()? {
                     let member = match name.as_str() {
                         "statements" => Member::Statements(map.next_value()?),
+                        "params" => Member::Params(map.next_value()?),
                         _ => Member::Json(map.next_value()?),
                     };
                     members.push((name, member));
@@ -319,20 +313,17 @@ impl Members {
         let Members(members) = self;
         let mut take = |wanted: &str| {
             let at = members.iter().position(|(name, _)| name == wanted)?;
-            match members.swap_remove(at).1 {
-                Member::Json(json) => Some(json),
-                Member::Statements(_) => None,
-            }
+            Some(members.swap_remove(at).1)
         };
         let sql = match take("sql") {
-            Some(Json::String(sql)) => sql,
+            Some(Member::Json(Json::String(sql))) => sql,
             Some(_) => return Err(invalid("\"sql\" must be a string".to_owned())),
             None => return Err(malformed("the body lacks \"sql\"".to_owned())),
         };
         let params = match take("params") {
-            Some(Json::Array(params)) => params,
-            None | Some(Json::Null) => Vec::new(),
-            Some(_) => return Err(invalid("\"params\" must be an array".to_owned())),
+            Some(Member::Params(list)) if list.get() != "null" => serde_json::from_str(list.get())
+                .map_err(|_| invalid("\"params\" must be an array".to_owned()))?,
+            _ => Vec::new(),
         };
         Ok(Text { sql, params })
     }
@@ -452,13 +443,13 @@ mod tests {
         // Within a value the last one counts, as in PostgreSQL's jsonb.
         let body = r#"{"sql": "SELECT $1::jsonb", "params": [{"a": 1, "a": 2}]}"#;
         let query = read("application/json", body).expect("reads");
-        assert_eq!(query.statements[0].params, [serde_json::json!({"a": 2})]);
+        let value = parameter(query.statements[0].params[0].get(), &DataType::Jsonb);
+        assert_eq!(value.expect("fits"), Value::Jsonb(r#"{"a": 2}"#.into()));
     }
 
     #[test]
     fn parameters_take_their_types() {
-        let value =
-            |json: &str, t: DataType| parameter(&serde_json::from_str(json).expect("json"), &t);
+        let value = |json: &str, t: DataType| parameter(json, &t);
         assert_eq!(value("7", DataType::Int8).expect("fits"), Value::Int8(7));
         assert_eq!(
             value("\"7\"", DataType::Int4).expect("fits"),

@@ -79,8 +79,8 @@ pub(super) fn fit(values: Vec<Value>, types: &[DataType]) -> Result<Arc<[Value]>
 
 fn fit_one(value: Value, data_type: &DataType) -> Result<Value> {
     match value {
-        Value::Text(text) if let Some(json) = as_json(&text, data_type) => {
-            nodedb_control::session::json_value::parameter(&json, data_type)
+        Value::Text(ref text) if let Some(json) = as_json(text, data_type) => {
+            nodedb_control::session::json_value::parameter(json.get(), data_type)
         }
         // Literals of SQL are read by the type they meet; so are texts here.
         Value::Text(text) if !matches!(data_type, DataType::Text(_) | DataType::Char(_)) => {
@@ -103,7 +103,7 @@ const JSON_BYTES_MAX: usize = 4 << 20;
 
 /// A JSON array for an array, or a JSON object for a row. No literal of those types is such a text. So a client can send
 /// a list without knowing whether it becomes an array, a vector or a document.
-fn as_json(text: &str, data_type: &DataType) -> Option<serde_json::Value> {
+fn as_json<'a>(text: &'a str, data_type: &DataType) -> Option<&'a serde_json::value::RawValue> {
     let first = match data_type {
         DataType::Array(_) => '[',
         DataType::Record(_) => '{',

@@ -96,6 +96,43 @@ fn statements_run_over_http() {
 }
 
 #[test]
+fn numbers_in_parameters_keep_their_digits() {
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    let create = "CREATE TYPE pair AS (a numeric, b int)";
+    assert_eq!(ask(&node, "POST", "/v1/query", &[SQL], create).0, 200);
+    for number in [
+        "123456789012345678901234567891",
+        "0.12345678901234567890120",
+    ] {
+        for (of, form) in [
+            ("numeric", "#"),
+            ("text", "#"),
+            ("numeric[]", "[[ # ], [null]]"),
+            ("jsonb", r#"{"a": [#]}"#),
+            ("pair", r#"{"a": #}"#),
+        ] {
+            let value = form.replace('#', number);
+            let query = format!(r#"{{"sql": "SELECT $1::{of}", "params": [{value}]}}"#);
+            let call = format!(
+                r#"{{"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {{"name": "query", "arguments": {query}}}}}"#
+            );
+            for (path, body) in [("/v1/query", &query), ("/mcp", &call)] {
+                let (status, reply) = ask(&node, "POST", path, &[JSON], body);
+                assert!(status == 200 && reply.contains(number), "{body}: {reply}");
+            }
+        }
+    }
+    let deep = "[".repeat(100_000) + &"]".repeat(100_000);
+    for of in ["int[]", "json", "jsonb", "jsonb[]", "vector", "pair"] {
+        let query = format!(r#"{{"sql": "SELECT $1::{of}", "params": [{deep}]}}"#);
+        let (status, _) = ask(&node, "POST", "/v1/query", &[JSON], &query);
+        assert!((400..500).contains(&status), "{of}: {status}");
+    }
+    node.stop().expect("stops");
+}
+
+#[test]
 fn what_must_not_pass_is_refused() {
     let folder = Folder::new();
     let node = open(&folder, 1);

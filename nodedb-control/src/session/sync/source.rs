@@ -88,7 +88,7 @@ impl Source {
         let typed = wanted.params.iter().zip(&prepared.parameters);
         let parameters = budget::scope(|| {
             typed
-                .map(|(json, of)| json_value::parameter(json, of))
+                .map(|(json, of)| json_value::parameter(&json.to_string(), of))
                 .collect()
         })?;
         Ok(Source {

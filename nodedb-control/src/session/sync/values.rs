@@ -34,11 +34,9 @@ impl Format {
 
     pub fn read(self, json: &Json, data_type: &DataType) -> Result<Value> {
         budget::scope(|| match json {
+            Json::String(text) if self.is_text => text::parse(text, data_type),
             // What was pulled must be the same when it is pushed.
-            Json::String(_) if data_type.is_json() && !self.is_text => {
-                text::parse(&json.to_string(), data_type)
-            }
-            _ => json_value::parameter(json, data_type),
+            _ => json_value::read(&json.to_string(), data_type),
         })
     }
 

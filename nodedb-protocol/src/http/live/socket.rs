@@ -24,6 +24,7 @@ use nodedb_control::shutdown::{FAREWELL, Stage, stopping, terminated};
 use nodedb_types::{Failure, Result, SqlState};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use serde_json::Value as Json;
+use serde_json::value::RawValue;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
@@ -155,21 +156,21 @@ impl Command {
                 "Send {\"subscribe\": name, \"sql\": \"…\", \"params\": […]} or {\"unsubscribe\": name}.",
             )
         };
-        let Ok(Json::Object(mut members)) = serde_json::from_str(text) else {
-            return Err(wrong());
-        };
-        let name_of = |name: Json| {
+        let mut members: HashMap<String, &RawValue> =
+            serde_json::from_str(text).map_err(|_| wrong())?;
+        let name_of = |name: &RawValue| {
+            let name: Json = serde_json::from_str(name.get()).map_err(|_| wrong())?;
             let name = (name.is_string() || name.is_number()).then(|| name.to_string());
             name.filter(|name| name.len() <= NAME_BYTES_MAX)
                 .ok_or_else(wrong)
         };
         match (members.remove("subscribe"), members.remove("unsubscribe")) {
             (Some(name), None) => {
-                let (sql, params) = (members.remove("sql"), members.remove("params"));
-                let statement = match (sql, params.unwrap_or_else(|| Json::Array(Vec::new()))) {
-                    (Some(Json::String(sql)), Json::Array(params)) if members.is_empty() => {
-                        Ok(Text { sql, params })
-                    }
+                let sql = serde_json::from_str(members.remove("sql").map_or("null", RawValue::get));
+                let params =
+                    serde_json::from_str(members.remove("params").map_or("[]", RawValue::get));
+                let statement = match (sql, params) {
+                    (Ok(sql), Ok(params)) if members.is_empty() => Ok(Text { sql, params }),
                     _ => Err(wrong()),
                 };
                 Ok(Command::Subscribe(name_of(name)?, statement))

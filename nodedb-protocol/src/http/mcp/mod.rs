@@ -6,6 +6,7 @@
 
 mod tools;
 
+use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -20,6 +21,7 @@ use nodedb_control::session::Session;
 use nodedb_control::shutdown::{Stage, stopping};
 use nodedb_types::role::Role;
 use nodedb_types::{Failure, Result, SqlState};
+use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
 use super::influx::parameters;
@@ -85,10 +87,11 @@ pub(super) async fn post(
         Ok(writes) => writes,
         Err(failure) => return failed(&failure),
     };
-    let message: Json = match received::json(request, &server, MESSAGE_BYTES_MAX).await {
-        Ok(message) => message,
+    let body: Box<RawValue> = match received::json(request, &server, MESSAGE_BYTES_MAX).await {
+        Ok(body) => body,
         Err((status, failure)) => return problem(status, &failure),
     };
+    let message: Json = serde_json::from_str(body.get()).unwrap_or_default();
     let id = message.get("id");
     let is_valid = message["jsonrpc"] == "2.0"
         && id.is_none_or(|id| id.is_string() || id.is_number())
@@ -128,8 +131,8 @@ pub(super) async fn post(
             let Some(tool) = offered().find(|tool| params["name"] == tool.name()) else {
                 return error(StatusCode::OK, id, INVALID_PARAMS, "there is no such tool");
             };
-            let arguments = params.get("arguments").filter(|given| !given.is_null());
-            let arguments = arguments.cloned().unwrap_or_else(|| json!({}));
+            let arguments = member(&body, "params").and_then(|params| member(params, "arguments"));
+            let arguments = arguments.map_or("{}", RawValue::get).to_owned();
             tools::result(call(&server, (role, origin), &headers, tool, arguments).await)
         }
         _ => {
@@ -144,13 +147,19 @@ pub(super) async fn post(
     axum::Json(json!({"jsonrpc": "2.0", "id": id, "result": result})).into_response()
 }
 
+/// A member of an object as it was written, unless it is null.
+fn member<'a>(object: &'a RawValue, name: &str) -> Option<&'a RawValue> {
+    let mut members: HashMap<String, _> = serde_json::from_str(object.get()).ok()?;
+    members.remove(name)?
+}
+
 /// Runs a tool in a new session. It stops when the client goes away.
 async fn call(
     server: &Server,
     (role, origin): (Arc<Role>, Origin),
     headers: &HeaderMap,
     tool: Tool,
-    arguments: Json,
+    arguments: String,
 ) -> Result<Json> {
     let parent = trace::parent(headers);
     let (mut told, telling) = oneshot::channel();
@@ -163,7 +172,7 @@ async fn call(
                 if tool != Tool::Execute {
                     session.confine();
                 }
-                tool.run(&mut session, arguments).await
+                tool.run(&mut session, &arguments).await
             };
             let called = tokio::select! {
                 called = called => called,

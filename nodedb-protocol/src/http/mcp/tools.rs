@@ -2,13 +2,14 @@
 
 use nodedb_control::session::Session;
 use nodedb_sql::statement::Class;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::json::{canonical, order};
+use nodedb_types::{Failure, Result, SqlState, budget};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 
 use crate::http::body::{columns_json, failure_json, row_json};
-use crate::http::request::Text;
+use crate::http::request::{Params, Text};
 
 const ROWS_DEFAULT: usize = 100;
 const ROWS_MAX: usize = 10_000;
@@ -85,7 +86,7 @@ struct OfTable {
 #[serde(deny_unknown_fields)]
 struct OfStatement {
     sql: String,
-    params: Option<Vec<Json>>,
+    params: Option<Params>,
     max_rows: Option<usize>,
     timeout_ms: Option<u64>,
 }
@@ -94,9 +95,8 @@ fn invalid(message: String) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message)
 }
 
-fn read<T: DeserializeOwned>(arguments: Json) -> Result<T> {
-    serde_json::from_value(arguments)
-        .map_err(|error| invalid(format!("invalid arguments: {error}")))
+fn read<T: DeserializeOwned>(arguments: &str) -> Result<T> {
+    serde_json::from_str(arguments).map_err(|error| invalid(format!("invalid arguments: {error}")))
 }
 
 /// The result of `tools/call`. A failure is a result too, so that the model sees it.
@@ -178,7 +178,7 @@ impl Tool {
         })
     }
 
-    pub(super) async fn run(self, session: &mut Session, arguments: Json) -> Result<Json> {
+    pub(super) async fn run(self, session: &mut Session, arguments: &str) -> Result<Json> {
         limit_time(session, TIMEOUT_MS_DEFAULT);
         match self {
             Tool::ListTables => {
@@ -255,8 +255,7 @@ async fn rows(
             if is_cut {
                 break;
             }
-            // What serde cannot hold, such as a very deep document, stays text.
-            rows.push(serde_json::from_str(&text).unwrap_or(Json::String(text)));
+            rows.push(exactly(&text).unwrap_or(Json::String(text)));
         }
     }
     let command = execution.tag.text(rows.len() as u64);
@@ -265,9 +264,17 @@ async fn rows(
     )
 }
 
+/// A row as a value. `None` if serde cannot hold it, as with a very deep document or a number that it would round.
+fn exactly(row: &str) -> Option<Json> {
+    let json: Json = serde_json::from_str(row).ok()?;
+    let again = json.to_string();
+    let order = || order::compare(&canonical(row)?, &canonical(&again)?);
+    (again == row || budget::scope(order).ok()?.is_eq()).then_some(json)
+}
+
 /// The rows of a query of the catalog as objects without their NULLs, and whether there are more.
 async fn objects(session: &mut Session, sql: &str, params: Vec<Json>) -> Result<(Vec<Json>, bool)> {
-    let sql = sql.to_owned();
+    let (sql, params) = (sql.to_owned(), read(&Json::Array(params).to_string())?);
     let found = rows(session, &Text { sql, params }, ROWS_MAX, false).await?;
     let list = |json: &Json| json.as_array().cloned().unwrap_or_default();
     let columns = list(&found["columns"]);
