@@ -72,6 +72,7 @@ for (const where of ["embedded", "remote"]) {
         ["text", ""], ["text", "é😀\n"], ["bytea", Buffer.of(0, 255)], ["bytea", Buffer.of()], ["text", null],
         ["timestamptz", new Date(1e12 + 120)], ["timestamptz", "infinity"], ["date", "2024-02-29"],
         ["jsonb", { a: [1, null] }], ["vector", [1, 0.5]], ["bigint[]", [2n ** 60n + 1n, null]],
+        ["jsonb", { a: [-(2n ** 70n) - 1n, 2 ** 53 - 1, 0.1], '\\" 12345678901234567': " 12345678901234567\\" }],
         ["text[]", ["a,b", "NULL"]], ["bytea[]", [Buffer.of(1)]], ["timestamptz[]", [new Date(0)]],
       ]) {
         assert.deepEqual(await one(`SELECT $1::${type}`, [value]), value, type);

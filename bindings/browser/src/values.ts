@@ -41,7 +41,7 @@ export function toJson(value: unknown): string {
   return `{${members.map(([name, member]) => `${JSON.stringify(name)}:${toJson(member)}`).join()}}`;
 }
 
-/** The server reads a JSON number of more than 64 bits as a float, so a `bigint` parameter is sent as text. */
+/** The messages of sync round a JSON number of more than 64 bits, so a `bigint` parameter is sent as text. */
 export const parameters = (params: readonly unknown[] = []) =>
   params.map((value) => (typeof value === "bigint" ? String(value) : value));
 

@@ -6,6 +6,7 @@
 
 const net = require("node:net");
 const { OK, DONE, UNTIL_ROWS, UNTIL_END, BIGINT_AS_STRING, library, call, callAside } = require("./library.js");
+const { parseJson } = require("./values.js");
 
 class Session {
   #handle;
@@ -111,7 +112,7 @@ class Result {
   async batch() {
     await this.wait(UNTIL_ROWS);
     const rows = [null];
-    return call("result_json", this.#handle, BIGINT_AS_STRING, rows) === DONE ? undefined : JSON.parse(rows[0]);
+    return call("result_json", this.#handle, BIGINT_AS_STRING, rows) === DONE ? undefined : parseJson(rows[0]);
   }
 
   columns() {

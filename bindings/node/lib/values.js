@@ -1,6 +1,7 @@
 // Converts parameters, and the values of results from their forms in JSON.
 "use strict";
 
+const { randomUUID } = require("node:crypto");
 const { KIND } = require("./library.js");
 
 /** A copy of binary data, because a request may be sent later. Undefined for other values. */
@@ -13,6 +14,23 @@ function bytesOf(value) {
 /** JSON.stringify would write these as {}. */
 const OPAQUE = [Map, Set, WeakMap, WeakSet, Promise, RegExp];
 
+/** JSON.parse and JSON.stringify have no bigints, so these pass through them as strings that begin with this. */
+const BIGINT = randomUUID();
+const MARKED = new RegExp(`"${BIGINT}(-?\\d+)"`, "g");
+
+/** Like JSON.parse, but an integer that a number cannot hold becomes a bigint. */
+function parseJson(text) {
+  // A reviver is many times slower, and few texts need it.
+  if (!/(?<![.\d"])\d{16}/.test(text)) return JSON.parse(text);
+  let isQuoted = false;
+  const marked = text.replace(/\\.|"|-?\d[\d.eE+-]*/g, token => {
+    if (token === '"') isQuoted = !isQuoted;
+    return isQuoted || !/^-?\d+$/.test(token) || Number.isSafeInteger(+token) ? token : `"${BIGINT}${token}"`;
+  });
+  const isMarked = value => typeof value === "string" && value.startsWith(BIGINT);
+  return JSON.parse(marked, (_, value) => (isMarked(value) ? BigInt(value.slice(BIGINT.length)) : value));
+}
+
 /** The replacer for values inside of arrays and objects. */
 function jsonForm(key, value) {
   const bytes = bytesOf(this[key]);
@@ -20,12 +38,13 @@ function jsonForm(key, value) {
   const opaque = OPAQUE.find(type => value instanceof type);
   if (opaque) throw new TypeError(`a parameter cannot be or contain a ${opaque.name}`);
   if (ArrayBuffer.isView(value)) return Array.from(value);
-  return typeof value === "bigint" || (typeof value === "number" && !Number.isFinite(value)) ? String(value) : value;
+  if (typeof value === "bigint") return BIGINT + value;
+  return typeof value === "number" && !Number.isFinite(value) ? String(value) : value;
 }
 
 function textForm(value) {
   if (value instanceof Date) return value.toISOString();
-  if (typeof value === "object") return JSON.stringify(value, jsonForm);
+  if (typeof value === "object") return JSON.stringify(value, jsonForm).replace(MARKED, "$1");
   // String() would end a large integer with zeros instead of its digits.
   if (Number.isInteger(value) && Math.abs(value) < 1e21) return String(BigInt(value));
   if (["string", "number", "bigint"].includes(typeof value)) return String(value);
@@ -71,4 +90,4 @@ function rowDecoder(columns) {
   return row => Object.fromEntries(columns.map(({ name }, at) => [name, decoders[at](row[at])]));
 }
 
-module.exports = { cValues, rowDecoder };
+module.exports = { cValues, parseJson, rowDecoder };

@@ -1,5 +1,6 @@
 """What the code of `ndb generate --lang python` builds on. Rows are dicts, and values are always parameters."""
 
+import json
 from collections.abc import Generator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, Literal, TypeVar
@@ -52,13 +53,39 @@ def _quoted(name: str) -> str:
     return '"' + name.replace('"', '""').replace("%", "%%") + '"'
 
 
+JSON_NULL = Json(None)
+"""The document `null` in a json or jsonb column. None is SQL's NULL."""
+
+# Documents are read as text, in which their null differs from NULL.
+_JSON_CASTS = {"json": "::text", "jsonb": "::text", "json[]": "::text[]", "jsonb[]": "::text[]"}
+
+
+def _document(text: Any) -> Any:
+    if isinstance(text, list):
+        return list(map(_document, text))
+    if text is None:
+        return None
+    value = json.loads(text)
+    return JSON_NULL if value is None else value
+
+
+def _json_text(value: Any) -> str | None:
+    return None if value is None else str(value if isinstance(value, Json) else Json(value))
+
+
+def _direction(word: str) -> str:
+    if word.lower() not in ("asc", "desc"):
+        raise ProgrammingError(f"a direction must be 'asc' or 'desc', not {word!r}")
+    return word
+
+
 class _Table:
     def __init__(self, connection: Connection, description: Mapping[str, Any]) -> None:
         self._connection = connection
         self._name = f"{_quoted(description['schema'])}.{_quoted(description['name'])}"
         self._key: list[str] = description["key"]
         self._types: dict[str, str] = {column["name"]: column["type"] for column in description["columns"]}
-        self._columns = ", ".join(map(_quoted, self._types))
+        self._columns = ", ".join(_quoted(name) + _JSON_CASTS.get(of, "") for name, of in self._types.items())
 
     def _column(self, name: str) -> str:
         if name not in self._types:
@@ -67,10 +94,10 @@ class _Table:
 
     def _bind(self, parameters: list[Any], name: str, value: Any) -> str:
         of = self._types[name]
-        if value is not None and of in ("json", "jsonb"):
-            value = Json(value)
+        if of in ("json", "jsonb"):
+            value = _json_text(value)
         elif value is not None and of in ("json[]", "jsonb[]"):
-            value = [None if item is None else str(Json(item)) for item in value]
+            value = list(map(_json_text, value))
         elif value is not None and of == "real":
             # As double precision it would equal no real but a few.
             value = str(value)
@@ -91,7 +118,8 @@ class _Table:
         return self._where(parameters, {name: key[name] for name in self._key})
 
     def _dicts(self, rows: Sequence[Sequence[Any]]) -> list[Any]:
-        return [dict(zip(self._types, row)) for row in rows]
+        columns = self._types.items()
+        return [{name: _document(cell) if of in _JSON_CASTS else cell for (name, of), cell in zip(columns, row)} for row in rows]
 
     def _rows(self, sql: str, parameters: list[Any]) -> list[Any]:
         return self._dicts(self._connection.execute(sql, parameters).fetchall())
@@ -105,9 +133,9 @@ class _Table:
 class Reads(_Table, Generic[Row, Where, Name]):
     def _select(self, where: Any, order_by: Sequence[Any], limit: int | None, offset: int) -> tuple[str, list[Any]]:
         parameters: list[Any] = []
-        sql = f"SELECT {self._columns} FROM {self._name}{self._where(parameters, where)}"
+        sql = f"SELECT {self._columns} FROM {self._name} AS t{self._where(parameters, where)}"
         pairs = [(by, "asc") if isinstance(by, str) else by for by in order_by]
-        if order := [self._column(name) + (" DESC" if direction == "desc" else "") for name, direction in pairs]:
+        if order := [f"t.{self._column(name)} {_direction(direction)}" for name, direction in pairs]:
             sql += " ORDER BY " + ", ".join(order)
         for word, number in [("LIMIT", limit), ("OFFSET", offset or None)]:
             if number is not None:

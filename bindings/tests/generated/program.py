@@ -3,9 +3,10 @@
 import datetime
 import decimal
 import sys
+from typing import Any
 
 import nodedb
-from nodedb.typed import ge, lt
+from nodedb.typed import JSON_NULL, ge, lt
 
 from schema import Database, NotesInsert
 
@@ -41,3 +42,10 @@ assert next(updates) == found
 assert db.notes.delete({"id": note["id"]}) and next(updates) == []
 db.shop_order_items_100.insert({"order": 1, "type": "t", 'a"b\\ ${c}': True, "größe": 2})
 assert db.shop_order_items_100.delete({"order": 1, "type": "t"})
+
+for id, one in enumerate([10, 9, JSON_NULL, None]):
+    row = db.exact.insert({"id": id, "one": one, "many": [one, "1"], "entry": {"id": 2**60 + 1, "note": "1"}})
+    assert (row["one"], row["many"], row["entry"]) == (one, [one, "1"], {"id": 2**60 + 1, "note": "1"}), row
+order: Any = [("one", "DESC")]
+assert [row["one"] for row in db.exact.find(order_by=order)] == [None, 10, 9, JSON_NULL]
+assert all(db.exact.delete({"id": id}) for id in range(4))

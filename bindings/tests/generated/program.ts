@@ -1,7 +1,7 @@
 // Uses the generated code. A line that ends with "misuse" must not compile.
 import assert from "node:assert/strict";
 import { connect as open } from "@nodedb/node";
-import { connect, ge, gt, lt, tables, type Database, type Driver } from "./schema";
+import { JSON_NULL, connect, ge, gt, lt, tables, type Database, type Driver } from "./schema";
 
 export function misuse(db: Database) {
   db.notes.insert({ stars: 1 }); // misuse
@@ -52,10 +52,30 @@ async function use(db: Database) {
   assert.ok(await db.shop_order_items_100.delete(item));
 }
 
+/** A row that is read and written again stays the same. */
+async function roundTrip(db: Database) {
+  const long = 2n ** 60n + 1n;
+  const given = {
+    id: 1, one: JSON_NULL, many: [JSON_NULL, null, { a: [long * long, ` ${long}`] }, "1", [1]],
+    entry: { id: long, note: "1" }, bytes: Uint8Array.of(7), grid: [[1n], [long]] as any,
+  };
+  const stored = await db.exact.insert({ ...given, bytes: given.bytes.buffer as any });
+  assert.deepEqual([stored, await db.exact.update(stored, stored)], [given, given]);
+  await db.exact.insert({ id: 2 });
+  assert.deepEqual(await db.exact.find({ where: { one: JSON_NULL } }), [given]);
+  assert.equal((await db.exact.find({ orderBy: [["id", "DESC" as any]] }))[0].id, 2);
+  await assert.rejects(db.exact.find({ orderBy: [["id", "down" as any]] }), TypeError);
+  for (const wrong of [{ bytes: "ab" }, { one: [new Map()] }, { one: NaN }]) {
+    await assert.rejects(db.exact.update(stored, wrong as any), TypeError);
+  }
+  for (const id of [1, 2]) await db.exact.delete({ id });
+}
+
 async function main([url, http]: string[]) {
   const client = await open(url);
   const db = await connect(client);
   await use(db);
+  await roundTrip(db);
   await use(await connect(overHttp(http)));
   await client.transaction(tx => use(tables(tx)));
   for await (const rows of db.class.live()) {

@@ -1,4 +1,14 @@
-export type Json = null | boolean | number | string | Json[] | { [name: string]: Json };
+/** An integer that a number cannot hold is a bigint. */
+export type Json = null | boolean | number | bigint | string | Json[] | { [name: string]: Json };
+
+class JsonNull {
+  toJSON() {
+    return null;
+  }
+}
+
+/** The document `null` in a json or jsonb column. A plain null is SQL's NULL. */
+export const JSON_NULL = new JsonNull();
 
 /** What the calls need from a client. Those for Node.js and for browsers both have it. */
 export interface Driver {
@@ -70,23 +80,58 @@ export interface Updates<R, K, I> {
   delete(key: K): Promise<boolean>;
 }
 
+/** JSON.parse and JSON.stringify have no bigints, so these pass through them as strings that begin with this. */
+const BIGINT = `bigint${Math.random()}${Math.random()}:`;
+
+function parseJson(text: string) {
+  let isQuoted = false;
+  const marked = text.replace(/\\.|"|-?\d[\d.eE+-]*/g, token => {
+    if (token === '"') isQuoted = !isQuoted;
+    return isQuoted || !/^-?\d+$/.test(token) || Number.isSafeInteger(+token) ? token : `"${BIGINT}${token}"`;
+  });
+  const revive = (_: string, value: unknown) =>
+    typeof value === "string" && value.startsWith(BIGINT) ? BigInt(value.slice(BIGINT.length)) : value;
+  return JSON.parse(marked, marked === text ? undefined : revive) ?? JSON_NULL;
+}
+
+function toJson(value: unknown) {
+  const text = JSON.stringify(value, (_, part) => {
+    if (typeof part === "bigint") return BIGINT + part;
+    // JSON.stringify would write a Map or an ArrayBuffer as {}, and NaN as null.
+    const isLost = typeof part === "number" ? !Number.isFinite(part) : part?.[Symbol.toStringTag] !== undefined;
+    if (isLost) throw new TypeError(`JSON cannot hold ${String(part)}`);
+    return part;
+  });
+  return text.replace(new RegExp(`"${BIGINT}(-?\\d+)"`, "g"), "$1");
+}
+
+function toHex(value: unknown) {
+  const bytes = value instanceof ArrayBuffer ? new Uint8Array(value) : value;
+  if (!(bytes instanceof Uint8Array)) throw new TypeError("a bytea must be a Uint8Array");
+  return "\\x" + Array.from(bytes, byte => byte.toString(16).padStart(2, "0")).join("");
+}
+
+function direction(word: string) {
+  if (!/^(asc|desc)$/i.test(word)) throw new TypeError(`a direction must be "asc" or "desc", not "${word}"`);
+  return word;
+}
+
 /** For each kind of value: to its form in JSON, and back. */
 const CODECS = {
   plain: [(value: any) => value, (json: any) => json],
   bigint: [String, BigInt],
   float: [String, Number],
-  json: [(value: any) => JSON.stringify(value), (json: any) => json],
-  bytes: [
-    (value: Uint8Array) => "\\x" + Array.from(value, byte => byte.toString(16).padStart(2, "0")).join(""),
-    (json: string) => Uint8Array.from(json.slice(2).match(/../g) ?? [], pair => parseInt(pair, 16)),
-  ],
+  json: [toJson, parseJson],
+  bytes: [toHex, (json: string) => Uint8Array.from(json.slice(2).match(/../g) ?? [], pair => parseInt(pair, 16))],
 } as const;
 
 type Field = [name: string, codec: keyof typeof CODECS, isArray: boolean];
 
-function convert(value: any, [, codec, isArray]: Field, direction: 0 | 1): unknown {
-  const one = (item: any) => (item === null ? null : CODECS[codec][direction](item));
-  return isArray && value !== null ? value.map(one) : one(value);
+function convert(value: any, [, codec, isArray]: Field, way: 0 | 1): unknown {
+  const one = (item: any) => (item === null ? null : CODECS[codec][way](item));
+  // An inner array is a further dimension, unless it is a document.
+  const nested = (item: any): unknown => (Array.isArray(item) && (codec !== "json" || way) ? item.map(nested) : one(item));
+  return isArray && value !== null ? value.map(nested) : one(value);
 }
 
 function calls(driver: Driver, table: string, key: string[], fields: Field[]): any {
@@ -97,9 +142,9 @@ function calls(driver: Driver, table: string, key: string[], fields: Field[]): a
     return found;
   };
   const column = (name: string) => `t.${quoted(field(name)[0])}`;
-  // JSON numbers cannot hold every bigint.
+  // As text, long integers are exact, and the document null differs from NULL.
   const columns = fields
-    .map(([name, codec, isArray]) => column(name) + (codec !== "bigint" ? "" : isArray ? "::text[]" : "::text"))
+    .map(([name, codec, isArray]) => column(name) + (codec !== "bigint" && codec !== "json" ? "" : isArray ? "::text[]" : "::text"))
     .join(", ");
   const decode = (rows: unknown[][]) =>
     rows.map(row => Object.fromEntries(fields.map((of, at) => [of[0], convert(row[at], of, 1)])));
@@ -128,7 +173,7 @@ function calls(driver: Driver, table: string, key: string[], fields: Field[]): a
     const params: unknown[] = [];
     let sql = `SELECT ${columns} FROM ${table} AS t${where(params, query.where)}`;
     const order = (query.orderBy ?? []).map(by =>
-      typeof by === "string" ? column(by) : column(by[0]) + (by[1] === "desc" ? " DESC" : ""),
+      typeof by === "string" ? column(by) : `${column(by[0])} ${direction(by[1])}`,
     );
     if (order.length) sql += ` ORDER BY ${order.join(", ")}`;
     if (query.limit !== undefined) sql += ` LIMIT $${params.push(query.limit)}`;

@@ -15,8 +15,12 @@ fn mapped(column: &Column) -> (String, &'static str) {
         DataType::Float4 | DataType::Float8 => ("number", "float"),
         DataType::Bytea => ("Uint8Array", "bytes"),
         // A row is sent as an object, not as JSON text.
-        _ if of.is_json() && !column.type_name.starts_with("json") => ("Json", "plain"),
-        _ if of.is_json() => ("Json", "json"),
+        _ if of.is_json()
+            && !["json", "jsonb"].contains(&column.type_name.trim_end_matches("[]")) =>
+        {
+            ("Json", "plain")
+        }
+        _ if of.is_json() => ("Json | typeof JSON_NULL", "json"),
         _ if of.is_dense_vector() => ("number[]", "plain"),
         _ => ("string", "plain"),
     };
