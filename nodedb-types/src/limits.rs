@@ -168,6 +168,10 @@ pub const KEPT_SHARE_OF_SESSION: usize = 8;
 pub const KEPT_SHARE_OF_TREES: usize = 2;
 /// Bytes that `CHAR(n)` values are padded to in one batch of a result, unless one row has more.
 pub const PADDED_BATCH_BYTES_MAX: usize = 1 << 20;
+/// Most memory in which `COPY … TO` sorts a table, bytes. Of a larger table so much is read twice.
+pub const SORTED_EXPORT_BYTES_MAX: usize = 32 << 20;
+/// The same as a share of a statement's memory, as a divisor.
+pub const SORTED_EXPORT_SHARE: usize = 8;
 /// The share that the open cursors and suspended portals of one session may hold while they run, as a divisor.
 pub const CURSOR_SHARE_OF_SESSION: usize = 2;
 /// Cursors without HOLD and suspended portals of one session: each may keep a thread of the executor.

@@ -165,17 +165,8 @@ def pg_dump(node):
 
 
 def comparable(dump):
-    """The lines of a dump with each table's rows sorted, and without psql's random keys."""
-    lines, rows = [], None
-    for line in dump.split("\n"):
-        if rows is None:
-            lines += [] if line.startswith(("\\restrict", "\\unrestrict")) else [line]
-            rows = [] if line.startswith("COPY ") else None
-        elif line == "\\.":
-            lines, rows = lines + sorted(rows), None
-        else:
-            rows.append(line)
-    return lines
+    """The lines of a dump without psql's random keys."""
+    return [line for line in dump.split("\n") if not line.startswith(("\\restrict", "\\unrestrict"))]
 
 
 def same_after_pg_dump(round_):

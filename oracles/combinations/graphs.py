@@ -38,10 +38,13 @@ def same_from_graph(round_):
     def matches(hops):
         return f"GRAPH_TABLE ({GRAPH} MATCH (a)-[]->{hops}(b) COLUMNS (a.k AS first, b.k AS last))"
 
+    # A pattern needs the privilege to read the key of its edges.
+    edge_key = [f"e.{quote(name)}" for _, kind, names in edges.constraints if kind == "p" for name in names]
+    reads_key = "".join(f" AND num_nulls({column}) = 0" for column in edge_key)
     for hops, low, high in [("", 1, 1), ("{0,2}", 0, 2), ("{2}", 2, 2)]:
         walks = (f"WITH RECURSIVE w (first, last, n) AS (SELECT {key.sql}, {key.sql}, 0 FROM {vertices} WHERE {key.sql} IS NOT NULL "
                  f"UNION ALL SELECT w.first, v.{key.sql}, w.n + 1 FROM w JOIN {edges.sql} AS e ON e.{source.sql} = w.last "
-                 f"JOIN {vertices} AS v ON v.{key.sql} = e.{destination.sql} WHERE w.n < {high})")
+                 f"JOIN {vertices} AS v ON v.{key.sql} = e.{destination.sql} WHERE w.n < {high}{reads_key})")
         shown = draw.choice(["first, last", "DISTINCT first, last", "count(DISTINCT last)"])
         statement = Statement(f"SELECT {shown} FROM {matches(hops)}", f"{walks} SELECT {shown} FROM w WHERE n >= {low}")
         round_.compare(statement, draw.choice([OWNER, GUEST]))

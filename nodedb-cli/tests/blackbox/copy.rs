@@ -1,11 +1,11 @@
 //! A COPY that is larger than the server's memory is there as a whole or not at all, whenever the server is
-//! killed.
+//! killed. `COPY TO` gives the same text on every node.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{SinkExt, pin_mut};
+use futures::{SinkExt, TryStreamExt, pin_mut};
 use nodedb_testing::by_level;
 use tokio_postgres::Client;
 
@@ -122,5 +122,61 @@ async fn check(client: &Client, expected: &[(String, bool, Kill)]) {
             .query(&format!("CHECK COLLECTION {table}"), &[])
             .await;
         assert!(problems.expect("checks").is_empty(), "{kill:?}");
+    }
+}
+
+async fn export(client: &Client, table: &str) -> String {
+    let parts = client.copy_out(&format!("COPY {table} TO STDOUT")).await;
+    let parts: Vec<Bytes> = parts.expect("begins").try_collect().await.expect("ends");
+    String::from_utf8(parts.concat()).expect("text")
+}
+
+#[tokio::test]
+async fn an_export_has_the_order_of_the_keys_or_of_the_inserts() {
+    let lines = |ids: &mut dyn Iterator<Item = u32>| -> String {
+        ids.map(|id| format!("{id}\tx{id}\n")).collect()
+    };
+    let (shuffled, sorted) = (
+        lines(&mut (0..3000).map(|n| n * 77 % 3000)),
+        lines(&mut (0..3000)),
+    );
+    for (cores, engine) in [
+        (1, "document_strict"),
+        (2, "columnar"),
+        (4, "document_strict"),
+    ] {
+        let folder = Folder::new("export");
+        let server = start(&folder, cores);
+        let client = server.connect().await;
+        let run = async |sql: &str| client.batch_execute(sql).await.expect(sql);
+        run(&format!(
+            "CREATE TABLE t (id INT, body TEXT) WITH (engine = {engine})"
+        ))
+        .await;
+        assert_eq!(export(&client, "t").await, "");
+        let sink = client.copy_in("COPY t FROM STDIN").await.expect("begins");
+        pin_mut!(sink);
+        sink.send(Bytes::from(shuffled.clone()))
+            .await
+            .expect("is taken");
+        sink.finish().await.expect("is stored");
+        assert!(export(&client, "t").await == shuffled);
+        run("ALTER TABLE t ADD PRIMARY KEY (id)").await;
+        assert!(export(&client, "t (id, body)").await == sorted);
+    }
+}
+
+#[tokio::test]
+async fn an_export_can_be_larger_than_the_memory() {
+    let folder = Folder::new("export-large");
+    let server = start(&folder, 2);
+    let client = server.connect().await;
+    let run = async |sql: &str| client.batch_execute(sql).await.expect(sql);
+    run("CREATE TABLE t (id SERIAL PRIMARY KEY, body TEXT)").await;
+    for round in 1..=64_usize {
+        run("INSERT INTO t (body) SELECT repeat('x', 60000) FROM generate_series(1, 10)").await;
+        if round.is_power_of_two() {
+            assert_eq!(export(&client, "t").await.lines().count(), 10 * round);
+        }
     }
 }

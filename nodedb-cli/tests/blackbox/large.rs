@@ -11,6 +11,7 @@ use serde_json::json;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
+use crate::disk::SmallDisk;
 use crate::http::{JSON, request};
 use crate::load::rows;
 use crate::server::{Folder, Server, serving};
@@ -298,4 +299,41 @@ async fn a_stream_keeps_its_first_events_when_the_log_of_an_earlier_transaction_
     }
     insert(&client, 4, &letters(5, 600_000)).await;
     assert_eq!(rows(&client, "SELECT op FROM STREAM s").await.len(), 4);
+}
+
+#[tokio::test]
+async fn a_large_value_that_fills_the_disk_is_refused_as_a_whole() {
+    let disk = match SmallDisk::mount() {
+        Ok(disk) => disk,
+        Err(reason) => return nodedb_testing::skip("full_disk", &reason),
+    };
+    let (data, spare) = (disk.path().join("data"), disk.path().join("spare"));
+    std::fs::write(&spare, vec![1; 24 * MIB]).expect("room");
+    let server = start(&data, "2", "1GB");
+    let client = server.connect().await;
+    rows(&client, "CREATE TABLE t (id INT PRIMARY KEY, body TEXT)").await;
+    let (value, mut stored) = (letters(5, 3 * MIB), 0_i32);
+    let refused = loop {
+        match client
+            .execute("INSERT INTO t VALUES ($1, $2)", &[&stored, &value])
+            .await
+        {
+            Ok(_) => stored += 1,
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(refused.code(), Some(&SqlState::DISK_FULL), "{refused:?}");
+    assert!(body(&client, stored - 1).await == value);
+    server.kill();
+
+    std::fs::remove_file(spare).expect("it exists");
+    let server = start(&data, "1", "1GB");
+    let all = server
+        .connect()
+        .await
+        .query("SELECT body FROM t", &[])
+        .await
+        .expect("rows");
+    assert_eq!(all.len(), stored as usize);
+    assert!(all.iter().all(|row| row.get::<_, &str>(0) == value));
 }

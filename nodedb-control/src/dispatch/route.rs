@@ -197,11 +197,20 @@ impl Positions {
 
 /// Splits the items for one core into chunks that each fit one request.
 pub fn into_requests<T>(rows: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+    into_chunks(rows, STAGE_CHUNK_BYTES_MAX, bytes_of)
+}
+
+/// Splits items into chunks of at most `bytes_max`, or of one larger item. No items give one empty chunk.
+pub fn into_chunks<T>(
+    rows: Vec<T>,
+    bytes_max: usize,
+    bytes_of: impl Fn(&T) -> usize,
+) -> Vec<Vec<T>> {
     let mut chunks = Vec::new();
     let (mut chunk, mut bytes) = (Vec::new(), 0);
     for row in rows {
         let size = bytes_of(&row);
-        if bytes + size > STAGE_CHUNK_BYTES_MAX && !chunk.is_empty() {
+        if bytes + size > bytes_max && !chunk.is_empty() {
             chunks.push(std::mem::take(&mut chunk));
             bytes = 0;
         }

@@ -2,6 +2,7 @@
 
 pub mod bulk;
 pub mod compute;
+pub mod export;
 pub mod nested;
 pub mod ordered;
 pub mod read;

@@ -37,7 +37,7 @@ use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::node::Worker;
 use crate::node::activity::Running;
-use crate::node::plans::Prepared;
+use crate::node::plans::{Kind, Prepared};
 use crate::transaction::StatementContext;
 use crate::write;
 use crate::write::load::Load;
@@ -143,7 +143,12 @@ impl Session {
             let message = "there is no parameter $1";
             return Err(Failure::new(SqlState::UndefinedParameter, message));
         }
-        let execution = self.run(&prepared, &Arc::default()).await?;
+        // The flag would also reach the statements of routines.
+        self.preparing.is_export =
+            !matches!(&prepared.kind, Kind::Bound(bound) if bound.calls_routines());
+        let execution = self.run(&prepared, &Arc::default()).await;
+        self.preparing.is_export = false;
+        let execution = execution?;
         let columns = execution.columns.clone().ok_or_else(|| {
             let message = "COPY query must have a RETURNING clause";
             Failure::new(SqlState::FeatureNotSupported, message)

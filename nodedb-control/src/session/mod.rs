@@ -18,6 +18,7 @@
 //! | [`transaction`] | transactions that clients begin and end |
 //! | [`cursor`], [`prepared`] | cursors, and statements that SQL prepares |
 //! | [`writable_cte`] | statements whose WITH clause writes |
+//! | `advisory` | statements that take advisory locks |
 //! | [`notification`] | `LISTEN`, `NOTIFY` and `pg_notify` |
 //! | `inner`, `plpgsql` | statements that routines run, and the interpreter of PL/pgSQL |
 //! | [`notices`] | messages that do not end a statement |
@@ -35,6 +36,7 @@
 //! | `confined`, `trace` | sessions that can only read; the spans of statements |
 
 pub mod access_token;
+mod advisory;
 mod authority;
 mod backup;
 mod built;
@@ -83,8 +85,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
-use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::GetRow;
 use nodedb_query::catalog::{ResultColumn, SessionInfo};
 use nodedb_query::plan::{self, Environment, Plan, WritePlan};
@@ -100,7 +100,7 @@ use sqlparser::ast;
 
 use crate::catalog::policy_changes::Epoch;
 use crate::catalog::{Snapshot, system};
-use crate::execute::read;
+use crate::execute::{export, read};
 use crate::node::activity::{Activity, Origin};
 use crate::node::cancel::{self, Deadline};
 use crate::node::cluster::FollowerReads;
@@ -155,6 +155,8 @@ struct Preparing {
     ns: Cell<u64>,
     /// As it was just before its plan was checked against the catalog.
     policies: Cell<Epoch>,
+    /// It is the query of a `COPY … TO STDOUT`.
+    is_export: bool,
 }
 
 impl Session {
@@ -222,6 +224,7 @@ impl Session {
             preparing: Preparing {
                 ns: Cell::new(0),
                 policies: Cell::new(node.policy_changes.epoch()),
+                is_export: false,
             },
             kept: kept::Kept::new(node, statistics::Counted::new(worker, origin)),
             inner: Rc::default(),
@@ -709,7 +712,10 @@ impl Session {
             plan => {
                 let columns = columns.unwrap_or_else(|| Vec::new().into());
                 let cursor = caller.command.as_ref().map(Command::cursor);
-                let mut rows = Box::pin(read::start(caller, plan)).await?;
+                let mut rows = match self.preparing.is_export {
+                    true => Box::pin(export::start(caller, plan, &columns)).await?,
+                    false => Box::pin(read::start(caller, plan)).await?,
+                };
                 if let Some(calls) = sequences.clone() {
                     rows = calls.before(rows, self.worker.clone());
                 }
@@ -718,61 +724,6 @@ impl Session {
                 Ok(execution.with_cursor(cursor))
             }
         }
-    }
-
-    /// Runs a statement that takes advisory locks. When another session is in the way it ends, waits, and
-    /// runs again. So all rows are there before the first is sent.
-    async fn run_locking(
-        &self,
-        mut caller: StatementContext,
-        mut plan: Plan,
-        again: impl AsyncFn() -> Result<Plan>,
-        columns: Option<Arc<[ResultColumn]>>,
-        calls: &Arc<Calls>,
-    ) -> Result<Execution> {
-        let run = loop {
-            let run = match plan {
-                Plan::Lock(_) => {
-                    let what = "an advisory lock in a SELECT that locks rows";
-                    return Err(Failure::unsupported(what));
-                }
-                Plan::Write(write) => {
-                    self.check_may_write(&write)?;
-                    let command = write.command;
-                    let again = async || written_again(again().await?);
-                    let done = write::write(&caller, *write, again).await;
-                    done.map(|done| self.written(command, columns.clone(), done))
-                }
-                plan => {
-                    let rows = read::collect(caller.clone(), plan).await;
-                    rows.and_then(|rows| {
-                        let mut memory = Charge::new(self.worker.node.account());
-                        let sizes = rows.iter().map(RecordBatch::get_array_memory_size);
-                        memory.add(sizes.sum())?;
-                        let columns = columns.clone().unwrap_or_else(|| [].into());
-                        let execution = Execution::ready(columns, Tag::Rows("SELECT"), rows);
-                        Ok(execution.with_memory(Some(memory)))
-                    })
-                }
-            };
-            if run.is_ok() || !calls.locks.wait(&caller).await? {
-                break run;
-            }
-            if let Some(command) = &caller.command {
-                let next = command.again();
-                command.open.undo(command.within.command, false).await?;
-                caller.command = Some(next);
-            }
-            plan = again().await?;
-        };
-        // Locks stay, also when the statement has failed behind them.
-        let of_transaction = calls.locks.finish();
-        if let Some(open) = self.transaction() {
-            open.keep_advisory(of_transaction);
-        }
-        let execution = run?;
-        caller.wait_for_sequences().await?;
-        Ok(execution)
     }
 
     /// The answer of a write.

@@ -1,0 +1,128 @@
+//! The rows of `COPY … TO`, in an order that does not depend on where they are stored.
+//!
+//! The order of a scan follows from the hash seed, the number of cores and the row ids, so it changes with a restore. An
+//! export of one table is sorted by the primary key instead. Without one it is sorted by the hidden key, which ascends with
+//! the inserts. So a restored database gives the same dump.
+//!
+//! A dump must not fail for lack of memory or temporary space. Rows beyond [`SORTED_EXPORT_BYTES_MAX`] are therefore not
+//! spilled: the table is read again and sent in the order of its scan.
+
+use std::sync::Arc;
+
+use arrow::array::{AsArray, RecordBatch};
+use arrow::compute::interleave_record_batch;
+use futures::StreamExt;
+use nodedb_bridge::account::Charge;
+use nodedb_bridge::plan::{Output, OutputColumn, SetQuery};
+use nodedb_bridge::reply::Frame;
+use nodedb_query::catalog::ResultColumn;
+use nodedb_query::plan::{Plan, SetPlan};
+use nodedb_types::limits::{FRAME_BYTES_MAX, SORTED_EXPORT_BYTES_MAX, SORTED_EXPORT_SHARE};
+use nodedb_types::{Failure, Result, SqlState};
+
+use super::compute::offload;
+use super::read::{self, Rows};
+use crate::dispatch::collect::{Gathered, unexpected};
+use crate::dispatch::route::into_chunks;
+use crate::transaction::StatementContext;
+
+/// A batch, and a row in it.
+type Position = (usize, usize);
+
+/// Like [`read::start`]. `columns`: those of the result.
+pub async fn start(caller: StatementContext, plan: Plan, columns: &[ResultColumn]) -> Result<Rows> {
+    if let Plan::Set(set) = &plan
+        && let Some(query) = with_keys(set, columns)
+    {
+        match caller.limits.guard(sorted(&caller, set, query)).await? {
+            Err(failure) if failure.code() == SqlState::OutOfMemory => {}
+            rows => return rows,
+        }
+    }
+    read::start(caller, plan).await
+}
+
+/// The query with the key as a last column. `None` if its rows are not to be sorted.
+fn with_keys(plan: &SetPlan, columns: &[ResultColumn]) -> Option<SetQuery> {
+    let (Output::Rows(output), None, None, 0) =
+        (&plan.query.output, &plan.merge, plan.limit, plan.offset)
+    else {
+        return None;
+    };
+    // The order must reveal nothing about a column that the role may not read.
+    let is_shown = |at: &usize| {
+        let mut sources = columns.iter().map(|column| column.source);
+        plan.collection.columns[*at].is_hidden
+            || sources.any(|source| usize::from(source.number) == at + 1)
+    };
+    plan.collection.key.iter().all(is_shown).then(|| SetQuery {
+        output: Output::Rows([output, &[OutputColumn::Key][..]].concat()),
+        ..SetQuery::clone(&plan.query)
+    })
+}
+
+/// Fails with 53200 if the rows are too large to be sorted.
+async fn sorted(caller: &StatementContext, plan: &SetPlan, query: SetQuery) -> Result<Rows> {
+    let (batches, memory) = gather(caller, query).await?;
+    let sort = move || Ok((chunks_by_key(&batches), batches));
+    let (chunks, batches) = offload(&caller.worker, &caller.limits, sort).await?;
+    let (computer, projection) = (caller.computer(), plan.projection.clone());
+    let rows = futures::stream::iter(chunks.into_iter().filter(|chunk| !chunk.is_empty())).then(
+        move |chunk| {
+            // The rows stay charged as long as the stream lives.
+            let _ = &memory;
+            let (batch, computer, projection) =
+                (take(&batches, &chunk), computer.clone(), projection.clone());
+            async move {
+                // All rows are ready, so nothing else lets other sessions run.
+                tokio::task::yield_now().await;
+                computer.project(&projection, batch?).await
+            }
+        },
+    );
+    Ok(rows.boxed_local())
+}
+
+async fn gather(caller: &StatementContext, query: SetQuery) -> Result<(Vec<RecordBatch>, Charge)> {
+    let (statement, _guard) = caller.snapshot();
+    let bytes_max = SORTED_EXPORT_BYTES_MAX.min(statement.account.limit() / SORTED_EXPORT_SHARE);
+    let (mut batches, mut memory) = (Vec::new(), Charge::new(statement.account.clone()));
+    let replies = Gathered::new(read::ask(caller, &statement, &Arc::new(query)).await);
+    let keep = |_, frame| {
+        let Frame::Batch(batch) = frame else {
+            return Err(unexpected(&frame));
+        };
+        memory.add(batch.get_array_memory_size() + batch.num_rows() * size_of::<Position>())?;
+        batches.push(batch);
+        match memory.bytes() <= bytes_max {
+            true => Ok(()),
+            false => Err(Failure::new(
+                SqlState::OutOfMemory,
+                "the export is too large to be sorted",
+            )),
+        }
+    };
+    replies.drain(keep).await?;
+    Ok((batches, memory))
+}
+
+/// All rows in the order of their last column, in chunks of about a frame. A large row is a chunk by itself.
+fn chunks_by_key(batches: &[RecordBatch]) -> Vec<Vec<Position>> {
+    let (mut keys, mut row_bytes, mut positions) = (Vec::new(), Vec::new(), Vec::new());
+    for (at, batch) in batches.iter().enumerate() {
+        keys.push(batch.column(batch.num_columns() - 1).as_binary::<i32>());
+        row_bytes.push(batch.get_array_memory_size() / batch.num_rows().max(1));
+        positions.extend((0..batch.num_rows()).map(|row| (at, row)));
+    }
+    // Shards often send runs of ascending keys, which the stable sort only merges.
+    positions.sort_by_key(|(batch, row)| keys[*batch].value(*row));
+    into_chunks(positions, FRAME_BYTES_MAX, |(batch, _)| row_bytes[*batch])
+}
+
+fn take(batches: &[RecordBatch], rows: &[Position]) -> Result<RecordBatch> {
+    match rows {
+        [(batch, row)] => Ok(batches[*batch].slice(*row, 1)),
+        _ => interleave_record_batch(&Vec::from_iter(batches), rows)
+            .map_err(|error| Failure::internal(format!("sorting an export: {error}"))),
+    }
+}

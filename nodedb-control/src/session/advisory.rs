@@ -1,0 +1,73 @@
+//! Statements that take advisory locks.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use nodedb_bridge::account::Charge;
+use nodedb_query::catalog::ResultColumn;
+use nodedb_query::plan::Plan;
+use nodedb_types::{Failure, Result};
+
+use super::execution::{Execution, Tag};
+use super::{Session, written_again};
+use crate::execute::read;
+use crate::transaction::StatementContext;
+use crate::transaction::sequence_calls::Calls;
+use crate::write;
+
+impl Session {
+    /// Runs a statement that takes advisory locks. When another session is in the way it ends, waits, and
+    /// runs again. So all rows are there before the first is sent.
+    pub(super) async fn run_locking(
+        &self,
+        mut caller: StatementContext,
+        mut plan: Plan,
+        again: impl AsyncFn() -> Result<Plan>,
+        columns: Option<Arc<[ResultColumn]>>,
+        calls: &Arc<Calls>,
+    ) -> Result<Execution> {
+        let run = loop {
+            let run = match plan {
+                Plan::Lock(_) => {
+                    let what = "an advisory lock in a SELECT that locks rows";
+                    return Err(Failure::unsupported(what));
+                }
+                Plan::Write(write) => {
+                    self.check_may_write(&write)?;
+                    let command = write.command;
+                    let again = async || written_again(again().await?);
+                    let done = write::write(&caller, *write, again).await;
+                    done.map(|done| self.written(command, columns.clone(), done))
+                }
+                plan => {
+                    let rows = read::collect(caller.clone(), plan).await;
+                    rows.and_then(|rows| {
+                        let mut memory = Charge::new(self.worker.node.account());
+                        let sizes = rows.iter().map(RecordBatch::get_array_memory_size);
+                        memory.add(sizes.sum())?;
+                        let columns = columns.clone().unwrap_or_else(|| [].into());
+                        let execution = Execution::ready(columns, Tag::Rows("SELECT"), rows);
+                        Ok(execution.with_memory(Some(memory)))
+                    })
+                }
+            };
+            if run.is_ok() || !calls.locks.wait(&caller).await? {
+                break run;
+            }
+            if let Some(command) = &caller.command {
+                let next = command.again();
+                command.open.undo(command.within.command, false).await?;
+                caller.command = Some(next);
+            }
+            plan = again().await?;
+        };
+        // Locks stay, also when the statement has failed behind them.
+        let of_transaction = calls.locks.finish();
+        if let Some(open) = self.transaction() {
+            open.keep_advisory(of_transaction);
+        }
+        let execution = run?;
+        caller.wait_for_sequences().await?;
+        Ok(execution)
+    }
+}
