@@ -359,3 +359,37 @@ fn the_token_admits_an_empty_folder_and_the_folder_sets_the_password() {
     std::fs::remove_dir_all(other.join("raft")).expect("it is a single node again");
     assert!(refusal(&other, &token).contains("is a data directory already"));
 }
+
+#[tokio::test]
+async fn followers_survive_an_index_that_races_with_a_value_too_long_for_it() {
+    let (_cluster, nodes) = grow().await;
+    let (builder, writer) = (nodes[0].connect().await, nodes[0].connect().await);
+    for round in 0..nodedb_testing::by_level(10, 40) {
+        rows(
+            &builder,
+            "DROP TABLE t CASCADE; CREATE TABLE t (id INT PRIMARY KEY, v TEXT)",
+        )
+        .await;
+        let insert = async {
+            // reason: each round meets the build at another moment.
+            tokio::time::sleep(Duration::from_millis(round)).await;
+            let sql = "INSERT INTO t VALUES (1, repeat('x', 70000))";
+            writer
+                .batch_execute(&[sql, ["", "; SELECT 1"][round as usize % 2]].concat())
+                .await
+        };
+        let (built, written) = tokio::join!(builder.batch_execute("CREATE INDEX ON t (v)"), insert);
+        let refused = built.err().xor(written.err()).expect("exactly one fails");
+        assert_eq!(
+            refused.code(),
+            Some(&SqlState::PROGRAM_LIMIT_EXCEEDED),
+            "{refused:?}"
+        );
+    }
+    until(
+        &nodes[2],
+        "SELECT count(*) FROM ndb_nodes WHERE problem IS NULL",
+        "3",
+    )
+    .await;
+}

@@ -24,6 +24,7 @@ use crate::index;
 use crate::index::pages::Pages;
 use crate::index::step::{Step, Stop};
 use crate::pace::Turn;
+use crate::shard::intent::Phase;
 use crate::shard::schema_codec::{SchemaRecord, encode_step};
 use crate::shard::table::{Table, TableIndex};
 use crate::wal::RecordKind;
@@ -75,7 +76,8 @@ impl State {
             } => {
                 let record = SchemaRecord::SetEmit(collection, retention_bytes);
                 self.log_schema(record).await?;
-                return self.await_open_work(reply).await;
+                // What is logged or prepared now may lack before images.
+                return self.await_open_work(|_| true, reply).await;
             }
             SchemaStep::Watch {
                 collection,
@@ -91,10 +93,10 @@ impl State {
         self.log_schema(record).await
     }
 
-    /// Waits until everything that is logged or prepared now is applied or aborted: it may lack
-    /// before images.
-    async fn await_open_work(&self, reply: &Reply) -> Result<()> {
-        let open = self.active.borrow().clone();
+    /// Waits until the work that is now logged or prepared, and in one of these phases, is applied or aborted.
+    async fn await_open_work(&self, is_wanted: fn(Phase) -> bool, reply: &Reply) -> Result<()> {
+        let mut open = self.active.borrow().clone();
+        open.retain(|owner| is_wanted(owner.phase()));
         let is_open = || {
             let active = self.active.borrow();
             open.iter().any(|o| active.iter().any(|a| Rc::ptr_eq(o, a)))
@@ -116,7 +118,11 @@ impl State {
             ids.iter()
                 .any(|id| self.transactions.borrow().contains_key(id))
         };
-        self.wait_while(is_open, reply).await
+        self.wait_while(is_open, reply).await?;
+        // An autocommit write is no transaction here, and a cluster ends a transaction before it applies its rows.
+        self.wal().hurry();
+        self.await_open_work(|phase| matches!(phase, Phase::Logged(_)), reply)
+            .await
     }
 
     async fn wait_while(&self, condition: impl Fn() -> bool, reply: &Reply) -> Result<()> {

@@ -160,8 +160,13 @@ fn a_value_that_is_too_long_races_with_a_new_index() -> Result<(), Down> {
         ] {
             let (mut client, outcomes) = (server.connect(), outcomes.clone());
             server.spawn(async move {
-                let is_done = client.sql(sql).await.is_ok();
-                outcomes.borrow_mut().push(is_done);
+                let code = client
+                    .sql(sql)
+                    .await
+                    .err()
+                    .map(|failure| failure.sqlstate().to_owned());
+                assert!(code.iter().all(|code| code == "54000"), "{sql}: {code:?}");
+                outcomes.borrow_mut().push(code.is_none());
             });
             (0..delay).for_each(|_| server.step());
         }
