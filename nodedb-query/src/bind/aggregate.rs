@@ -684,10 +684,13 @@ impl Binder<'_> {
             .iter()
             .find(|r| r.columns.iter().any(|c| c.id == id))
             .and_then(|r| r.scan.as_deref());
-        scan.is_some_and(|scan| {
+        let keyed = scan.filter(|scan| {
             let mut key = scan.collection.key.iter();
             scan.collection.has_key() && key.all(|k| grouped.contains(&scan.columns[*k]))
-        })
+        });
+        keyed
+            .inspect(|scan| self.need_index(&scan.collection, None))
+            .is_some()
     }
 
     /// Columns of this query that subqueries in an expression refer to, except known ones.

@@ -601,6 +601,7 @@ impl Binder<'_> {
             ));
             return Err(self.at(failure, span));
         };
+        self.need_index(&scan.collection, Some(index.id));
         let data_type = match function.is_score {
             true => DataType::Float8,
             false => DataType::Bool,

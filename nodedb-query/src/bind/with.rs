@@ -40,6 +40,9 @@ pub(super) struct Effects {
     /// Some expression calls `pg_notify`.
     pub notifies: bool,
     pub parts: Vec<Part>,
+    /// The indexes without which the definition that is resolved cannot be bound. `None` is a table's primary key.
+    pub needed_indexes:
+        std::cell::RefCell<Vec<(nodedb_types::CollectionId, Option<nodedb_types::IndexId>)>>,
     /// The views around what is bound that read with the rights of another role.
     pub lending_views: usize,
     /// Set while the element tables of a graph with `FOR SYSTEM_TIME` are bound.

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use nodedb_sql::parse;
 use nodedb_sql::print::Print;
 use nodedb_types::datatype::oid::of_type;
+use nodedb_types::schema::View;
 use nodedb_types::{Collection, Column, DataType, RelationName};
 
 use super::constraint::{self, Kind as ConstraintKind};
@@ -233,6 +234,37 @@ impl Graph<'_> {
         }
     }
 
+    /// `pg_dump` creates keys and indexes last. With these dependencies it puts the view's query after them.
+    fn on_indexes(&mut self, rule: Object, view: &View) {
+        let catalog = &self.snapshot.catalog;
+        let tables = view
+            .reads
+            .iter()
+            .filter_map(|(name, _)| catalog.collection(name));
+        let indexes = Vec::from_iter(tables.flat_map(|table| index::of_table(catalog, &table)));
+        // Binding is slow, and few views need it.
+        if !view.query.contains("GROUP BY")
+            && indexes
+                .iter()
+                .all(|listed| listed.index.method != "fulltext")
+        {
+            return;
+        }
+        let needed = CallSite::View(view).needed_indexes(&self.snapshot.context());
+        for listed in indexes {
+            let (id, required) = match listed.is_primary {
+                true => (
+                    None,
+                    Object("pg_constraint", constraint::oid_of_index(&listed), 0),
+                ),
+                false => (Some(listed.index.id), relation(listed.oid)),
+            };
+            if needed.contains(&(listed.table.id, id)) {
+                self.add(rule, required, NORMAL);
+            }
+        }
+    }
+
     fn views(&mut self) {
         let routines = self.snapshot.catalog.routines();
         for (oid, view) in all_views(self.snapshot) {
@@ -248,6 +280,7 @@ impl Graph<'_> {
             view.reads
                 .iter()
                 .for_each(|(name, _)| self.on_relation(rule, name));
+            self.on_indexes(rule, &view);
             if routines
                 .iter()
                 .any(|routine| view.query.contains(&*routine.name))

@@ -134,7 +134,7 @@ pub enum Reindex {
 pub(super) fn reindex(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("reindex")?;
     if parser.sees("(") {
-        options(parser)?;
+        skip_command_options(parser)?;
     }
     parser.refuse(&["system"], " in REINDEX")?;
     let Some(kind) = ["index", "table", "schema", "database"]
@@ -153,11 +153,28 @@ pub(super) fn reindex(parser: &mut Parser) -> ParseResult<Statement> {
     .into())
 }
 
+/// Reads `(VERBOSE, CONCURRENTLY off)`. Neither has an effect.
+fn skip_command_options(parser: &mut Parser) -> ParseResult<()> {
+    let option = |parser: &mut Parser| {
+        parser.refuse(&["tablespace"], " in REINDEX")?;
+        if !parser.eat("verbose") && !parser.eat("concurrently") {
+            return parser.unexpected("VERBOSE or CONCURRENTLY");
+        }
+        if parser.number().is_none() && is_any(parser.ahead(0), "true false on off") {
+            parser.skip();
+        }
+        Ok(())
+    };
+    parser
+        .in_parentheses(|parser| parser.list(option))
+        .map(drop)
+}
+
 /// `CLUSTER table USING index` is `ALTER TABLE … CLUSTER ON`. Without an index there is nothing to do.
 pub(super) fn cluster(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("cluster")?;
     if !parser.eat("verbose") && parser.sees("(") {
-        options(parser)?;
+        skip_command_options(parser)?;
     }
     if parser.is_at_end() {
         return unsupported("CLUSTER without a table");

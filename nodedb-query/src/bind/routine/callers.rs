@@ -7,7 +7,7 @@ use std::sync::Arc;
 use nodedb_sql::parse;
 use nodedb_types::access::Condition;
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, CollectionId, DataType, Result, budget};
+use nodedb_types::{Collection, CollectionId, DataType, IndexId, Result, budget};
 
 use super::RoutineState;
 use crate::bind::resolve::Resolver;
@@ -38,6 +38,18 @@ impl RoutineState {
     }
 }
 
+impl Binder<'_> {
+    /// Notes an index for [`CallSite::needed_indexes`].
+    pub(in crate::bind) fn need_index(&self, table: &Collection, index: Option<IndexId>) {
+        if self.resolver.is_some() {
+            self.effects
+                .needed_indexes
+                .borrow_mut()
+                .push((table.id, index));
+        }
+    }
+}
+
 impl CallSite<'_> {
     pub fn text(&self) -> &str {
         match self {
@@ -54,13 +66,7 @@ impl CallSite<'_> {
     /// The routines that it names. The cores can evaluate [`CallSite::OfRow`] only as long as the functions that those
     /// call exist too, so these are included.
     pub fn routines(self, context: &BindContext<'_>) -> Vec<CollectionId> {
-        let mut binder = Binder::new(context, &[]);
-        binder.definition.is_view = !matches!(
-            self,
-            CallSite::OfRow(..) | CallSite::OfValue(..) | CallSite::When(..)
-        );
-        binder.path = Arc::default();
-        binder.resolver = Some(Resolver::qualifying(None));
+        let mut binder = self.binder(context);
         match (budget::scope(|| self.bind(&mut binder)), self) {
             (Err(_), _) => Vec::new(),
             (Ok(()), CallSite::OfRow(..) | CallSite::OfValue(..) | CallSite::When(..)) => {
@@ -68,6 +74,27 @@ impl CallSite<'_> {
             }
             (Ok(()), _) => binder.routines.named().collect(),
         }
+    }
+
+    /// The full-text indexes that it searches, and as `None` the primary keys by which it groups other columns.
+    pub(crate) fn needed_indexes(
+        self,
+        context: &BindContext<'_>,
+    ) -> Vec<(CollectionId, Option<IndexId>)> {
+        let mut binder = self.binder(context);
+        let bound = budget::scope(|| self.bind(&mut binder));
+        bound.map_or(Vec::new(), |()| binder.effects.needed_indexes.take())
+    }
+
+    fn binder<'c>(self, context: &'c BindContext<'c>) -> Binder<'c> {
+        let mut binder = Binder::new(context, &[]);
+        binder.definition.is_view = !matches!(
+            self,
+            CallSite::OfRow(..) | CallSite::OfValue(..) | CallSite::When(..)
+        );
+        binder.path = Arc::default();
+        binder.resolver = Some(Resolver::qualifying(None));
+        binder
     }
 
     /// The text of a view or of a policy's condition, in which every name of an object has its schema.
