@@ -452,6 +452,25 @@ def hard_cases(node, options):
     expect("a value that the role has not pushed", (run(node, lost), run(node, "SET ROLE ada", lost)), ([(HIDDEN,)], []))
 
 
+def exact_values(node, options):
+    """An equal value in another form is a change, and a long number never names its neighbour."""
+    table, shown = "CREATE TABLE exact (id numeric PRIMARY KEY, i interval, n numeric, f float8)", "SELECT exact::text FROM exact"
+    run(node, table + " WITH (sync = true)", "INSERT INTO exact VALUES (1e20, '1 mon', 1.0, 0)")
+    expect("a long key", failure_of(Replica(node, "long", "exact").write("delete", 10**20 + 1).push), "22003")
+    local = Node(options.ndb, f"{node.folder}-exact", 1)
+    try:
+        run(local, table, f"CREATE SUBSCRIPTION s CONNECTION 'http://{node.server.http}' FOR TABLE exact")
+        eventually("the first pull", lambda: run(local, shown), lambda: run(node, shown))
+        run(local, "UPDATE exact SET i = '30 days', n = 1.00, f = '-0'")
+        eventually("a push", lambda: run(node, shown), lambda: [(f'({10**20},"30 days",1.00,-0)',)])
+        run(node, "UPDATE exact SET i = '720 hours'")
+        eventually("a pull", lambda: run(local, shown), lambda: run(node, shown))
+        for column in ("regclass", "int GENERATED ALWAYS AS IDENTITY"):
+            expect(column, failure_of(run, local, f"ALTER TABLE exact ADD more {column}"), "0A000")
+    finally:
+        local.kill()
+
+
 def copies(node, options):
     ndb = lambda *arguments: subprocess.run([options.ndb, *arguments], check=True, capture_output=True)
     run(node, """CREATE TABLE kept (id int PRIMARY KEY, "A, b" int) WITH (sync = true, sync_counters = '"A, b"', sync_retention = '25 hours')""")
@@ -488,7 +507,7 @@ def main():
     parser.add_argument("--cluster", action="store_true", help="also run in a cluster")
     parser.add_argument("--only", help="the name of one check")
     options = parser.parse_args()
-    checks = [under_kills, merge_rules, rights, schema_changes, subscribers, hard_cases, copies] + [in_a_cluster] * options.cluster
+    checks = [under_kills, merge_rules, rights, schema_changes, subscribers, hard_cases, exact_values, copies] + [in_a_cluster] * options.cluster
     checks, folder, failed = [check for check in checks if options.only in (None, check.__name__)], tempfile.mkdtemp(prefix="offline-"), 0
     node = Node(options.ndb, f"{folder}/server")
     try:

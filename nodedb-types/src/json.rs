@@ -208,6 +208,16 @@ pub fn write_text(value: &Value, out: &mut String) {
 
 /// The same for a row, with `separator` between its fields.
 pub fn write_fields(record: &Record, separator: &str, out: &mut String) {
+    write_fields_with(record, separator, out, write_text);
+}
+
+/// Appends a row as an object whose values `write` appends.
+pub fn write_fields_with(
+    record: &Record,
+    separator: &str,
+    out: &mut String,
+    write: fn(&Value, &mut String),
+) {
     out.push('{');
     record.shown(|at, field, value| {
         if at > 0 {
@@ -215,7 +225,7 @@ pub fn write_fields(record: &Record, separator: &str, out: &mut String) {
         }
         quote(&field.name, out);
         out.push(':');
-        write_text(&value, out);
+        write(&value, out);
     });
     out.push('}');
 }

@@ -431,6 +431,17 @@ impl Collection {
         key::shard_of(placing, seed, shards)
     }
 
+    /// Whether a column has the type `regclass` or its like. Its values are shown as names, which only SQL reads back.
+    pub fn has_object_names(&self) -> bool {
+        let mut types = self.shown().filter_map(|(_, column)| column.shown_as);
+        types.any(|of| {
+            matches!(
+                of,
+                CatalogType::Registered(_) | CatalogType::AllRegistered(_)
+            )
+        })
+    }
+
     /// The column that says when a row of a key-value collection expires, if there is one: `expires_at` of the
     /// type TIMESTAMPTZ. Cores know it, too.
     pub fn expiry(&self) -> Option<usize> {

@@ -45,6 +45,13 @@ export function toJson(value: unknown): string {
 export const parameters = (params: readonly unknown[] = []) =>
   params.map((value) => (typeof value === "bigint" ? String(value) : value));
 
+/** Throws for a `bigint` that a message of sync would round. */
+export function checkIntegers(value: unknown) {
+  if (typeof value === "bigint" && BigInt.asIntN(64, value) !== value)
+    throw new DatabaseError({ code: "22003", message: "bigint out of range", hint: "Write a numeric as a string." });
+  if (typeof value === "object" && value && !ArrayBuffer.isView(value)) Object.values(value).forEach(checkIntegers);
+}
+
 function toBigInt(value: unknown) {
   if (typeof value === "number" && !Number.isSafeInteger(value))
     throw new DatabaseError({

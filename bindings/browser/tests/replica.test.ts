@@ -89,6 +89,12 @@ test("values are the same while pending, after a pull and in a query", async () 
   assert.deepEqual(seen, [row, row, row]);
 });
 
+test("an integer beyond 64 bits is refused, not rounded", async () => {
+  const { page } = await device();
+  const code = await page.evaluate(() => tasks.delete({ id: (10n ** 20n + 1n) as never }).catch((error) => error.code));
+  assert.equal(code, "22003");
+});
+
 test("wrong writes fail at once, or are taken back", async () => {
   const { page, setOffline, tab } = await device();
   const other = await tab();

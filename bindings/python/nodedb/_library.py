@@ -120,7 +120,9 @@ class Result:
             raise
 
     def free(self) -> None:
-        self._library.ndb_result_free(self._handle)
+        # An interrupt can come before __init__ has set anything.
+        if hasattr(self, "_handle"):
+            self._library.ndb_result_free(self._handle)
 
     __del__ = free
 

@@ -57,7 +57,7 @@ async function roundTrip(db: Database) {
   const long = 2n ** 60n + 1n;
   const given = {
     id: 1, one: JSON_NULL, many: [JSON_NULL, null, { a: [long * long, ` ${long}`] }, "1", [1]],
-    entry: { id: long, note: "1" }, bytes: Uint8Array.of(7), grid: [[1n], [long]] as any,
+    entry: { id: long, note: "1", price: "1.10" }, bytes: Uint8Array.of(7), grid: [[1n], [long]] as any,
   };
   const stored = await db.exact.insert({ ...given, bytes: given.bytes.buffer as any });
   assert.deepEqual([stored, await db.exact.update(stored, stored)], [given, given]);

@@ -11,5 +11,5 @@ CREATE TABLE shop."order ""items"" */ 100%" (
   "order" INT, "type" TEXT, "a""b\ ${c}" BOOL, "größe" INT, "__proto__" INT, "self" INT, PRIMARY KEY ("order", "type")
 );
 CREATE TABLE "class" (at TIMESTAMPTZ, took INTERVAL, who UUID, opens TIME);
-CREATE TYPE json_entry AS (id BIGINT, note JSONB);
+CREATE TYPE json_entry AS (id BIGINT, note JSONB, price NUMERIC);
 CREATE TABLE exact (id INT PRIMARY KEY, one JSONB, many JSONB[], entry json_entry, bytes BYTEA, grid BIGINT[]);

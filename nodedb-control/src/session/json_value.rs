@@ -94,6 +94,44 @@ fn array(
     Array::shaped(element, &shape, &items.collect::<Result<Vec<_>>>()?).map(Value::Array)
 }
 
+/// Whether a valid JSON text has a number that a parsed [`Json`] would round.
+pub fn has_long_number(json: &str) -> bool {
+    let digits = |number: &str| {
+        let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
+        mantissa
+            .replace('.', "")
+            .trim_matches(['-', '0'])
+            .to_owned()
+    };
+    let is_rounded = |number: &str| {
+        let is_short = number.len() <= f64::DIGITS as usize && !number.contains(['e', 'E']);
+        !is_short
+            && !number
+                .parse::<serde_json::Number>()
+                .is_ok_and(|parsed| digits(&parsed.to_string()) == digits(number))
+    };
+    let (mut at, mut is_quoted) = (0, false);
+    while let Some(byte) = json.as_bytes().get(at) {
+        match byte {
+            b'\\' => at += 1,
+            b'"' => is_quoted = !is_quoted,
+            b'-' | b'0'..=b'9' if !is_quoted => {
+                let length = json[at..]
+                    .bytes()
+                    .take_while(|byte| b"0123456789+-.eE".contains(byte))
+                    .count();
+                if is_rounded(&json[at..at + length]) {
+                    return true;
+                }
+                at += length - 1;
+            }
+            _ => {}
+        }
+        at += 1;
+    }
+    false
+}
+
 /// Appends a value: int8 as a number, JSON embedded, vectors and arrays as arrays, and what JSON lacks as a string.
 pub fn write(value: &Value, out: &mut String) {
     match value {
@@ -115,18 +153,7 @@ pub fn write(value: &Value, out: &mut String) {
         Value::Vector(_) => text::format(value, out),
         Value::Logical(v) if v.data_type().is_dense_vector() => v.output(out),
         Value::Array(array) => array.write_nested(["[", ",", "]"], out, write),
-        Value::Record(row) => {
-            out.push('{');
-            row.shown(|at, field, value| {
-                if at > 0 {
-                    out.push(',');
-                }
-                nodedb_types::json::quote(&field.name, out);
-                out.push(':');
-                write(&value, out);
-            });
-            out.push('}');
-        }
+        Value::Record(row) => nodedb_types::json::write_fields_with(row, ",", out, write),
         other => {
             let mut written = String::new();
             text::format(other, &mut written);

@@ -158,7 +158,7 @@ impl NewRows {
                 reference: referring.reference.clone(),
                 keys,
             };
-            check_or_defer(caller, command, present).await?;
+            check_or_defer(caller, command, present, false).await?;
         }
         Ok(())
     }

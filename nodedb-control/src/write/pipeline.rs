@@ -95,6 +95,8 @@ pub(super) struct Pipeline {
     announced: Vec<(CollectionId, Event)>,
     /// For each write with triggers: its rows, and its use of the table.
     held: Vec<(Charge, Rc<[CollectionId]>)>,
+    /// A referential action or a remainder has joined the queue.
+    has_nested: bool,
 }
 
 impl Pipeline {
@@ -276,7 +278,13 @@ impl Pipeline {
                     Box::pin(exclusion::check_or_defer(caller, command, check)).await?;
                 }
                 for check in std::mem::take(&mut checks) {
-                    Box::pin(foreign_key::check_or_defer(caller, command, check)).await?;
+                    Box::pin(foreign_key::check_or_defer(
+                        caller,
+                        command,
+                        check,
+                        self.has_nested,
+                    ))
+                    .await?;
                 }
                 let is_last = !self
                     .queue
@@ -291,7 +299,13 @@ impl Pipeline {
             Box::pin(exclusion::check_or_defer(caller, command, check)).await?;
         }
         for check in checks {
-            Box::pin(foreign_key::check_or_defer(caller, command, check)).await?;
+            Box::pin(foreign_key::check_or_defer(
+                caller,
+                command,
+                check,
+                self.has_nested,
+            ))
+            .await?;
         }
         Ok(())
     }
@@ -305,6 +319,7 @@ impl Writer for Pipeline {
         first: WritePlan,
         _again: impl AsyncFn() -> Result<WritePlan>,
     ) -> Result<()> {
+        self.has_nested = true;
         let written = self.write(caller, caller.require_command()?, first, Form::Tracked);
         Box::pin(written).await.map(drop)
     }

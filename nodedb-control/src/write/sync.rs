@@ -12,11 +12,11 @@ use nodedb_sync::merge::Stamps;
 use nodedb_sync::{CHANGE_BYTES_MAX, Edit, Object, Op, to_json};
 use nodedb_types::limits::SYNC_KEYS_MAX;
 use nodedb_types::properties::Subscribed;
-use nodedb_types::{ActorId, Collection, Failure, Result, SqlState, Value, budget, text};
+use nodedb_types::{ActorId, Collection, Failure, Result, SqlState, Value, budget};
 use serde::{Deserialize, Serialize};
 
 use super::row_locks::lock_rows;
-use super::tracked::Written;
+use super::tracked::{Written, formatted, is_identical};
 use super::{write_bytes, write_system};
 use crate::catalog::sync::{Kind, shared_columns, stamps_key};
 use crate::catalog::system::SYNC;
@@ -92,7 +92,7 @@ fn steps<'a>(changes: &'a [Change], columns: &[usize]) -> [Vec<Step<'a>>; 2] {
                     columns
                         .iter()
                         .copied()
-                        .filter(|at| old.values[*at] != row.values[*at]),
+                        .filter(|at| !is_identical(&old.values[*at], &row.values[*at])),
                 );
                 others.extend((!columns.is_empty()).then_some(Step {
                     op: Op::Update,
@@ -124,7 +124,7 @@ fn changes_key(table: &Collection, change: &Change) -> bool {
         table
             .key
             .iter()
-            .any(|at| as_text(&old.values[*at]) != as_text(&new.values[*at]))
+            .any(|at| !is_identical(&old.values[*at], &new.values[*at]))
     })
 }
 
@@ -252,12 +252,7 @@ async fn stamp(
 
 /// A value as a JSON string in the text format, or null.
 pub(crate) fn as_text(value: &Value) -> serde_json::Value {
-    if value.is_null() {
-        return serde_json::Value::Null;
-    }
-    let mut out = String::new();
-    text::format(value, &mut out);
-    out.into()
+    (!value.is_null()).then(|| formatted(value)).into()
 }
 
 fn queued(

@@ -41,6 +41,27 @@ pub(super) struct Written {
     pub portion: Option<Box<[Value; 2]>>,
 }
 
+/// Whether a value is unchanged. An equal one in another form is a change: 1.00 for 1.0, or 30 days for a month.
+pub(super) fn is_identical(old: &Value, new: &Value) -> bool {
+    match old {
+        Value::Null
+        | Value::Int4(_)
+        | Value::Int8(_)
+        | Value::Text(_)
+        | Value::Bytea(_)
+        | Value::Jsonb(_)
+        | Value::Vector(_) => old == new,
+        _ => !new.is_null() && formatted(old) == formatted(new),
+    }
+}
+
+/// A value that is not NULL, in the text format.
+pub(super) fn formatted(value: &Value) -> String {
+    let mut text = String::new();
+    nodedb_types::text::format(value, &mut text);
+    text
+}
+
 /// Writes the rows of a plan, and returns their changes in its tracked columns.
 pub(super) async fn write(
     caller: &StatementContext,

@@ -12,11 +12,13 @@ use futures::future::LocalBoxFuture;
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
+use nodedb_control::session::json_value::has_long_number;
 use nodedb_control::shutdown::{Stage, stopping};
 use nodedb_sync::{CHANGE_BYTES_MAX, PullRequest, PushRequest, to_json};
 use nodedb_types::role::Role;
-use nodedb_types::{Failure, Result};
+use nodedb_types::{Failure, Result, SqlState};
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 
 use super::{Server, failed, problem, received, transactions};
 use crate::buffers::Counted;
@@ -48,6 +50,24 @@ pub(super) async fn pull(
     answer(server, (origin, role), request, pull).await
 }
 
+/// Fails with 22003 instead of rounding a number, which as a key would name another row.
+fn message<T: DeserializeOwned>(body: &RawValue) -> Result<T> {
+    let message = serde_json::from_str(body.get()).map_err(|error| {
+        Failure::new(
+            SqlState::InvalidParameterValue,
+            format!("invalid request body: {error}"),
+        )
+    })?;
+    match has_long_number(body.get()) {
+        false => Ok(message),
+        true => Err(Failure::new(
+            SqlState::NumericOutOfRange,
+            "a number has too many digits for a sync message",
+        )
+        .with_hint("Send a numeric as a string, or use the text format.")),
+    }
+}
+
 async fn answer<T: DeserializeOwned + Send + 'static>(
     server: Server,
     (origin, role): (Origin, Arc<Role>),
@@ -59,9 +79,13 @@ async fn answer<T: DeserializeOwned + Send + 'static>(
             "a push or a pull within a transaction",
         ));
     }
-    let body: T = match received::json(request, &server, BODY_BYTES_MAX).await {
+    let body: Box<RawValue> = match received::json(request, &server, BODY_BYTES_MAX).await {
         Ok(body) => body,
         Err((status, failure)) => return problem(status, &failure),
+    };
+    let body: T = match message(&body) {
+        Ok(body) => body,
+        Err(failure) => return failed(&failure),
     };
     let (mut sender, reply) = oneshot::channel();
     let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {

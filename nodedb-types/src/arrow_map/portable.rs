@@ -28,7 +28,7 @@ pub fn portable(array: &dyn ArrowArray, data_type: DataType) -> Result<ArrayRef>
     let mut builder = BatchBuilder::new(&[(String::new(), to)]);
     for row in 0..array.len() {
         let value = value_at(array, row, &data_type)?;
-        builder.push_value(0, &portable_value(value, data_type)?)?;
+        builder.push_value(0, &converted(value, to, write_exactly)?)?;
         builder.end_row();
     }
     Ok(builder.finish()?.column(0).clone())
@@ -37,20 +37,30 @@ pub fn portable(array: &dyn ArrowArray, data_type: DataType) -> Result<ArrayRef>
 /// A value of a type as one of its [`portable_type`].
 pub fn portable_value(value: Value, data_type: DataType) -> Result<Value> {
     match data_type.needs_definition() {
-        true => converted(value, portable_type(data_type)),
+        true => converted(value, portable_type(data_type), json::write_text),
         false => Ok(value),
     }
 }
 
-fn converted(value: Value, to: DataType) -> Result<Value> {
+/// Like `to_json`, but a numeric is a string, as over HTTP. Clients would read a number as a double.
+fn write_exactly(value: &Value, out: &mut String) {
+    match value {
+        Value::Numeric(number) => json::quote(&number.to_string(), out),
+        Value::Array(array) => array.write_nested(["[", ",", "]"], out, write_exactly),
+        Value::Record(row) => json::write_fields_with(row, ",", out, write_exactly),
+        other => json::write_text(other, out),
+    }
+}
+
+fn converted(value: Value, to: DataType, write: fn(&Value, &mut String)) -> Result<Value> {
     match (value, to) {
         (row @ Value::Record(_), _) => {
             let mut object = String::new();
-            json::write_text(&row, &mut object);
+            write(&row, &mut object);
             text::parse(&object, &to)
         }
         (Value::Array(array), DataType::Array(element)) => array
-            .map(element, |item| converted(item, element.into()))
+            .map(element, |item| converted(item, element.into(), write))
             .map(Value::Array),
         (other, _) => other.coerce(&to),
     }

@@ -11,7 +11,7 @@
 import type { Client } from "../client.js";
 import { asDatabaseError, DatabaseError, type Problem } from "../error.js";
 import { Observable } from "../observable.js";
-import { parameters, parseJson, randomHex, toJson, type Row } from "../values.js";
+import { checkIntegers, parameters, parseJson, randomHex, toJson, type Row } from "../values.js";
 import { compile, Engine } from "./engine.js";
 import { Exchange } from "./exchange.js";
 import { Leadership } from "./leadership.js";
@@ -208,6 +208,7 @@ export class Replica {
 
   async #write(table: string, row: object, edit: Edit): Promise<number> {
     // The caller may change its objects while the write waits.
+    checkIntegers([row, edit]);
     [row, edit] = parseJson<[Row, Edit]>(toJson([row, edit]));
     const attempt = () =>
       this.#change(({ engine }) => {

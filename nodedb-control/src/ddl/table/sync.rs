@@ -4,6 +4,7 @@ use nodedb_query::array::is_array;
 use nodedb_sql::name::fold;
 use nodedb_types::limits::SYNC_RETENTION_SECONDS;
 use nodedb_types::properties::Synced;
+use nodedb_types::schema::{Column, Identity};
 use nodedb_types::{Collection, DataType, Engine, Failure, Result, SqlState, Value, budget, text};
 
 use super::columns;
@@ -87,7 +88,18 @@ pub(in crate::ddl) fn fit(table: &mut Collection, epoch: impl FnOnce() -> u64) -
     }
     let has_plain_rows =
         matches!(table.engine, Engine::DocumentStrict | Engine::Columnar) && !is_array(table);
+    let is_unwritable = |(at, column): (usize, &Column)| {
+        column.identity == Some(Identity::Always) && !table.is_key(at)
+    };
     let rules = [
+        (
+            table.properties.subscribed.is_some() && table.shown().any(is_unwritable),
+            "a GENERATED ALWAYS identity column outside of a replica's key",
+        ),
+        (
+            table.properties.subscribed.is_some() && table.has_object_names(),
+            "a column of type regclass or its like",
+        ),
         (
             !has_plain_rows,
             "a table whose engine is not document_strict or columnar",

@@ -110,6 +110,24 @@ async fn run(
     }
 }
 
+/// Like [`present`], but a key may be missing if no row refers to it any more.
+pub(super) async fn present_if_used(
+    caller: &StatementContext,
+    command: &Command,
+    of: &Arc<Collection>,
+    reference: &Reference,
+    keys: BTreeSet<Box<[u8]>>,
+) -> Result<()> {
+    match present(caller, command, of, reference, keys.clone()).await {
+        Err(failure) if failure.code() == SqlState::ForeignKeyViolation => {
+            let keys = values_of(command, reference, &keys)?;
+            let used = still(caller, command, of, reference, &keys).await?;
+            present(caller, command, of, reference, used).await
+        }
+        present => present,
+    }
+}
+
 /// Keys of the collection that a foreign key refers to, as values of the foreign key.
 fn values_of(
     command: &Command,

@@ -21,7 +21,7 @@ use nodedb_types::failure::Object;
 use nodedb_types::schema::{Reference, ReferenceAction};
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value, key};
 
-use super::tracked::Written;
+use super::tracked::{Written, formatted, is_identical};
 use super::unique::shard_of;
 use crate::catalog::Snapshot;
 use crate::dispatch::route::{Pace, into_requests};
@@ -108,13 +108,25 @@ pub(super) async fn enforce(
     Ok(())
 }
 
-/// Runs a check, or queues it for the commit if its constraint is deferred.
+/// Runs a check, or queues it for the commit if its constraint is deferred. `has_nested`: later writes of the statement may
+/// have changed the referencing rows again.
 pub(super) async fn check_or_defer(
     caller: &StatementContext,
     command: &Command,
     due: Check,
+    has_nested: bool,
 ) -> Result<()> {
     match deferred::defer(command, due)? {
+        Some(Check::Present {
+            of,
+            reference,
+            keys,
+        }) if has_nested => {
+            Box::pin(deferred::present_if_used(
+                caller, command, &of, &reference, keys,
+            ))
+            .await
+        }
         Some(now) => Box::pin(check(caller, command, now)).await,
         None => Ok(()),
     }
@@ -258,10 +270,12 @@ fn removed(written: &Written, reference: &Reference) -> Result<Vec<RemovedKey>> 
             .after
             .as_ref()
             .map(|row| row.of(&written.watched, &reference.to_columns));
-        if !after
-            .as_ref()
-            .is_some_and(|after| before.iter().zip(after).all(is_identical))
-        {
+        if !after.as_ref().is_some_and(|after| {
+            before
+                .iter()
+                .zip(after)
+                .all(|(old, new)| is_identical(old, new))
+        }) {
             let is_there = false;
             removed.insert(
                 key(&before)?,
@@ -278,15 +292,6 @@ fn removed(written: &Written, reference: &Reference) -> Result<Vec<RemovedKey>> 
         removed
     });
     Ok(removed.collect())
-}
-
-/// Whether a value is unchanged. As in PostgreSQL, an equal one in another form is a change: 1.00 for 1.0, or another case
-/// in a `citext`.
-fn is_identical(pair: (&Value, &Value)) -> bool {
-    match pair {
-        (old @ (Value::Int4(_) | Value::Int8(_) | Value::Text(_)), new) => old == new,
-        (old, new) => !new.is_null() && as_text(old) == as_text(new),
-    }
 }
 
 /// Keys by what becomes of the rows that refer to them.
@@ -497,14 +502,8 @@ fn violation(message: String, of: &Collection, reference: &Reference) -> Failure
     })
 }
 
-fn as_text(value: &Value) -> String {
-    let mut text = String::new();
-    nodedb_types::text::format(value, &mut text);
-    text
-}
-
 fn shown(collection: &Collection, columns: &[usize], values: &[Value]) -> String {
-    let shown: Vec<String> = values.iter().map(as_text).collect();
+    let shown: Vec<String> = values.iter().map(formatted).collect();
     let names = collection.names_of(columns);
     format!("Key ({names})=({})", shown.join(", "))
 }

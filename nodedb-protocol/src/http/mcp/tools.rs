@@ -1,11 +1,12 @@
 //! The tools of the MCP endpoint. Each runs SQL with the client's rights, and its result is cut to fit a model's context.
 
 use nodedb_control::session::Session;
+use nodedb_control::session::json_value::has_long_number;
 use nodedb_sql::statement::Class;
-use nodedb_types::json::{canonical, order};
-use nodedb_types::{Failure, Result, SqlState, budget};
+use nodedb_types::{Failure, Result, SqlState};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
 use crate::http::body::{columns_json, failure_json, row_json};
@@ -255,7 +256,8 @@ async fn rows(
             if is_cut {
                 break;
             }
-            rows.push(exactly(&text).unwrap_or(Json::String(text)));
+            let cells: Vec<Box<RawValue>> = read(&text)?;
+            rows.push(cells.iter().map(|json| cell(json.get())).collect());
         }
     }
     let command = execution.tag.text(rows.len() as u64);
@@ -264,12 +266,12 @@ async fn rows(
     )
 }
 
-/// A row as a value. `None` if serde cannot hold it, as with a very deep document or a number that it would round.
-fn exactly(row: &str) -> Option<Json> {
-    let json: Json = serde_json::from_str(row).ok()?;
-    let again = json.to_string();
-    let order = || order::compare(&canonical(row)?, &canonical(&again)?);
-    (again == row || budget::scope(order).ok()?.is_eq()).then_some(json)
+/// What serde cannot hold stays text: a very deep document, or one with a number that it would round.
+fn cell(json: &str) -> Json {
+    let parsed = serde_json::from_str(json).ok();
+    parsed
+        .filter(|_| !has_long_number(json))
+        .unwrap_or_else(|| json.into())
 }
 
 /// The rows of a query of the catalog as objects without their NULLs, and whether there are more.
