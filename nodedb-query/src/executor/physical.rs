@@ -199,9 +199,11 @@ impl Physical {
                         self.reached(rel, filters),
                     );
                 }
+                let [first, second] = filter_steps(input, predicate);
                 let input = self.narrowed(input, inner, &below(rel, input, filters))?;
                 self.input_of(input, [predicate])
-                    .filtered(Some(predicate.clone()))
+                    .filtered(first)?
+                    .filtered(second)
             }
             Rel::Project { input, expressions } => {
                 let input = self.narrowed(
@@ -358,15 +360,7 @@ impl Physical {
                 let types = table.table.columns();
                 let all = columns.iter().zip(&types);
                 let columns: Columns = all.map(|(id, c)| (*id, c.data_type)).collect();
-                let table = table.table.clone();
-                if table.pieces(&[]).is_some() {
-                    return Ok(in_pieces(table, columns, wanted));
-                }
-                let rows = source("Catalog Table", schema_of(&columns), move || {
-                    let rows = table.rows();
-                    stream::once(async move { rows }).boxed()
-                });
-                Ok(Built { rows, columns })
+                Ok(virtual_table(table.table.clone(), columns, wanted))
             }
             Rel::Values { columns, rows } => values(columns, rows),
             Rel::Algorithm { .. } => self.algorithm(rel),
@@ -563,15 +557,35 @@ fn one_row() -> Result<Built> {
     })
 }
 
-/// The wanted columns of a table that is read piece by piece.
-fn in_pieces(table: Arc<dyn VirtualTable>, columns: Columns, wanted: &Wanted) -> Built {
+/// A condition as one or two filters. Catalog tables have no indexes, and functions such as `pg_table_is_visible` are slow.
+/// So these get only the rows that plain comparisons have left.
+fn filter_steps(input: &Rel, predicate: &Expr) -> [Option<Expr>; 2] {
+    if !matches!(input, Rel::Virtual { .. }) || predicate.has_effects() {
+        return [Some(predicate.clone()), None];
+    }
+    let terms = predicate.clone().conjuncts().into_iter();
+    let (plain, others): (Vec<_>, _) = terms.partition(Expr::is_leakproof);
+    [plain, others].map(|terms| (!terms.is_empty()).then(|| Expr::all(terms)))
+}
+
+/// The wanted columns of a file or of a catalog table.
+fn virtual_table(table: Arc<dyn VirtualTable>, columns: Columns, wanted: &Wanted) -> Built {
     let wanted = |(_, (id, _)): &(usize, (ColumnId, DataType))| wanted.contains(id);
     let chosen = columns.into_iter().enumerate().filter(wanted);
     let (positions, columns): (Vec<usize>, Columns) = chosen.unzip();
-    let rows = source("File", schema_of(&columns), move || {
-        let pieces = table.pieces(&positions);
-        stream::iter(pieces.into_iter().flatten()).boxed()
-    });
+    let rows = match table.pieces(&[]).is_some() {
+        true => source("File", schema_of(&columns), move || {
+            let pieces = table.pieces(&positions);
+            stream::iter(pieces.into_iter().flatten()).boxed()
+        }),
+        false => source("Catalog Table", schema_of(&columns), move || {
+            let project = |all: arrow::array::RecordBatch| {
+                all.project(&positions)
+                    .map_err(crate::expr::eval::arrow_failure)
+            };
+            stream::iter([table.rows().and_then(project)]).boxed()
+        }),
+    };
     Built { rows, columns }
 }
 

@@ -31,7 +31,7 @@ const RATCHETS: &[Ratchet] = &[
         keyword: "fn",
         unit: "lines",
         measure: <[Line]>::len,
-        size_max: 209,
+        size_max: 203,
         large: 100,
         large_count_max: 25,
         fix: "split the function into steps with names",
