@@ -156,7 +156,11 @@ fn whole_table(tokens: &mut Tokens) {
         );
     let mut end = 1 + usize::from(tokens.sees(1, "only"));
     let is_subscribed = is(tokens.behind(4), "subscription") && is(tokens.behind(2), "connection");
-    if !may_begin || is_subscribed || !matches!(tokens.ahead(end), Token::Word(_)) {
+    let is_reindexed = tokens
+        .done
+        .first()
+        .is_some_and(|first| is(&first.token, "reindex"));
+    if !may_begin || is_subscribed || is_reindexed || !matches!(tokens.ahead(end), Token::Word(_)) {
         return;
     }
     end += if tokens.sees(end + 1, ".") { 3 } else { 1 };
