@@ -39,6 +39,8 @@ pub struct Progress {
     pub is_paused: bool,
     pub is_dropped: bool,
     pub position: Position,
+    /// The consumer reached `position` with this version of the catalog, or with a later one.
+    pub catalog_version: u64,
     /// The commit in its row. It is behind `position` while there are no events for it.
     pub saved: CommitTs,
     pub events: u64,
@@ -118,13 +120,19 @@ impl Status {
         self.wake.subscribe()
     }
 
-    /// Waits until all commits up to `until` are applied. Fails with 55000 if the consumer is paused, stopped or dropped.
-    pub async fn wait_for(&self, until: CommitTs) -> Result<()> {
+    /// Waits until all commits up to `until` are applied, and the definitions of `catalog_version` are in effect.
+    /// Fails with 55000 if the consumer is paused, stopped or dropped.
+    ///
+    /// The position alone does not cover a schema change. That is published after its commit, so the consumer can pass
+    /// the commit while it still has the old definitions.
+    pub async fn wait_for(&self, until: CommitTs, catalog_version: u64) -> Result<()> {
         let mut progress = self.progress.subscribe();
         self.wake();
         loop {
             let reason = match &*progress.borrow_and_update() {
-                now if now.position.commit_ts > until => return Ok(()),
+                now if now.position.commit_ts > until && now.catalog_version >= catalog_version => {
+                    return Ok(());
+                }
                 now if now.is_dropped => Some("was dropped"),
                 now if now.is_paused => Some("is paused"),
                 now if now.state == State::Stopped => Some("has stopped"),

@@ -75,3 +75,35 @@ fn events_name_the_role_that_wrote_and_the_system_for_jobs() -> Result<(), Down>
     assert_eq!(server.actors("points"), expected);
     Ok(())
 }
+
+/// A schema change is published a moment after its commit. In between, a consumer can pass the commit with the old catalog.
+#[test]
+fn a_wait_for_a_consumer_covers_the_last_schema_change() -> Result<(), Down> {
+    let mut machine = Machine::new(setting("NODEDB_TEST_SEED", 1));
+    let mut server = machine.start(2)?;
+    server.scheduler.start();
+    for statement in [
+        "CREATE TABLE t (id int PRIMARY KEY)",
+        "INSERT INTO t VALUES (1), (2)",
+        "CREATE ROLE viewer",
+        "GRANT SELECT ON t TO viewer",
+        "ALTER TABLE t ENABLE ROW LEVEL SECURITY",
+        "CREATE POLICY p ON t USING (id = 2)",
+        "CREATE MATERIALIZED VIEW w WITH (incremental) AS SELECT id FROM t",
+    ] {
+        server.rows(statement)?;
+    }
+    // Each wait wakes the consumer, so it also runs during the commits below.
+    let mut other = server.connect();
+    server.spawn(async move {
+        let wait = "WAIT FOR CONSUMER w;\nSELECT id FROM t WHERE id = 1";
+        while other.sql(wait).await.is_ok() {}
+    });
+    for (owner, rows) in [("viewer", 1), ("nodedb", 2)].repeat(20) {
+        let statements = format!(
+            "ALTER MATERIALIZED VIEW w OWNER TO {owner};\nWAIT FOR CONSUMER w;\nSELECT id FROM w"
+        );
+        assert_eq!(server.rows(&statements)?.len(), rows, "owner {owner}");
+    }
+    Ok(())
+}

@@ -44,7 +44,7 @@ impl State {
     /// The view has no data, and is not maintained.
     pub const UNPOPULATED: i64 = -1;
     /// All its rows must be computed again.
-    const OUTDATED: i64 = -2;
+    pub const OUTDATED: i64 = -2;
 
     pub fn of(position: &Position) -> State {
         let [meaning, deleted_before_us, dropped] =

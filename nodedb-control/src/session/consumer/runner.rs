@@ -212,8 +212,10 @@ impl<H: Handler> Runner<H> {
             }
         }
         self.failures = 0;
-        self.status
-            .update(|now| (now.state, now.position) = (State::Waiting, end));
+        self.status.update(|now| {
+            (now.state, now.position) = (State::Waiting, end);
+            now.catalog_version = self.catalog_version;
+        });
         let (Some(source), mut wakes) = (&mut self.source, self.wakes.clone()) else {
             return Ok(());
         };
@@ -398,7 +400,7 @@ impl<H: Handler> Runner<H> {
         (self.failures, self.attempts) = (0, 0);
         self.status.update(|now| {
             now.events += events as u64;
-            now.position = position;
+            (now.position, now.catalog_version) = (position, self.catalog_version);
         });
     }
 

@@ -171,7 +171,7 @@ impl Session {
     /// Without a target it waits for all consumers of the role that are not paused, and for the events that these cause.
     async fn wait_for_consumers(&self, target: Option<&Target>) -> Result<()> {
         let node = &self.worker.node;
-        let consumers = &node.sessions.consumers;
+        let (consumers, version) = (&node.sessions.consumers, self.worker.catalog.version());
         if let Some(target) = target {
             let consumer = self.consumer(target)?;
             if !consumer.kind.has_task() {
@@ -180,7 +180,10 @@ impl Session {
                     consumer.kind.name()
                 )));
             }
-            return consumers.of(consumer.id).wait_for(node.clock.now()).await;
+            return consumers
+                .of(consumer.id)
+                .wait_for(node.clock.now(), version)
+                .await;
         }
         let (mut all, who) = (consumer::all(&self.worker.catalog.load()), self.who());
         all.retain(|known| {
@@ -195,7 +198,7 @@ impl Session {
         for _ in 0..ASYNC_TRIGGER_DEPTH_MAX + 2 {
             let (before, now) = (events(), node.clock.now());
             for status in all.iter().filter(|status| !status.is_paused()) {
-                status.wait_for(now).await?;
+                status.wait_for(now, version).await?;
             }
             if events() == before {
                 break;

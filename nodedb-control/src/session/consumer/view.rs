@@ -72,7 +72,10 @@ fn view_of(catalog: &Snapshot, id: CollectionId) -> Result<Arc<Collection>> {
 
 impl Shared {
     fn analysis(&self, worker: &Worker) -> Result<Rc<Analysis>> {
-        let catalog = worker.catalog.load();
+        self.analysis_in(worker, worker.catalog.load())
+    }
+
+    fn analysis_in(&self, worker: &Worker, catalog: Arc<Snapshot>) -> Result<Rc<Analysis>> {
         if let Some((version, known)) = &*self.analysis.borrow()
             && *version == catalog.version()
         {
@@ -217,20 +220,30 @@ impl IncrementalView {
         }
         let (restriction, state) = collector.finish().await?;
         // The events may have told of a schema change, which is published by now.
-        let catalog = session.catalog();
+        let catalog = worker.catalog.load();
         let view = view_of(&catalog, consumer.id)?;
+        // Rows that are computed under other policies must not count as current, even if those change back.
+        let meaning = match self.shared.analysis_in(worker, catalog.clone())?.meaning {
+            same if same == analysis.meaning => same,
+            _ => State::OUTDATED,
+        };
         if let Some((mut terms, parameters)) = restriction.condition(&view)? {
             let frozen = analysis.frozen(&view, analysis.frozen_before_us(worker, state)?);
             terms.push(sql!("NOT ({})", frozen));
-            recompute(session, &view, &Sql::join(" AND ", terms), &parameters).await?;
+            let catalog = catalog.along(&session.info.path, session.info.role);
+            recompute(
+                session,
+                &catalog,
+                &view,
+                &Sql::join(" AND ", terms),
+                &parameters,
+            )
+            .await?;
         }
         // Update the count before the position, so that it is visible after `WAIT FOR CONSUMER`.
         let status = worker.node.sessions.consumers.of(consumer.id);
         status.update(|progress| progress.dropped = state.dropped as u64);
-        let state = State {
-            meaning: analysis.meaning,
-            ..state
-        };
+        let state = State { meaning, ..state };
         Ok(Applied::Until {
             position: state.at(Position::at(CommitTs(snapshot.0 + 1))),
             events: events.max(1),
@@ -241,11 +254,12 @@ impl IncrementalView {
 /// Replaces the view's rows that satisfy a condition by those of its query.
 async fn recompute(
     session: &Session,
+    catalog: &Snapshot,
     view: &Collection,
     condition: &Sql,
     parameters: &[Value],
 ) -> Result<()> {
-    let (catalog, query) = materialized::with_query(&session.catalog(), view)?;
+    let (catalog, query) = materialized::with_query(catalog, view)?;
     let (catalog, name) = (Arc::new(catalog), Sql::relation(&view.name));
     let run_as = RunAs::owner_of(view);
     let delete = sql!("DELETE FROM {} WHERE {}", name, condition);
