@@ -11,6 +11,11 @@ import { chromium, type BrowserContextOptions } from "playwright-core";
 const POLICY =
   "default-src 'none'; script-src 'self'; style-src 'self' 'nonce-__CSP_NONCE__'; img-src 'self' data: blob:; font-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'";
 
+export function launch() {
+  const executablePath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"]).toString().trim();
+  return chromium.launch({ executablePath });
+}
+
 export async function start() {
   const ndb = process.env.NDB ?? "../target/debug/ndb";
   const data = mkdtempSync(join(tmpdir(), "ndb-console-"));
@@ -24,8 +29,7 @@ export async function start() {
   let url = "";
   for await (const line of createInterface(server.stdout))
     if ((url = /^ready .*http=(\S+)/.exec(line)?.[1]?.replace(/^/, "http://") ?? "")) break;
-  const executablePath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"]).toString().trim();
-  const browser = await chromium.launch({ executablePath });
+  const browser = await launch();
 
   /** Returns the rows of the last statement. */
   async function sql(...statements: string[]) {
