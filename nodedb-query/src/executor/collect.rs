@@ -16,6 +16,7 @@ use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
 use nodedb_types::arrow_map::{arrow_type, value_at};
 use nodedb_types::budget;
+use nodedb_types::datatype::table::json::jsonb_from_written;
 use nodedb_types::json::{self, Json};
 use nodedb_types::{DataType, Failure, SqlState, Value};
 
@@ -279,7 +280,7 @@ impl Collected {
             (AggregateKind::JsonbAgg, _) => {
                 let items = rows.iter().map(|row| json_of(&row[0]));
                 let items = items.collect::<nodedb_types::Result<Vec<Json>>>()?;
-                Ok(written(&Json::Array(items)))
+                written(&Json::Array(items))
             }
             (AggregateKind::JsonAgg, _) => aggregated_array(rows.iter().map(|row| &row[0])),
             (AggregateKind::JsonbObjectAgg | AggregateKind::JsonObjectAgg, _)
@@ -330,10 +331,10 @@ fn json_of(value: &Value) -> nodedb_types::Result<Json> {
     }
 }
 
-fn written(document: &Json) -> Value {
+fn written(document: &Json) -> nodedb_types::Result<Value> {
     let mut out = String::new();
     document.write(&mut out);
-    Value::Jsonb(out)
+    jsonb_from_written(out)
 }
 
 fn object(rows: &[&Vec<Value>]) -> nodedb_types::Result<Value> {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, AsArray, StringBuilder};
 use nodedb_types::budget;
+use nodedb_types::datatype::table::json::jsonb_from_written;
 use nodedb_types::json::{self, Json, Path};
 use nodedb_types::numeric::Numeric;
 use nodedb_types::value::Array;
@@ -269,6 +270,10 @@ fn set(values: &[Value]) -> Result<Value> {
         _ => Ok(Json::Null),
     };
     let steps = steps_of(steps)?;
+    if steps.len() > json::DEPTH_MAX {
+        let message = format!("a path has more than {} steps", json::DEPTH_MAX);
+        return Err(Failure::new(SqlState::StatementTooComplex, message));
+    }
     // Of an object only the member that changes is parsed.
     if let (Value::Jsonb(object), [key, rest @ ..]) = (document, &steps[..])
         && object.starts_with('{')
@@ -278,11 +283,13 @@ fn set(values: &[Value]) -> Result<Value> {
         let mut text = String::new();
         member.write(&mut text);
         let changed = json::with_member(object, key, Some(&text));
-        return changed.map(Value::Jsonb).ok_or_else(no_object);
+        return jsonb_from_written(changed.ok_or_else(no_object)?);
     }
     let mut changed = parsed(document)?;
     set_at(&mut changed, &steps, parsed(value)?)?;
-    Ok(json(&changed))
+    let mut text = String::new();
+    changed.write(&mut text);
+    jsonb_from_written(text)
 }
 
 fn unset_at(at: &mut Json, steps: &[&str]) {

@@ -9,6 +9,7 @@ use super::{
     Argument, Function, INT4, JSONB, TEXT, TEXT_TYPE, TEXTS, arguments, equality_key, row,
 };
 
+/// The `jsonb` of a document that is no deeper than an argument. Use `jsonb_from_written` for one that may be deeper.
 pub(super) fn json(j: &Json) -> Value {
     let mut out = String::new();
     j.write(&mut out);

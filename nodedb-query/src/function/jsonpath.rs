@@ -130,8 +130,7 @@ fn query_array(values: &[Value]) -> Result<Value> {
     // The array is a level more.
     let mut text = String::new();
     Json::Array(items(values)?).write(&mut text);
-    nodedb_types::datatype::table::json::from_written(text.clone())?;
-    Ok(Value::Jsonb(text))
+    nodedb_types::datatype::table::json::jsonb_from_written(text)
 }
 
 fn query_first(values: &[Value]) -> Result<Value> {

@@ -74,8 +74,19 @@ fn receive(bytes: &[u8]) -> Result<Datum> {
 
 /// The value of JSON text that a function has written. Fails with 54001 if it is nested too deeply.
 pub fn from_written(text: String) -> Result<Value> {
+    check_depth(&text)?;
+    Ok(LOGICAL.value(Datum::Text(text)))
+}
+
+/// The `jsonb` of canonical text that a function has written. Fails with 54001 if it is nested too deeply.
+pub fn jsonb_from_written(text: String) -> Result<Value> {
+    check_depth(&text)?;
+    Ok(Value::Jsonb(text))
+}
+
+fn check_depth(text: &str) -> Result<()> {
     let mut depth = 0usize;
-    for (_, byte) in punctuation(&text) {
+    for (_, byte) in punctuation(text) {
         match byte {
             b'[' | b'{' if depth == DEPTH_MAX => {
                 let message = format!("JSON is nested more than {DEPTH_MAX} levels deep");
@@ -86,7 +97,7 @@ pub fn from_written(text: String) -> Result<Value> {
             _ => {}
         }
     }
-    Ok(LOGICAL.value(Datum::Text(text)))
+    Ok(())
 }
 
 /// The brackets, braces, commas and colons outside of strings, with their offsets.
