@@ -257,7 +257,10 @@ async fn expired(
     let now_us = now_us(&worker.node.clock);
     let mut indexes = catalog.indexes_of(collection.id);
     let index = indexes.find(|index| {
-        index.method == "btree" && index.columns == [column] && index.state == IndexState::Public
+        index.method == "btree"
+            && index.columns == [column]
+            && index.state == IndexState::Public
+            && !catalog.is_invalid(index)
     });
     let source = match index {
         Some(index) => Source::Index {

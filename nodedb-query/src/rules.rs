@@ -688,16 +688,20 @@ fn check_dimensions(scan: &Scan, call: &Call) -> Result<()> {
     }
 }
 
-pub(crate) fn extra_call(extra: &Extra) -> Call {
+/// What a text search asks of its index. Fails with 55000 if the index is invalid.
+pub(crate) fn extra_call(extra: &Extra) -> Result<Call> {
+    if extra.index.state == nodedb_types::schema::IndexState::Invalid {
+        return Err(extra.index.invalid());
+    }
     let target = match extra.on_column {
         Some(column) => Argument::Column(column),
         None => Argument::Relation,
     };
     let query = extra.query.constant().cloned().unwrap_or(Value::Null);
-    Call {
+    Ok(Call {
         name: extra.function.name.to_owned(),
         arguments: vec![target, Argument::Constant(query)],
-    }
+    })
 }
 
 pub(crate) fn extra_rank(scan: &Scan, extra: &Extra) -> Result<Option<IndexRank>> {
@@ -715,7 +719,7 @@ pub(crate) fn extra_rank(scan: &Scan, extra: &Extra) -> Result<Option<IndexRank>
         };
         return Err(Failure::unsupported(what));
     }
-    let mut rank = (contract.rank)(&scan.collection, &extra.index, &extra_call(extra))?;
+    let mut rank = (contract.rank)(&scan.collection, &extra.index, &extra_call(extra)?)?;
     if let (Some(IndexRank::Text(rank)), Some(allowed)) = (&mut rank, &scan.allowed) {
         // Scores are as if there were no other rows.
         let mut sources = Sources::new(scan);

@@ -1,5 +1,6 @@
 //! Faults that a debug build has on purpose when `NODEDB_TEST_FAULT` names them. `oracles/cluster/` shows with
-//! `--planted` that its checks notice each. A release build ignores the variable.
+//! `--planted` that its checks notice each, and the black-box tests plant failures of indexes. A release
+//! build ignores the variable.
 
 use nodedb_cluster::link;
 use nodedb_data::core;
@@ -19,6 +20,22 @@ pub fn of_raft() -> link::Faults {
 pub fn of_cores() -> core::Faults {
     core::Faults {
         release_decisions_early: is_planted("release_decisions_early"),
+        in_index: index_fault(),
         ..core::Faults::default()
     }
+}
+
+/// `index_fails` or `index_panics` for all index methods, or for one with a suffix such as `:gin`.
+fn index_fault() -> Option<core::IndexFault> {
+    let methods = nodedb_bridge::op::CONTRACTS
+        .iter()
+        .map(|of| Some(of.method));
+    methods
+        .chain([None])
+        .flat_map(|method| [false, true].map(|panics| core::IndexFault { method, panics }))
+        .find(|fault| {
+            let effect = if fault.panics { "panics" } else { "fails" };
+            let suffix = fault.method.map(|method| format!(":{method}"));
+            is_planted(&format!("index_{effect}{}", suffix.unwrap_or_default()))
+        })
 }

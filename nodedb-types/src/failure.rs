@@ -22,6 +22,8 @@ struct Body {
     hint: Option<String>,
     position: Option<u32>,
     retry: bool,
+    /// The plan uses an index that is gone or invalid.
+    needs_new_plan: bool,
     object: Object,
     /// Where in routines it happened, one line for each, from the innermost.
     context: Option<String>,
@@ -56,6 +58,7 @@ impl Failure {
             hint: None,
             position: None,
             retry,
+            needs_new_plan: false,
             object: Object::default(),
             context: None,
             raised: None,
@@ -151,6 +154,13 @@ impl Failure {
         self
     }
 
+    /// The statement may succeed when it is bound to a newer catalog. Running the same plan again is useless.
+    #[must_use]
+    pub fn for_new_plan(mut self) -> Failure {
+        self.0.needs_new_plan = true;
+        self.retryable()
+    }
+
     /// The server does not run the statement again by itself.
     #[must_use]
     pub fn without_retry(mut self) -> Failure {
@@ -213,6 +223,10 @@ impl Failure {
     }
     pub fn retry(&self) -> bool {
         self.0.retry
+    }
+    /// See [`Failure::for_new_plan`].
+    pub fn needs_new_plan(&self) -> bool {
+        self.0.needs_new_plan
     }
 
     /// Whether the values of rows made a statement fail, not the server or the statement's form:

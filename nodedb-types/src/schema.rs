@@ -483,6 +483,9 @@ pub enum IndexState {
     WriteOnly,
     /// Complete; plans may use it.
     Public,
+    /// It has failed on this node, and plans do without it until `REINDEX`. Only the catalog of the binder has this
+    /// state. It is never stored in a definition.
+    Invalid,
 }
 
 /// How an ordered index sorts a column.
@@ -549,6 +552,13 @@ impl Index {
     pub fn operator_class_at(&self, at: usize) -> Option<&str> {
         let class = self.operator_class.as_deref()?.split(',').nth(at);
         class.filter(|class| !class.is_empty())
+    }
+
+    /// The 55000 of a statement that needs this index while it is invalid.
+    pub fn invalid(&self) -> Failure {
+        let message = format!("index \"{}\" is invalid", self.name);
+        Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+            .with_hint("Rebuild it with REINDEX. CHECK COLLECTION shows the cause.")
     }
 
     /// Columns whose values are in an entry of a unique index.

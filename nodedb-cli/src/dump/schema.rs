@@ -109,9 +109,11 @@ const STREAMS: &str = "SELECT name, relid, retention_bytes, columns, filter, sna
 const CONSTRAINTS: &str = "SELECT conrelid, contype, quote_ident(conname), \
      pg_get_constraintdef(oid), conindid, confrelid, contype = 'f' OR NOT convalidated FROM pg_constraint \
      ORDER BY conrelid, contype DESC, conname";
+/// An index that has become invalid is still a part of the schema. One that some partitions lack is left out.
 const INDEXES: &str = "SELECT indrelid, indexrelid, pg_get_indexdef(indexrelid), c.relname FROM pg_index \
      JOIN pg_class c ON c.oid = indexrelid \
-     WHERE NOT indisprimary AND indisvalid AND c.relpersistence <> 't' ORDER BY indexrelid";
+     WHERE NOT indisprimary AND (indisvalid OR c.relkind = 'i') \
+     AND c.relpersistence <> 't' ORDER BY indexrelid";
 
 /// The table that has the object, what the comment is about as SQL says it, its text, and the object's kind, OID
 /// and name.

@@ -32,6 +32,7 @@ mod hostile;
 mod http;
 mod ids;
 mod import;
+mod invalid_indexes;
 mod kill;
 mod large;
 mod line_protocol;

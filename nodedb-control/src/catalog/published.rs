@@ -2,11 +2,11 @@
 //!
 //! All changes pass one lock. A change of a role or of the list of databases reaches every catalog before it is released.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-use nodedb_types::DatabaseId;
+use nodedb_types::{DatabaseId, IndexId};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
@@ -69,12 +69,16 @@ pub struct Catalogs {
 struct All {
     by_id: BTreeMap<DatabaseId, Arc<Published>>,
     last_version: u64,
+    /// Every published catalog has this set.
+    invalid_indexes: Arc<BTreeSet<IndexId>>,
 }
 
 impl All {
     fn numbered(&mut self, snapshot: Snapshot) -> Snapshot {
         self.last_version += 1;
-        snapshot.with_version(self.last_version)
+        snapshot
+            .with_version(self.last_version)
+            .with_invalid_indexes(&self.invalid_indexes)
     }
 
     /// Keeps the catalogs of exactly the databases that `newest` lists, and gives them its roles and databases.
@@ -99,6 +103,7 @@ impl Default for Catalogs {
             all: Mutex::new(All {
                 by_id,
                 last_version: 0,
+                invalid_indexes: Arc::default(),
             }),
             changed: Notify::new(),
         }
@@ -158,6 +163,20 @@ impl Catalogs {
             all.follow(&next);
         }
         self.changed.notify_waiters();
+    }
+
+    /// Publishes that an index is invalid, so that statements are bound again. False if that was known.
+    pub fn invalidate_index(&self, id: IndexId) -> bool {
+        let mut all = self.lock();
+        if all.invalid_indexes.contains(&id) {
+            return false;
+        }
+        Arc::make_mut(&mut all.invalid_indexes).insert(id);
+        for known in all.by_id.clone().into_values() {
+            known.store(all.numbered(Snapshot::clone(&known.load())));
+        }
+        self.changed.notify_waiters();
+        true
     }
 
     /// Publishes catalogs that were read anew. `succeed` gets each with its predecessor.

@@ -1,5 +1,6 @@
 //! One immutable state of a database's catalog.
 
+mod invalid;
 mod partitions;
 mod shared;
 mod types;
@@ -61,6 +62,7 @@ pub struct Snapshot {
     database: DatabaseId,
     shared: Arc<shared::Shared>,
     objects: Arc<Objects>,
+    invalid_indexes: Arc<BTreeSet<IndexId>>,
     /// Each change starts a new one.
     cache: Arc<nodedb_query::CatalogCache>,
     path: Arc<SearchPath>,
@@ -103,6 +105,7 @@ impl Default for Snapshot {
             database: DatabaseId::DEFAULT,
             shared: Arc::default(),
             objects: Arc::default(),
+            invalid_indexes: Arc::default(),
             cache: Arc::default(),
             path: Arc::default(),
             role: None,
@@ -754,7 +757,7 @@ impl Catalog for SessionCatalog {
     }
 
     fn indexes(&self, collection: CollectionId) -> Vec<Arc<Index>> {
-        self.snapshot.indexes_of(collection).cloned().collect()
+        self.snapshot.indexes_with_state(collection)
     }
 
     fn referred(&self, collection: CollectionId) -> BTreeSet<usize> {

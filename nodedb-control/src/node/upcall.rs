@@ -1,4 +1,4 @@
-//! Handles messages from the cores: the state of the disk, and finished checkpoints.
+//! Handles messages from the cores: the state of the disk, invalid indexes, and finished checkpoints.
 
 use std::sync::atomic::Ordering;
 
@@ -18,6 +18,15 @@ pub fn answer(worker: &Worker, upcall: Upcall) {
                 detail,
                 "the node is read-only until it is restarted: {why}"
             );
+        }
+        Upcall::IndexInvalid { index, name, why } => {
+            if worker.node.catalogs.invalidate_index(index) {
+                tracing::error!(
+                    index = &*name.spelling(),
+                    cause = why.to_string(),
+                    "an index is invalid until REINDEX"
+                );
+            }
         }
         Upcall::Checkpointed {
             core,

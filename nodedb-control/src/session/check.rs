@@ -157,6 +157,10 @@ impl Session {
         let mut batches: Vec<RecordBatch> = parts?.into_iter().flatten().collect();
         let mut problems = Vec::new();
         for index in catalog.indexes_of(collection.id) {
+            if catalog.is_invalid_on_history(index) {
+                let what = "the index is invalid on the history until REINDEX";
+                problems.push(problem(&index.name, what.to_owned()));
+            }
             let compared = check_entries(&caller, &statement, collection, index);
             problems.extend(limits.guard(compared).await??);
         }

@@ -597,7 +597,9 @@ impl Session {
                         }
                         Kind::Utility => false,
                     };
-                    if !has_waited && self.worker.node.is_following() {
+                    // The cores know of an invalid index before the catalog does.
+                    if !has_waited && (self.worker.node.is_following() || failure.needs_new_plan())
+                    {
                         let later = follower::later_catalog(&self.worker, prepared.catalog_version);
                         Box::pin(limits.guard(later)).await?;
                     }

@@ -135,7 +135,7 @@ pub async fn write(
             other => return other.inspect(|done| caller.count_write(counted, done.affected)),
         };
         // A changed schema is the session's to deal with: it binds the statement again.
-        if caller.stale() {
+        if caller.stale() || failure.needs_new_plan() {
             return Err(failure);
         }
         tries += 1;

@@ -69,6 +69,7 @@ impl Entries {
 impl NewRows {
     /// What depends on new rows of the table; `None` when they may refer to one another.
     pub fn new(catalog: &Snapshot, collection: &Arc<Collection>) -> Result<Option<NewRows>> {
+        catalog.check_enforcing_indexes(collection.id)?;
         if collection.references.iter().any(|r| r.to == collection.id) {
             return Ok(None);
         }

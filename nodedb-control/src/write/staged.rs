@@ -78,7 +78,7 @@ pub(crate) async fn try_again(
     tries: u32,
     failure: Failure,
 ) -> Result<()> {
-    let is_stale = caller.stale();
+    let is_stale = caller.stale() || failure.needs_new_plan();
     command.open.undo(command.within.command, !is_stale).await?;
     if is_stale {
         return Err(failure);

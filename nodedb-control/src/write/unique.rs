@@ -29,12 +29,12 @@ pub(super) async fn update_all(
     (table, watched): (&Collection, &[usize]),
     changes: &[Change],
 ) -> Result<()> {
-    for index in command
-        .open
-        .catalog()
-        .indexes_of(table.id)
-        .filter(|_| !changes.is_empty())
-    {
+    let catalog = command.open.catalog();
+    // A deletion is allowed: it may remove the row that keeps REINDEX from succeeding.
+    if changes.iter().any(|change| change.after.is_some()) {
+        catalog.check_enforcing_indexes(table.id)?;
+    }
+    for index in catalog.indexes_of(table.id).filter(|_| !changes.is_empty()) {
         Box::pin(update(caller, command, (table, watched), changes, index)).await?;
     }
     Ok(())

@@ -88,6 +88,14 @@ impl State {
         self.check_keys(table, reply, findings).await?;
         self.check_rows(table, reply, findings).await?;
         for index in table.indexes() {
+            if let Err(cause) = index.check_valid() {
+                findings.push(Finding {
+                    shard: table.shard,
+                    index: index.definition.name.to_string(),
+                    problem: format!("the index is invalid until REINDEX: {cause}"),
+                });
+                continue;
+            }
             if index.built.get() != u32::MAX {
                 continue;
             }

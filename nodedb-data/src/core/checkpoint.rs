@@ -279,7 +279,7 @@ impl State {
         let dir = checkpoint.store_dir.borrow().clone();
         let mut passed: Option<Position> = None;
         for (&id, shard) in &self.shards {
-            self.prepare_index_snapshots(shard).await?;
+            self.prepare_index_snapshots(shard).await;
             let from = self.needed_from();
             let snapshot = self.snapshot_between_commits(id).await?;
             let held = || self.watermarks.are_extents_held();
@@ -308,16 +308,15 @@ impl State {
         }
     }
 
-    async fn prepare_index_snapshots(&self, shard: &Shard) -> Result<()> {
+    async fn prepare_index_snapshots(&self, shard: &Shard) {
         for table in shard.tables() {
             for index in table.indexes() {
                 let prepared = self
                     .budget
                     .drive(|turn| index.method.borrow_mut().poll_prepare_save(turn));
-                prepared.await?;
+                prepared.await;
             }
         }
-        Ok(())
     }
 
     async fn snapshot_between_commits(&self, shard: ShardId) -> Result<ShardSnapshot> {
@@ -357,7 +356,7 @@ impl State {
         let open = self.transactions.borrow();
         let open = open.values().filter(|t| t.is_prepared_in(id)).map(|t| t.id);
         let in_doubt = self.in_doubt.borrow();
-        shard.snapshot(mark, open.chain(in_doubt.of_shard(id)).collect())
+        Ok(shard.snapshot(mark, open.chain(in_doubt.of_shard(id)).collect()))
     }
 
     /// Where a start has to read this core's chain from.

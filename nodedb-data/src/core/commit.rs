@@ -562,6 +562,7 @@ impl State {
         for part in parts {
             let loses_updates = self.config.faults.drop_index_updates;
             part.table.loses_updates.set(loses_updates);
+            part.table.index_fault.set(self.config.faults.in_index);
             let commit = Commit {
                 commit_ts,
                 actor,
@@ -589,6 +590,7 @@ impl State {
             let copy = copies.next_if(|copy| Rc::ptr_eq(&copy.table, &part.table));
             self.emit(copy.unwrap_or(part), commit_ts, actor, lsns);
             self.maintenance.changed(&part.table);
+            self.report_invalid(&part.table);
             if !part.loaded.is_empty() && part.table.has_columns() {
                 self.maintenance.loaded.notify();
             }
@@ -629,7 +631,13 @@ impl State {
             self.apply_allowed().await;
             match table.try_apply(effect, commit) {
                 Ok(units) => return units.inspect(|units| self.checkpoint.note_units(*units)),
-                Err(miss) => miss.fetch().await?,
+                Err(miss) => {
+                    if let Err(failure) = miss.fetch().await
+                        && !Box::pin(self.give_up_damaged_indexes(table)).await?
+                    {
+                        return Err(failure);
+                    }
+                }
             }
         }
     }

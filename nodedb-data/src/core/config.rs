@@ -28,6 +28,17 @@ pub struct Faults {
     pub release_decisions_early: bool,
     /// A task of the core panics.
     pub panics_in: Option<PanicIn>,
+    /// Indexes cannot apply an update of their columns. They can still be built.
+    pub in_index: Option<IndexFault>,
+}
+
+/// How an index method fails on purpose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IndexFault {
+    /// Its name, such as `gin`. `None` stands for all methods.
+    pub method: Option<&'static str>,
+    /// It panics instead of returning an error.
+    pub panics: bool,
 }
 
 /// Where a core panics on purpose.

@@ -18,7 +18,6 @@ use nodedb_types::{Failure, Result, ShardId, SqlState};
 use super::reply::Reply;
 use super::state::State;
 use super::transaction::Transaction;
-use super::write::check_row;
 use crate::large::{LargeBytes, PIECE_UNITS};
 use crate::offload::{Rewriter, Task};
 use crate::shard::apply::units_of;
@@ -76,7 +75,7 @@ impl State {
         row: &[u8],
     ) -> Result<Vec<u8>> {
         let (stub, values) = stub::split(row, &candidates(table, &RowView::new(row)?)?)?;
-        check_row(table, &stub)?;
+        transaction.check_row(table, &stub)?;
         let mut left: usize = values.iter().map(|value| value.len()).sum();
         let reservation = table.log.borrow_mut().reserve(left);
         self.spend_large(units_of(1, 4 * stub.len())).await;

@@ -289,6 +289,7 @@ impl State {
                 Err(Stop::Failed(failure)) => return Err(failure),
             }
         }
+        self.report_invalid(&table);
         if more {
             self.maintenance.unmerged.borrow_mut().push_back(table);
         } else {

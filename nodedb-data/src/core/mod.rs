@@ -23,6 +23,7 @@ pub mod config;
 pub mod executor;
 mod ffi;
 mod gather;
+mod invalid;
 mod key_operation;
 mod large;
 mod lock_waits;
@@ -62,7 +63,7 @@ use nodedb_bridge::wiring::CoreEnds;
 use nodedb_types::schema::Collection;
 use nodedb_types::{CollectionId, Failure, Result};
 
-pub use config::{CoreConfig, Faults, PanicIn};
+pub use config::{CoreConfig, Faults, IndexFault, PanicIn};
 use executor::{Executor, LocalFuture, TaskKind};
 pub use ffi::thread_cpu_ns;
 pub use read_only::ReadOnlyFlag;

@@ -26,7 +26,7 @@ use super::output::{Output, OutputRow};
 use super::reply::{Reply, cancelled};
 use super::state::State;
 use super::transaction::Transaction;
-use super::write::{check_key, check_row, decide};
+use super::write::{check_key, decide};
 use crate::offload::{Rewriter, Task};
 use crate::pace::ROW_READ;
 use crate::set::Rows;
@@ -716,7 +716,7 @@ impl Writer<'_> {
             lock = Lock::Update;
         };
         if let Some(new) = &after {
-            check_row(table, new)?;
+            self.transaction().check_row(table, new)?;
         }
         let shown = after
             .clone()
@@ -818,7 +818,7 @@ impl Writer<'_> {
         }
         let after: Option<Arc<[u8]>> = row.row.as_deref().map(Arc::from);
         if let Some(new) = &after {
-            check_row(table, new)?;
+            self.transaction().check_row(table, new)?;
         }
         self.put(table, &key, free.newest, after).await?;
         Ok(())

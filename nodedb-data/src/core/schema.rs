@@ -54,6 +54,7 @@ impl State {
             SchemaStep::PublishIndex(id) => {
                 let complete = |(_, i): &(Rc<Table>, TableIndex)| i.built.get() == u32::MAX;
                 let parts = self.index_parts(id)?;
+                parts.iter().try_for_each(|(_, part)| part.check_valid())?;
                 if !parts.iter().all(complete) {
                     return Err(Failure::new(
                         SqlState::ObjectNotInPrerequisiteState,
@@ -138,14 +139,15 @@ impl State {
     fn check_index(&self, index: &Index) -> Result<()> {
         let collection = self.catalog.borrow().get(&index.collection).cloned();
         let collection = collection.ok_or_else(|| stale_schema(index.collection))?;
-        index::open(index, &collection, Pages::new(&self.buffer_pool)).map(drop)
+        let opened = index::open(index, &collection, Pages::new(&self.buffer_pool));
+        opened.borrow().cause().cloned().map_or(Ok(()), Err)
     }
 
     /// Logs a step for every shard and applies it. A step too large for one frame goes in several;
     /// then a crash may leave it on some of the shards, and control makes it whole or undoes it.
     pub async fn log_schema(&self, record: SchemaRecord) -> Result<()> {
         let mut payload = Vec::new();
-        encode_step(&record, &mut payload);
+        encode_step(&record, &mut payload)?;
         let shards: Vec<ShardId> = self.shards.keys().copied().collect();
         let draft = |&shard: &ShardId| Draft {
             // A restore to an earlier moment leaves the step out.
@@ -199,7 +201,7 @@ impl State {
             }
             SchemaRecord::AddIndex(index) => {
                 if let Some(table) = shard.table(index.collection) {
-                    table.add_index(index.clone())?;
+                    table.add_index(index.clone());
                 }
             }
             SchemaRecord::PublishIndex(id) => each_index(*id, &|t, id| t.publish_index(id)),
@@ -267,11 +269,17 @@ impl State {
     /// Builds what is missing of an index, without a client that waits for it.
     pub async fn build_whole(&self, id: IndexId) -> Result<()> {
         for (table, part) in &self.index_parts(id)? {
-            while !table.is_dropped() && self.build_step(table, part, &mut 0).await? {}
-            self.measure(table);
-            if part.method.borrow().is_behind() {
-                self.maintenance.merge_later(table);
-            }
+            self.build_part(table, part).await?;
+        }
+        Ok(())
+    }
+
+    /// Builds what is missing of an index on one shard.
+    pub(super) async fn build_part(&self, table: &Rc<Table>, part: &TableIndex) -> Result<()> {
+        while !table.is_dropped() && self.build_step(table, part, &mut 0).await? {}
+        self.measure(table);
+        if part.method.borrow().is_behind() {
+            self.maintenance.merge_later(table);
         }
         Ok(())
     }
@@ -310,6 +318,7 @@ impl State {
     ) -> Result<bool> {
         for _ in 0..BUILD_ROWS {
             self.indexes_ready(table).await;
+            index.check_valid()?;
             // From here to `built` one turn: a row that is not found now, though its surrogate may
             // be lower than others that are there already, finds the index covering it.
             let Some(from) = index.built.get().checked_add(1) else {
@@ -368,8 +377,8 @@ fn build_row(table: &Table, index: &TableIndex, surrogate: Surrogate) -> Step<u3
     let view = RowView::new(&row)?;
     index.check_row(&view)?;
     let mut method = index.method.borrow_mut();
-    method.pin(surrogate, None, Some(&view))?;
+    method.pin(surrogate, None, Some(&view));
     method.pages().check_pinned()?;
-    method.apply(surrogate, None, Some(&view))?;
+    method.apply(surrogate, None, Some(&view));
     Ok((row.len() / INDEX_BYTES_PER_UNIT) as u32 + 10)
 }

@@ -13,6 +13,7 @@ mod finish;
 mod large;
 mod load;
 mod log;
+mod recheck;
 mod record;
 
 use std::cell::{Cell, RefCell};
@@ -28,8 +29,8 @@ use nodedb_bridge::plan::{
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
 use nodedb_types::{
-    ActorId, CollectionId, CommitTs, Failure, IndexId, Lsn, Result, SchemaVersion, ShardId,
-    SqlState, Surrogate, TxnId,
+    ActorId, CollectionId, CommitTs, Failure, Lsn, Result, SchemaVersion, ShardId, SqlState,
+    Surrogate, TxnId,
 };
 
 use super::commit::{Draft, Part, Ticket, WorkKind};
@@ -39,10 +40,9 @@ use super::gather::CheckedRow;
 use super::memory::Growth;
 use super::reply::Reply;
 use super::state::{State, stale_schema};
-use super::write::{check_key, check_row, row_effect};
+use super::write::{check_key, row_effect};
 use crate::chunks::{Chunks, SplitMap};
 use crate::shard::effect::RowEffect;
-use crate::shard::insert::Inserts;
 use crate::shard::intent::{
     Dependencies, IntentOwner, IntentRow, KeyState, NewestVersion, Phase, WritableRow,
 };
@@ -51,6 +51,7 @@ use crate::shard::table::Table;
 use crate::store::row_log::pieces::Reservation;
 use crate::wal::{ChainId, Position, RecordKind};
 use load::LoadState;
+use recheck::IndexesSeen;
 pub use record::{PreparedAt, participants};
 use record::{fits_a_frame, put_participants};
 
@@ -82,6 +83,7 @@ pub struct Transaction {
     /// A client's transaction, with the rows that it has locked and written.
     pub is_open: bool,
     own: RefCell<BTreeMap<(ShardId, CollectionId), OwnTable>>,
+    indexes_seen: IndexesSeen,
     /// Rows that it has locked and not written, until its outcome has taken effect.
     held: RefCell<Vec<HeldRow>>,
     /// What statements have loaded.
@@ -105,9 +107,8 @@ type HeldRow = (Option<CommandNumber>, Rc<Table>, Arc<[u8]>);
 #[derive(Clone)]
 pub struct OwnTable {
     pub table: Rc<Table>,
-    /// When the first row was locked, as the next.
+    /// When the first row was locked.
     schema: SchemaVersion,
-    newest_index: Option<IndexId>,
     pub rows: Rc<RefCell<OwnRows>>,
 }
 
@@ -191,6 +192,7 @@ impl Transaction {
             charged: Cell::new(0),
             is_open: false,
             own: RefCell::default(),
+            indexes_seen: IndexesSeen::default(),
             held: RefCell::default(),
             loaded: LoadState::default(),
             tickets: RefCell::default(),
@@ -221,7 +223,6 @@ impl Transaction {
         let new = || OwnTable {
             table: table.clone(),
             schema: table.collection().version,
-            newest_index: table.newest_index(),
             rows: Rc::default(),
         };
         let entry = own.entry((table.shard, table.id)).or_insert_with(new);
@@ -382,7 +383,7 @@ impl State {
             if let Some(bytes) = &mut row.row {
                 self.shrink(self.task(statement, reply), &transaction, &table, bytes)
                     .await?;
-                check_row(&table, bytes)?;
+                transaction.check_row(&table, bytes)?;
             }
             let bytes = row.key.len() + row.row.as_ref().map_or(0, |r| r.len()) + 64;
             transaction.charge(bytes)?;
@@ -482,13 +483,13 @@ impl State {
     ) -> Result<Option<CommitTs>> {
         transaction.loaded.until_idle().await;
         self.read_only.check()?;
-        let (checked, reindexed) = match transaction.is_open {
+        let checked = match transaction.is_open {
             true => self.own_rows_of(transaction).await,
             false => {
                 let mut checked = self.check_staged(transaction, dependencies).await?;
                 self.give_surrogates(&mut checked, &transaction.owner)
                     .await?;
-                (checked, Vec::new())
+                checked
             }
         };
         assert!(
@@ -505,8 +506,8 @@ impl State {
         self.check_memory_in_turns(&parts, &mut Growth::default())
             .await?;
         self.check_schema_versions(statement)?;
+        self.recheck(transaction, &parts).await?;
         if transaction.is_open {
-            self.check_schema(&parts, &reindexed).await?;
             let is_plain = transaction.loaded.is_empty();
             let fits = || fits_a_frame(&parts, prepare.participants.len());
             if prepare.may_commit && is_plain && fits() {
@@ -537,22 +538,16 @@ impl State {
         Ok(())
     }
 
-    /// What an open transaction has changed here, and the tables that have got an index since. Rows that
-    /// it has only locked are free from now on.
-    async fn own_rows_of(&self, transaction: &Rc<Transaction>) -> (Vec<Checked>, Vec<Rc<Table>>) {
+    /// What an open transaction has changed here. Rows that it has only locked are free from now on.
+    async fn own_rows_of(&self, transaction: &Rc<Transaction>) -> Vec<Checked> {
         let mut checked = Vec::new();
-        let mut reindexed = Vec::new();
         for own in transaction.take_own_tables() {
             let OwnTable {
                 table,
                 schema,
-                newest_index,
                 rows,
             } = own;
             checked.reserve(rows.borrow().rows_max());
-            if table.newest_index() != newest_index {
-                reindexed.push(table.clone());
-            }
             loop {
                 let Some(next) = rows.borrow_mut().take_next() else {
                     break;
@@ -579,7 +574,7 @@ impl State {
                 self.spend(CHECK_UNITS / 2).await;
             }
         }
-        (checked, reindexed)
+        checked
     }
 
     /// Lets go of the rows that a transaction has only locked. It is over.
@@ -597,30 +592,6 @@ impl State {
             self.spend(1).await;
         }
         self.changed.notify();
-    }
-
-    /// Fails when a collection was dropped since its rows were written, or an index was made that
-    /// refuses one of them.
-    async fn check_schema(&self, parts: &[Part], reindexed: &[Rc<Table>]) -> Result<()> {
-        for part in parts {
-            if part.table.is_dropped() {
-                return Err(stale_schema(part.table.id));
-            }
-            if !reindexed.iter().any(|table| Rc::ptr_eq(table, &part.table)) {
-                continue;
-            }
-            for effect in &part.effects {
-                if effect.op != EventOp::Delete {
-                    check_row(&part.table, &effect.after)?;
-                }
-                self.spend(CHECK_UNITS).await;
-            }
-            for (_, row) in part.loaded.iter().flat_map(Inserts::rows) {
-                check_row(&part.table, row.row)?;
-                self.spend(CHECK_UNITS).await;
-            }
-        }
-        Ok(())
     }
 
     /// Commits a transaction whose rows here are in one frame, with the decision for other cores.

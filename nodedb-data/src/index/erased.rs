@@ -1,9 +1,14 @@
 //! [`IndexMethod`] without its associated types, so that a shard can hold indexes of all methods.
 //!
 //! The states of queries become boxes that only the method which made them can open.
+//!
+//! This is also where an index becomes **invalid** (N1). The calls that change an index return no failure. If the
+//! method fails or panics in one of them, it is dropped with all its pages, because it may be half changed. From then
+//! on changes have no effect, and every read fails, also that of a running query. Checkpoints keep the cause.
 
 use std::any::Any;
 use std::cell::RefCell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::task::Poll;
 
@@ -11,14 +16,15 @@ use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_bridge::plan::{Direction, TextStatistics};
 use nodedb_types::row::RowView;
 use nodedb_types::row::stub::OutOfLine;
-use nodedb_types::{Result, Surrogate};
+use nodedb_types::{Failure, Result, SqlState, Surrogate};
 
 use super::pages::Pages;
-use super::step::Step;
+use super::step::{Step, Stop};
 use super::{
     EntrySink, Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, OrderPosition, Ranked,
     SharedIndex, Truth,
 };
+use crate::core::executor::message_of;
 use crate::pace::{Budget, Turn};
 use crate::set::{BlockSet, RowSet};
 
@@ -45,11 +51,83 @@ fn own_mut<T: 'static>(state: &mut dyn Any) -> &mut T {
 
 /// Wraps an index for a shard.
 pub(crate) fn share<E: IndexMethod>(method: E) -> Result<SharedIndex> {
-    Ok(Rc::new(RefCell::new(Erased(method, String::new()))))
+    Ok(Erased::shared(method.pages().clone(), Ok(method)))
+}
+
+/// An index that is invalid from the start.
+pub(super) fn invalid(pages: Pages, cause: Failure) -> SharedIndex {
+    // The type of a method that is absent does not matter.
+    Erased::<super::ordered::Ordered>::shared(pages, Err(cause))
+}
+
+/// Runs code of an index method, and turns its panic into XX000.
+pub(super) fn caught<T, E: From<Failure>>(call: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+    catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|panic| {
+        let message = format!("an index method panicked: {}", message_of(&*panic));
+        Err(Failure::internal(message).into())
+    })
 }
 
 /// An index and its name.
-struct Erased<E>(E, String);
+struct Erased<E> {
+    /// The index, or why it is invalid.
+    method: Result<E>,
+    /// Empty once it is invalid.
+    pages: Pages,
+    name: String,
+    /// See [`DynIndexMethod::take_new_cause`].
+    is_cause_taken: bool,
+    /// Test: the next change of a row fails, with a panic if this is true.
+    planted: Option<bool>,
+}
+
+impl<E: IndexMethod> Erased<E> {
+    fn shared(pages: Pages, method: Result<E>) -> SharedIndex {
+        Rc::new(RefCell::new(Erased {
+            method,
+            pages,
+            name: String::new(),
+            is_cause_taken: false,
+            planted: None,
+        }))
+    }
+
+    /// The method for a reader. If the index is invalid, control plans the statement again without it.
+    fn valid(&self) -> Result<&E> {
+        self.method.as_ref().map_err(|_| {
+            let message = format!("index {} became invalid while the statement ran", self.name);
+            Failure::new(SqlState::SerializationFailure, message).for_new_plan()
+        })
+    }
+
+    /// Runs a step that changes the index, and makes the index invalid if it fails. The result for an invalid index is
+    /// the default value. Never returns [`Stop::Failed`].
+    fn step<T: Default>(&mut self, step: impl FnOnce(&mut E) -> Step<T>) -> Step<T> {
+        let Ok(method) = &mut self.method else {
+            return Ok(T::default());
+        };
+        match caught(|| step(method)) {
+            Err(Stop::Failed(cause)) => {
+                self.invalidate(cause);
+                Ok(T::default())
+            }
+            stepped => stepped,
+        }
+    }
+
+    /// The same for a change that cannot stop early.
+    fn change<T: Default>(&mut self, change: impl FnOnce(&mut E) -> Result<T>) -> T {
+        self.step(|method| Ok(change(method)?)).unwrap_or_default()
+    }
+
+    /// The same for a change that may take several turns.
+    fn poll(&mut self, poll: impl FnOnce(&mut E) -> Poll<Result<()>>) -> Poll<()> {
+        match self.change(|method| Ok(poll(method)?.is_pending())) {
+            true => Poll::Pending,
+            false => Poll::Ready(()),
+        }
+    }
+}
 
 /// See the methods of [`IndexMethod`].
 pub trait DynIndexMethod {
@@ -58,19 +136,31 @@ pub trait DynIndexMethod {
 
     /// What it was called.
     fn describe(&self) -> &str;
+
+    /// Makes the index invalid. One that is invalid already keeps its first cause.
+    fn invalidate(&mut self, cause: Failure);
+
+    /// Why the index is invalid, if it is.
+    fn cause(&self) -> Option<&Failure>;
+
+    /// Returns the cause once, so that it is reported once.
+    fn take_new_cause(&mut self) -> Option<Failure>;
+
+    /// Test: makes the next [`DynIndexMethod::apply`] fail or panic.
+    fn plant(&mut self, panics: bool);
     fn pages(&self) -> &Pages;
     fn pin(
-        &self,
+        &mut self,
         surrogate: Surrogate,
         before: Option<&RowView<'_>>,
         after: Option<&RowView<'_>>,
-    ) -> Result<()>;
+    );
     fn apply(
         &mut self,
         surrogate: Surrogate,
         before: Option<&RowView<'_>>,
         after: Option<&RowView<'_>>,
-    ) -> Result<()>;
+    );
     fn check_row(&self, row: &RowView<'_>) -> Result<()>;
     fn takes_unread(&self, value: &OutOfLine) -> bool;
     fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()>;
@@ -139,34 +229,62 @@ pub trait DynIndexMethod {
     fn catch_up(&mut self, budget: &Budget) -> Step<bool>;
     fn graph_size(&self) -> (u64, u64);
     fn dismantle(&mut self, budget: &Budget) -> Step<()>;
-    fn poll_prepare_save(&mut self, turn: &Turn<'_>) -> Poll<Result<()>>;
-    fn save(&mut self) -> Result<Option<IndexSnapshot>>;
+    fn poll_prepare_save(&mut self, turn: &Turn<'_>) -> Poll<()>;
+    fn save(&mut self) -> Option<IndexSnapshot>;
     fn snapshot_version(&self) -> u16;
-    fn load(&mut self, header: &[u8], parts: usize) -> Result<()>;
+    fn load(&mut self, header: &[u8], parts: usize);
     fn load_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()>;
     fn bytes(&self) -> usize;
 }
 
 impl<E: IndexMethod> DynIndexMethod for Erased<E> {
     fn call(&mut self, name: String) {
-        self.1 = name;
+        self.name = name;
     }
 
     fn describe(&self) -> &str {
-        &self.1
+        &self.name
+    }
+
+    fn invalidate(&mut self, cause: Failure) {
+        if self.method.is_err() {
+            return;
+        }
+        let empty = Pages::new(self.pages.buffer_pool());
+        let pages = std::mem::replace(&mut self.pages, empty);
+        let method = std::mem::replace(&mut self.method, Err(cause));
+        // Dropping what is half changed may panic again.
+        let _ = catch_unwind(AssertUnwindSafe(|| {
+            pages.unpin();
+            drop((method, pages));
+        }));
+    }
+
+    fn cause(&self) -> Option<&Failure> {
+        self.method.as_ref().err()
+    }
+
+    fn take_new_cause(&mut self) -> Option<Failure> {
+        let cause = self.cause().filter(|_| !self.is_cause_taken)?.clone();
+        self.is_cause_taken = true;
+        Some(cause)
+    }
+
+    fn plant(&mut self, panics: bool) {
+        self.planted = Some(panics);
     }
 
     fn pages(&self) -> &Pages {
-        self.0.pages()
+        &self.pages
     }
 
     fn pin(
-        &self,
+        &mut self,
         surrogate: Surrogate,
         before: Option<&RowView<'_>>,
         after: Option<&RowView<'_>>,
-    ) -> Result<()> {
-        self.0.pin(surrogate, before, after)
+    ) {
+        self.change(|method| method.pin(surrogate, before, after));
     }
 
     fn apply(
@@ -174,35 +292,46 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
         surrogate: Surrogate,
         before: Option<&RowView<'_>>,
         after: Option<&RowView<'_>>,
-    ) -> Result<()> {
-        let applied = self.0.apply(surrogate, before, after);
-        self.0.pages().unpin();
-        applied
+    ) {
+        let planted = self.planted.take();
+        self.change(|method| match planted {
+            None => method.apply(surrogate, before, after),
+            Some(false) => Err(Failure::internal("a fault that a test asked for")),
+            Some(true) => panic!("a fault that a test asked for"),
+        });
+        self.pages.unpin();
     }
 
     fn check_row(&self, row: &RowView<'_>) -> Result<()> {
-        self.0.check_row(row)
+        match &self.method {
+            Ok(method) => caught(|| method.check_row(row)),
+            Err(_) => Ok(()),
+        }
     }
 
     fn takes_unread(&self, value: &OutOfLine) -> bool {
-        self.0.takes_unread(value)
+        let method = self.method.as_ref().ok();
+        method.is_none_or(|method| method.takes_unread(value))
     }
 
     fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()> {
-        super::step::leave(self.0.pages().collect(turn.budget));
-        self.0.poll_ready(turn)
+        self.poll(|method| {
+            super::step::leave(method.pages().collect(turn.budget));
+            method.poll_ready(turn).map(Ok)
+        })
     }
 
     fn source(&self, op: &IndexOp) -> Result<Source> {
-        Ok(Source(Box::new(self.0.source(op)?)))
+        Ok(Source(Box::new(self.valid()?.source(op)?)))
     }
 
     fn estimate(&self, source: &Source) -> Estimate {
-        self.0.estimate(own(&*source.0))
+        let estimate = |method: &E| method.estimate(own(&*source.0));
+        self.method.as_ref().map(estimate).unwrap_or_default()
     }
 
     fn count(&self, source: &Source) -> Step<Option<u64>> {
-        self.0.count(own(&*source.0))
+        self.valid()?.count(own(&*source.0))
     }
 
     fn poll_next_block(
@@ -211,7 +340,8 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
         from: u16,
         turn: &Turn<'_>,
     ) -> Poll<Result<Option<u16>>> {
-        self.0.poll_next_block(own_mut(&mut *source.0), from, turn)
+        self.valid()?
+            .poll_next_block(own_mut(&mut *source.0), from, turn)
     }
 
     fn poll_block(
@@ -221,16 +351,18 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
         wanted: Option<&BlockSet>,
         turn: &Turn<'_>,
     ) -> Poll<Result<Truth>> {
-        self.0
+        self.valid()?
             .poll_block(own_mut(&mut *source.0), block, wanted, turn)
     }
 
     fn matches(&self, source: &Source, row: &RowView<'_>) -> Result<Option<bool>> {
-        self.0.matches(own(&*source.0), row)
+        self.valid()?.matches(own(&*source.0), row)
     }
 
     fn covers(&self, op: &IndexOp, columns: &[usize]) -> bool {
-        self.0.covers(op, columns)
+        self.method
+            .as_ref()
+            .is_ok_and(|method| method.covers(op, columns))
     }
 
     fn read_entries(
@@ -239,19 +371,23 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
         sink: &mut EntrySink,
         budget: &Budget,
     ) -> Step<bool> {
-        self.0.read_entries(own_mut(&mut *source.0), sink, budget)
+        self.valid()?
+            .read_entries(own_mut(&mut *source.0), sink, budget)
     }
 
     fn ranking(&self, rank: &IndexRank) -> Result<Ranking> {
-        Ok(Ranking(Box::new(self.0.ranking(rank)?)))
+        Ok(Ranking(Box::new(self.valid()?.ranking(rank)?)))
     }
 
     fn confine(&self, ranking: &mut Ranking, score: f64) {
-        self.0.confine(own_mut(&mut *ranking.0), score);
+        if let Ok(method) = &self.method {
+            method.confine(own_mut(&mut *ranking.0), score);
+        }
     }
 
     fn restrict(&self, ranking: &mut Ranking, source: &Source) -> bool {
-        self.0.restrict(own_mut(&mut *ranking.0), own(&*source.0))
+        let restrict = |method: &E| method.restrict(own_mut(&mut *ranking.0), own(&*source.0));
+        self.method.as_ref().is_ok_and(restrict)
     }
 
     fn poll_rank(
@@ -261,11 +397,12 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
         k: usize,
         turn: &Turn<'_>,
     ) -> Poll<Result<Ranked>> {
-        self.0.poll_rank(own_mut(&mut *ranking.0), allowed, k, turn)
+        self.valid()?
+            .poll_rank(own_mut(&mut *ranking.0), allowed, k, turn)
     }
 
     fn score(&self, ranking: &Ranking, row: &RowView<'_>) -> Result<Option<f64>> {
-        self.0.score(own(&*ranking.0), row)
+        self.valid()?.score(own(&*ranking.0), row)
     }
 
     fn poll_statistics(
@@ -274,7 +411,8 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
         of: Option<&RowSet>,
         turn: &Turn<'_>,
     ) -> Poll<Result<TextStatistics>> {
-        self.0.poll_statistics(own_mut(&mut *ranking.0), of, turn)
+        self.valid()?
+            .poll_statistics(own_mut(&mut *ranking.0), of, turn)
     }
 
     fn poll_walk(
@@ -284,27 +422,31 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
         max: usize,
         turn: &Turn<'_>,
     ) -> Poll<Result<Vec<OrderPosition>>> {
-        self.0.poll_walk(direction, after, max, turn)
+        self.valid()?.poll_walk(direction, after, max, turn)
     }
 
     fn walk_from(&self, source: &Source, direction: Direction) -> Option<OrderPosition> {
-        self.0.walk_from(own(&*source.0), direction)
+        self.method
+            .as_ref()
+            .ok()?
+            .walk_from(own(&*source.0), direction)
     }
 
     fn is_over(&self, source: &Source, order: &[u8], direction: Direction) -> bool {
-        self.0.is_over(own(&*source.0), order, direction)
+        let is_over = |method: &E| method.is_over(own(&*source.0), order, direction);
+        self.method.as_ref().is_ok_and(is_over)
     }
 
     fn holds(&self, source: &Source, order: &[u8]) -> Option<bool> {
-        self.0.holds(own(&*source.0), order)
+        self.method.as_ref().ok()?.holds(own(&*source.0), order)
     }
 
     fn order_bytes(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>> {
-        self.0.order_bytes(row, columns)
+        self.valid()?.order_bytes(row, columns)
     }
 
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64> {
-        self.0.row_hash(surrogate, row)
+        self.valid()?.row_hash(surrogate, row)
     }
 
     fn hash_scan(&self) -> HashScan {
@@ -317,56 +459,64 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
         hashes: &mut Hashes,
         turn: &Turn<'_>,
     ) -> Poll<Result<()>> {
-        self.0.poll_hashes(own_mut(&mut *hash_scan.0), hashes, turn)
+        self.valid()?
+            .poll_hashes(own_mut(&mut *hash_scan.0), hashes, turn)
     }
 
     fn work(&mut self, budget: &Budget) -> Step<()> {
-        self.0.pages().collect(budget)?;
-        self.0.work(budget)?;
-        self.0.pages().collect(budget)
+        self.step(|method| {
+            method.pages().collect(budget)?;
+            method.work(budget)?;
+            method.pages().collect(budget)
+        })
     }
 
     fn is_behind(&self) -> bool {
-        self.0.is_behind()
+        self.method.as_ref().is_ok_and(E::is_behind)
     }
 
     fn catch_up(&mut self, budget: &Budget) -> Step<bool> {
-        self.0.catch_up(budget)
+        self.step(|method| method.catch_up(budget))
     }
 
     fn graph_size(&self) -> (u64, u64) {
-        self.0.graph_size()
+        self.method.as_ref().map_or((0, 0), E::graph_size)
     }
 
     fn dismantle(&mut self, budget: &Budget) -> Step<()> {
-        self.0.dismantle(budget)?;
-        self.0.pages().dismantle(budget)
+        self.step(|method| {
+            method.dismantle(budget)?;
+            method.pages().dismantle(budget)
+        })
     }
 
-    fn poll_prepare_save(&mut self, turn: &Turn<'_>) -> Poll<Result<()>> {
-        if self.0.pages().collect(turn.budget).is_err() {
-            return Poll::Pending;
-        }
-        self.0.poll_prepare_save(turn)
+    fn poll_prepare_save(&mut self, turn: &Turn<'_>) -> Poll<()> {
+        self.poll(|method| {
+            if method.pages().collect(turn.budget).is_err() {
+                return Poll::Pending;
+            }
+            method.poll_prepare_save(turn)
+        })
     }
 
-    fn save(&mut self) -> Result<Option<IndexSnapshot>> {
-        self.0.save()
+    fn save(&mut self) -> Option<IndexSnapshot> {
+        let saved = self.change(E::save);
+        self.cause().map(IndexSnapshot::of_invalid).or(saved)
     }
 
     fn snapshot_version(&self) -> u16 {
-        self.0.snapshot_version()
+        self.method.as_ref().map_or(0, E::snapshot_version)
     }
 
-    fn load(&mut self, header: &[u8], parts: usize) -> Result<()> {
-        self.0.load(header, parts)
+    fn load(&mut self, header: &[u8], parts: usize) {
+        self.change(|method| method.load(header, parts));
     }
 
     fn load_part(&mut self, part: &mut LoadedPart<'_>, budget: &Budget) -> Step<()> {
-        self.0.load_part(part, budget)
+        self.step(|method| method.load_part(part, budget))
     }
 
     fn bytes(&self) -> usize {
-        self.0.bytes() + self.0.pages().bytes()
+        self.method.as_ref().map_or(0, E::bytes) + self.pages.bytes()
     }
 }

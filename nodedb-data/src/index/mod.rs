@@ -8,6 +8,9 @@
 //! that changed since its snapshot from every answer, and tests their visible versions one by one.
 //! So an answer that takes several turns need only be right for rows that did not change meanwhile.
 //!
+//! **A failure of an index never stops a core** (N1). [`IndexMethod::check_row`] refuses a row before it is
+//! logged. If the method fails or panics later all the same, the index becomes invalid: see `erased.rs`.
+//!
 //! **Nothing may run long** (P2). A step spends units from its [`Turn`] and returns `Pending` when
 //! they are gone. State that outlives a turn, such as a cursor or a running ranking, is a value
 //! that the query keeps and passes back. It must not rely on positions that `apply` or `work` can
@@ -57,12 +60,13 @@ use crate::set::{BlockSet, RowSet};
 /// An index as shards and queries share it.
 pub type SharedIndex = Rc<RefCell<dyn DynIndexMethod>>;
 
-/// Makes the empty index of one shard.
-pub fn open(index: &Index, collection: &Collection, pages: Pages) -> Result<SharedIndex> {
-    let method = make(index, collection, pages)?;
+/// Makes the empty index of one shard. It is invalid if its method refuses the definition.
+pub fn open(index: &Index, collection: &Collection, pages: Pages) -> SharedIndex {
+    let made = erased::caught(|| make(index, collection, pages.clone()));
+    let method = made.unwrap_or_else(|cause| erased::invalid(pages, cause));
     let name = format!("{} ({})", index.name, index.method);
     method.borrow_mut().call(name);
-    Ok(method)
+    method
 }
 
 /// Each index method has one line here.
@@ -181,12 +185,10 @@ pub trait IndexMethod: 'static {
         after: Option<&RowView<'_>>,
     ) -> Result<()>;
 
-    /// Fails with 54000 or the like for a row that the index cannot take. Asked before the write
-    /// is logged and before a build adds the row, so that `apply` need not refuse anything.
-    fn check_row(&self, row: &RowView<'_>) -> Result<()> {
-        let _ = row;
-        Ok(())
-    }
+    /// Fails with 54000 or the like for a row that the index cannot take. It must compute everything that can
+    /// fail in [`IndexMethod::pin`] and [`IndexMethod::apply`] because of the row's values. It is called before the
+    /// write is logged, and before a build adds the row (N1).
+    fn check_row(&self, row: &RowView<'_>) -> Result<()>;
 
     /// Whether the index can take an out-of-line value of one of its columns. It cannot read such a value.
     fn takes_unread(&self, value: &OutOfLine) -> bool {

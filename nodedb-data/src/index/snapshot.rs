@@ -28,6 +28,10 @@ use crate::pace::Budget;
 
 /// Longest header of a snapshot, bytes.
 pub const SNAPSHOT_HEADER_BYTES_MAX: usize = 64 << 10;
+/// The version of the snapshot of an invalid index. No index method uses it.
+const INVALID_VERSION: u16 = u16::MAX;
+/// Longest cause in that snapshot, bytes.
+const CAUSE_BYTES_MAX: usize = 1024;
 /// Bytes of a part that are read or written for a unit.
 const BYTES_PER_UNIT: usize = 256;
 
@@ -46,6 +50,21 @@ impl IndexSnapshot {
         let header = [&version.to_le_bytes()[..], &count.to_le_bytes(), more].concat();
         IndexSnapshot { header, parts }
     }
+
+    /// The snapshot of an invalid index: [`INVALID_VERSION`], no parts, and the SQLSTATE and message of the cause.
+    pub(super) fn of_invalid(cause: &Failure) -> IndexSnapshot {
+        let text = format!("{}{}", cause.sqlstate(), cause.message());
+        let text = &text[..text.floor_char_boundary(CAUSE_BYTES_MAX)];
+        IndexSnapshot::new(INVALID_VERSION, text.as_bytes(), Vec::new())
+    }
+}
+
+/// Why the index is invalid, if this is the header of an invalid index.
+pub fn invalid_cause(header: &[u8]) -> Option<Failure> {
+    let text = header.strip_prefix(&INVALID_VERSION.to_le_bytes())?;
+    let text = String::from_utf8_lossy(text.strip_prefix(&[0; 4])?);
+    let (sqlstate, message) = text.split_at_checked(5)?;
+    Some(Failure::received(sqlstate, message))
 }
 
 /// Checks what every header begins with and returns the `N` bytes that follow.

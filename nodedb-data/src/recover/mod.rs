@@ -8,7 +8,7 @@
 //! * An in-doubt transaction (prepared here, without an outcome) is committed if any chain holds
 //!   its decision, and aborted otherwise. The outcome is logged before the first request.
 //! * An index that is not public on all shards of the core is dropped. A public index without a
-//!   snapshot is rebuilt from the rows.
+//!   snapshot is rebuilt from the rows, and becomes invalid if that fails.
 //!
 //! A core of a cluster node resolves nothing: it goes on as a follower (`core::replica`).
 //!
@@ -200,7 +200,7 @@ async fn recover_indexes(state: &Rc<State>) -> Result<()> {
             drop_index(state, index.id).await?;
             continue;
         }
-        state.build_whole(index.id).await?;
+        state.build_or_invalidate(index.id).await?;
     }
     Ok(())
 }

@@ -153,17 +153,14 @@ impl State {
                 actor,
                 schema: *schema,
             };
+            table.index_fault.set(self.config.faults.in_index);
             for effect in effects {
                 self.indexes_ready(&table).await;
                 self.free_id(&table, effect).await;
                 table.check_replayed(effect).await?;
                 self.apply_allowed().await;
                 let mut applied = table.paged(|t| t.try_apply(effect, commit)).await;
-                // A follower's readers may be using the indexes. It stops, and its next start rebuilds them.
-                if applied.is_err()
-                    && !self.recovered.get()
-                    && shard.reset_damaged_indexes(&table).await?
-                {
+                if applied.is_err() && self.give_up_damaged_indexes(&table).await? {
                     applied = table.paged(|t| t.try_apply(effect, commit)).await;
                 }
                 let units = applied??;

@@ -456,7 +456,7 @@ pub(super) fn index_of(rows: &dyn Rows, index: nodedb_types::IndexId) -> Result<
         let detail = format!("index {index} does not exist on shard {}", rows.shard());
         Failure::new(SqlState::SerializationFailure, message)
             .with_detail(detail)
-            .retryable()
+            .for_new_plan()
     })
 }
 

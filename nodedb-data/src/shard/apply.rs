@@ -4,6 +4,8 @@
 //! and indexes change, so a reader at an older snapshot never trusts an index about it. Readers at
 //! newer snapshots wait until the whole commit is applied. The core may run other tasks between two
 //! rows of a commit.
+//!
+//! An index cannot make a row fail here. One that does not take the row becomes invalid (N1).
 
 use std::sync::Arc;
 
@@ -84,10 +86,8 @@ impl Table {
         let effect = stamped.as_ref().unwrap_or(effect);
         let surrogate = effect.surrogate;
         let before = self.before(surrogate)?;
-        let pinned = self
-            .reset_refusing_indexes(effect)
-            .and_then(|()| self.pin_indexes(before.as_deref(), effect));
-        let change = match pinned {
+        self.reset_refusing_indexes(effect);
+        let change = match self.pin_indexes(before.as_deref(), effect) {
             Ok(change) => change,
             Err(failure) => return Ok(Err(failure)),
         };
@@ -98,13 +98,13 @@ impl Table {
             .borrow_mut()
             .record(commit.commit_ts, surrogate);
         self.put_version(effect, commit);
-        let indexed = self.each_index(&change, |method| {
-            method.apply(surrogate, change.before.as_ref(), change.after.as_ref())
+        self.each_index(&change, |method| {
+            method.apply(surrogate, change.before.as_ref(), change.after.as_ref());
         });
         let indexes = self.indexes.borrow().len();
         let bytes = effect.after.len() + before.map_or(0, |b| b.len());
         let units = units_of(1, bytes) + (indexes * bytes / INDEX_BYTES_PER_UNIT) as u32;
-        Ok(indexed.map(|()| units))
+        Ok(Ok(units))
     }
 
     /// The effect with its commit timestamp filled in, if it writes a version into the history of a system-versioned table.
@@ -122,7 +122,7 @@ impl Table {
 
     /// A row that was checked before an index was added may be one that the index cannot take. The build then begins
     /// again, and fails at this row.
-    fn reset_refusing_indexes(&self, effect: &RowEffect) -> Result<()> {
+    fn reset_refusing_indexes(&self, effect: &RowEffect) {
         let refuses = |index: &&TableIndex| {
             let check = |row| index.check_row(&row);
             index.definition.state == IndexState::WriteOnly
@@ -135,7 +135,7 @@ impl Table {
             let refusing = indexes.iter().filter(refuses);
             refusing.map(|index| index.definition.id).collect()
         };
-        refusing.into_iter().try_for_each(|id| self.reset_index(id))
+        refusing.into_iter().for_each(|id| self.reset_index(id));
     }
 
     /// The row as it is, if indexes need it.
@@ -266,8 +266,8 @@ impl Table {
                 change.surrogate,
                 change.before.as_ref(),
                 change.after.as_ref(),
-            )
-        })?;
+            );
+        });
         Ok(change)
     }
 
@@ -286,17 +286,24 @@ impl Table {
     }
 
     /// Calls the indexes whose entries change.
-    fn each_index(
-        &self,
-        change: &RowChange<'_>,
-        call: impl Fn(&mut dyn DynIndexMethod) -> Result<()>,
-    ) -> Result<()> {
-        if self.loses_updates.get() && change.before.is_some() && change.after.is_some() {
-            return Ok(());
+    fn each_index(&self, change: &RowChange<'_>, call: impl Fn(&mut dyn DynIndexMethod)) {
+        let is_update = change.before.is_some() && change.after.is_some();
+        if self.loses_updates.get() && is_update {
+            return;
         }
+        let fault = self.index_fault.get().filter(|_| is_update);
         let indexes = self.indexes.borrow();
-        let mut concerned = indexes.iter().filter(|index| change.concerns(index));
-        concerned.try_for_each(|index| call(&mut *index.method.borrow_mut()))
+        for index in indexes.iter().filter(|index| change.concerns(index)) {
+            let mut method = index.method.borrow_mut();
+            if let Some(fault) = fault
+                && fault
+                    .method
+                    .is_none_or(|name| name == index.definition.method)
+            {
+                method.plant(fault.panics);
+            }
+            call(&mut *method);
+        }
     }
 
     /// Releases versions that no reader at or above `oldest` reaches, at most `max` of them.

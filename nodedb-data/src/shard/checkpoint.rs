@@ -19,7 +19,7 @@ use super::manifest::{self, ColumnsEntry, IndexEntry, Manifest, Root, SnapshotEn
 use super::table::{Table, TableIndex};
 use crate::core::executor::Signal;
 use crate::index::pages::Page;
-use crate::index::snapshot::SNAPSHOT_HEADER_BYTES_MAX;
+use crate::index::snapshot::{SNAPSHOT_HEADER_BYTES_MAX, invalid_cause};
 use crate::index::{IndexSnapshot, LoadedPart, SnapshotPart, step};
 use crate::io::IoHandle;
 use crate::pace::Budget;
@@ -107,7 +107,7 @@ struct TableSnapshot {
 }
 
 impl Table {
-    fn snapshot(&self) -> Result<TableSnapshot> {
+    fn snapshot(&self) -> TableSnapshot {
         let dropped = self.is_dropped();
         debug_assert!(
             dropped || self.has_columns() || self.keys.borrow().len() as u64 == self.rows(),
@@ -117,13 +117,13 @@ impl Table {
         for index in self.indexes.borrow().iter().filter(|_| !dropped) {
             // One that is not public yet becomes so by a record behind this checkpoint, or goes.
             let index_snapshot = match index.built.get() == u32::MAX {
-                true => index.method.borrow_mut().save()?,
+                true => index.method.borrow_mut().save(),
                 false => None,
             };
             let pages = index.method.borrow().pages().save();
             indexes.push((index.definition.clone(), index_snapshot, pages));
         }
-        Ok(TableSnapshot {
+        TableSnapshot {
             collection: self.collection(),
             emit: self.emit.get(),
             dropped,
@@ -136,13 +136,13 @@ impl Table {
                 .as_ref()
                 .map(|columns| columns.borrow().snapshot()),
             indexes,
-        })
+        }
     }
 }
 
 impl Shard {
     /// The shard as it is now: no commit may be half applied.
-    pub fn snapshot(&self, mark: CheckpointInfo, open: Vec<TxnId>) -> Result<ShardSnapshot> {
+    pub fn snapshot(&self, mark: CheckpointInfo, open: Vec<TxnId>) -> ShardSnapshot {
         assert!(
             self.applied_lsn.get() <= self.durable_lsn.get(),
             "a checkpoint holds only durable records"
@@ -153,14 +153,14 @@ impl Shard {
         let dropped: Vec<_> = dropping.iter().filter_map(Weak::upgrade).collect();
         let live = self.tables();
         let tables = live.iter().chain(&dropped).map(|t| t.snapshot());
-        Ok(ShardSnapshot {
+        ShardSnapshot {
             lsn: self.applied_lsn.get(),
             open,
             segments,
             next_segment,
-            tables: tables.collect::<Result<_>>()?,
+            tables: tables.collect(),
             mark,
-        })
+        }
     }
 
     /// Pages and other bytes of the shard's file, and how many of them are free.
@@ -185,22 +185,10 @@ impl Shard {
         Ok(file)
     }
 
-    /// Empties the indexes of a table that have pinned a damaged page, so that the start builds them from the
-    /// rows. False when there is none.
-    pub async fn reset_damaged_indexes(&self, table: &Table) -> Result<bool> {
-        let mut any = false;
-        for index in table.indexes() {
-            let pages = index.method.borrow().pages().clone();
-            match table.paged(|_| pages.check_pinned()).await {
-                Err(failure) if failure.code() == SqlState::DataCorrupted => {
-                    self.store.parts.borrow_mut().remove(&index.definition.id);
-                    table.reset_index(index.definition.id)?;
-                    any = true;
-                }
-                read => read?,
-            }
-        }
-        Ok(any)
+    /// Empties an index, so that the start builds it from the rows.
+    pub fn reset_index(&self, table: &Table, id: IndexId) {
+        self.store.parts.borrow_mut().remove(&id);
+        table.reset_index(id);
     }
 
     /// Writes dirty pages of rows, keys and indexes to free blocks, so that they can be evicted. No
@@ -604,12 +592,18 @@ impl LoadTable<'_, '_> {
             table.set_dropped();
         }
         for index in &entry.indexes {
-            table.add_index(index.definition.clone())?;
+            table.add_index(index.definition.clone());
             let Some(index_snapshot) = &index.index_snapshot else {
                 continue;
             };
             let added = table.find_index(index.definition.id);
             let added = added.expect("it was added");
+            if let Some(cause) = invalid_cause(&index_snapshot.header) {
+                added.method.borrow_mut().invalidate(cause);
+                added.built.set(u32::MAX);
+                self.skip_index_snapshot(index_snapshot, file).await?;
+                continue;
+            }
             // One that another release has written is built from the rows.
             let version = index_snapshot
                 .header
@@ -620,6 +614,11 @@ impl LoadTable<'_, '_> {
                 continue;
             }
             let kept = self.index_snapshot(&added, index_snapshot, file).await?;
+            // So is one whose method refuses the snapshot.
+            if added.check_valid().is_err() {
+                table.reset_index(index.definition.id);
+                continue;
+            }
             parts.insert(index.definition.id, kept);
             added.built.set(u32::MAX);
         }
@@ -731,7 +730,7 @@ impl LoadTable<'_, '_> {
         pages.load(page_table, index_snapshot.parts.iter().map(|(id, _)| *id));
         method
             .borrow_mut()
-            .load(&index_snapshot.header, index_snapshot.parts.len())?;
+            .load(&index_snapshot.header, index_snapshot.parts.len());
         let mut kept = HashMap::new();
         for (number, (id, extents)) in index_snapshot.parts.iter().enumerate() {
             let bytes = self.reader.get_all(extents).await?;

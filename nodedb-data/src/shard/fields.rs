@@ -73,9 +73,14 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Writes a string with its length in two bytes.
-pub fn put_text(out: &mut Vec<u8>, text: &str) {
-    let len = u16::try_from(text.len()).expect("names and options are short");
+/// Writes a string with its length in two bytes. Fails with 54000 if it is too long for that.
+pub fn put_text(out: &mut Vec<u8>, text: &str) -> Result<()> {
+    let len = u16::try_from(text.len()).map_err(|_| {
+        let message = "an expression or an option of the definition is too long";
+        let detail = format!("It takes {} bytes, the limit is {}.", text.len(), u16::MAX);
+        Failure::new(SqlState::ProgramLimitExceeded, message).with_detail(detail)
+    })?;
     out.extend_from_slice(&len.to_le_bytes());
     out.extend_from_slice(text.as_bytes());
+    Ok(())
 }

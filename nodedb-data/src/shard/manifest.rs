@@ -232,7 +232,7 @@ fn put_tables(out: &mut Vec<u8>, tables: &PageGroups) {
 
 fn put_step(out: &mut Vec<u8>, step: &SchemaRecord) {
     let mut bytes = Vec::new();
-    encode_step(step, &mut bytes);
+    encode_step(step, &mut bytes).expect("a definition that was logged can be encoded");
     put_blob(out, &bytes);
 }
 

@@ -14,8 +14,8 @@ use nodedb_types::limits::COLUMNS_MAX;
 use nodedb_types::schema::{ColumnOrder, IndexState};
 use nodedb_types::value::Element;
 use nodedb_types::{
-    Collection, CollectionId, Column, DataType, Engine, Index, IndexId, RelationName, Result,
-    SchemaVersion,
+    Collection, CollectionId, Column, DataType, Engine, Failure, Index, IndexId, RelationName,
+    Result, SchemaVersion, SqlState,
 };
 
 use super::fields::{Fields, malformed, put_text};
@@ -31,14 +31,15 @@ pub enum SchemaRecord {
     SetEmit(CollectionId, Option<NonZeroU64>),
 }
 
-pub fn encode_step(step: &SchemaRecord, out: &mut Vec<u8>) {
+/// Appends the payload of a step. Fails with 54000 if a text or a list is too long for its length field.
+pub fn encode_step(step: &SchemaRecord, out: &mut Vec<u8>) -> Result<()> {
     match step {
         SchemaRecord::Collection(collection) => {
             let is_altered = collection.key_name.is_some() || collection.added.is_some();
             out.push(if is_altered { 7 } else { 1 });
-            put_collection(out, collection);
+            put_collection(out, collection)?;
             if is_altered {
-                put_alterations(out, collection);
+                put_alterations(out, collection)?;
             }
         }
         SchemaRecord::DropCollection(id) => {
@@ -47,7 +48,7 @@ pub fn encode_step(step: &SchemaRecord, out: &mut Vec<u8>) {
         }
         SchemaRecord::AddIndex(index) => {
             out.push(3);
-            put_index(out, index);
+            put_index(out, index)?;
         }
         SchemaRecord::PublishIndex(id) => {
             out.push(4);
@@ -65,6 +66,7 @@ pub fn encode_step(step: &SchemaRecord, out: &mut Vec<u8>) {
             out.extend_from_slice(&bytes.to_le_bytes());
         }
     }
+    Ok(())
 }
 
 pub fn decode_step(payload: &[u8]) -> Result<SchemaRecord> {
@@ -91,13 +93,17 @@ fn boolean(fields: &mut Fields<'_>) -> Result<bool> {
     }
 }
 
-fn put_count(out: &mut Vec<u8>, count: usize) {
-    let count = u16::try_from(count).expect("lists of a schema are short");
+fn put_count(out: &mut Vec<u8>, count: usize) -> Result<()> {
+    let count = u16::try_from(count).map_err(|_| {
+        let message = format!("a list of the definition has more than {} items", u16::MAX);
+        Failure::new(SqlState::ProgramLimitExceeded, message)
+    })?;
     out.extend_from_slice(&count.to_le_bytes());
+    Ok(())
 }
 
-fn put_position(out: &mut Vec<u8>, position: usize) {
-    put_count(out, position);
+fn put_position(out: &mut Vec<u8>, position: usize) -> Result<()> {
+    put_count(out, position)
 }
 
 /// Stands for no key column, and for several: their positions follow then.
@@ -106,7 +112,7 @@ const SEVERAL: usize = 0xfffe;
 
 /// Id (4), version (4), engine (1), key position (2; [`NO_KEY`], or [`SEVERAL`] and a list of them), name,
 /// columns: each type (see [`put_type`]), not null (1), name.
-fn put_collection(out: &mut Vec<u8>, collection: &Collection) {
+fn put_collection(out: &mut Vec<u8>, collection: &Collection) -> Result<()> {
     out.extend_from_slice(&collection.id.0.to_le_bytes());
     out.extend_from_slice(&collection.version.0.to_le_bytes());
     out.push(match collection.engine {
@@ -117,30 +123,34 @@ fn put_collection(out: &mut Vec<u8>, collection: &Collection) {
         Engine::Timeseries => 5,
     });
     match &collection.key[..] {
-        [] => put_position(out, NO_KEY),
-        [column] => put_position(out, *column),
+        [] => put_position(out, NO_KEY)?,
+        [column] => put_position(out, *column)?,
         several => {
-            put_position(out, SEVERAL);
-            put_count(out, several.len());
-            several.iter().for_each(|column| put_position(out, *column));
+            put_position(out, SEVERAL)?;
+            put_count(out, several.len())?;
+            several
+                .iter()
+                .try_for_each(|column| put_position(out, *column))?;
         }
     }
-    put_text(out, &collection.name.spelling());
-    put_count(out, collection.columns.len());
+    put_text(out, &collection.name.spelling())?;
+    put_count(out, collection.columns.len())?;
     for column in &collection.columns {
         put_type(out, column.data_type);
         out.push(u8::from(column.not_null));
-        put_text(out, &column.name);
+        put_text(out, &column.name)?;
     }
+    Ok(())
 }
 
 /// What a collection has that was altered: the name of its key's constraint (empty for none), and what rows
 /// have in added columns (length (4), an encoded row).
-fn put_alterations(out: &mut Vec<u8>, collection: &Collection) {
+fn put_alterations(out: &mut Vec<u8>, collection: &Collection) -> Result<()> {
     let added = collection.added.as_deref().unwrap_or_default();
-    put_text(out, collection.key_name.as_deref().unwrap_or_default());
+    put_text(out, collection.key_name.as_deref().unwrap_or_default())?;
     out.extend_from_slice(&(added.len() as u32).to_le_bytes());
     out.extend_from_slice(added);
+    Ok(())
 }
 
 fn altered(fields: &mut Fields<'_>) -> Result<Collection> {
@@ -219,31 +229,32 @@ const _: () = assert!(COLUMNS_MAX < NULLS_FIRST);
 /// Id (4), collection (4), state (1: 0 write-only, 1 public), name, method, operator class
 /// (flag, then text), column positions (2 each, with [`DESCENDING`] and [`NULLS_FIRST`]), options
 /// (name and value).
-fn put_index(out: &mut Vec<u8>, index: &Index) {
+fn put_index(out: &mut Vec<u8>, index: &Index) -> Result<()> {
     out.extend_from_slice(&index.id.0.to_le_bytes());
     out.extend_from_slice(&index.collection.0.to_le_bytes());
     out.push(match index.state {
         IndexState::WriteOnly => 0,
-        IndexState::Public => 1,
+        IndexState::Public | IndexState::Invalid => 1,
     });
-    put_text(out, &index.name.spelling());
-    put_text(out, &index.method);
+    put_text(out, &index.name.spelling())?;
+    put_text(out, &index.method)?;
     out.push(u8::from(index.operator_class.is_some()));
     if let Some(class) = &index.operator_class {
-        put_text(out, class);
+        put_text(out, class)?;
     }
-    put_count(out, index.columns.len());
+    put_count(out, index.columns.len())?;
     for (at, &column) in index.columns.iter().enumerate() {
         let order = index.declared_order(at);
         let flag = |is_set: bool, bit: usize| if is_set { bit } else { 0 };
         let order = flag(order.descending, DESCENDING) | flag(order.nulls_first, NULLS_FIRST);
-        put_position(out, column | order);
+        put_position(out, column | order)?;
     }
-    put_count(out, index.options.len());
+    put_count(out, index.options.len())?;
     for (name, value) in &index.options {
-        put_text(out, name);
-        put_text(out, value);
+        put_text(out, name)?;
+        put_text(out, value)?;
     }
+    Ok(())
 }
 
 fn index(fields: &mut Fields<'_>) -> Result<Index> {
@@ -560,7 +571,7 @@ mod tests {
     fn decoding_inverts_encoding() {
         for step in steps() {
             let mut payload = Vec::new();
-            encode_step(&step, &mut payload);
+            encode_step(&step, &mut payload).unwrap();
             assert_eq!(decode_step(&payload).unwrap(), step);
             for len in 0..payload.len() {
                 assert!(decode_step(&payload[..len]).is_err());

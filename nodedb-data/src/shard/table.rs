@@ -18,6 +18,7 @@ use nodedb_types::{
 };
 
 use super::intent::{IntentOwner, KeyState, NewestVersion, WritableRow, WriteIntents};
+use crate::core::IndexFault;
 use crate::index::pages::Pages;
 use crate::index::{self, SharedIndex};
 use crate::set::{Changes, RowSet};
@@ -44,6 +45,11 @@ impl TableIndex {
     /// Whether changes of the row are the index's business already.
     pub fn covers(&self, surrogate: Surrogate) -> bool {
         surrogate.get() <= self.built.get()
+    }
+
+    /// Fails with the cause if the index is invalid.
+    pub fn check_valid(&self) -> Result<()> {
+        self.method.borrow().cause().cloned().map_or(Ok(()), Err)
     }
 
     /// Fails with 54000 or the like for a row that the index cannot take.
@@ -97,6 +103,8 @@ pub struct Table {
     pub(super) ids: RefCell<IdAllocator>,
     pub intents: RefCell<WriteIntents>,
     pub(super) indexes: RefCell<Vec<TableIndex>>,
+    /// How many indexes have been added in this run.
+    indexes_added: Cell<u64>,
     pub(super) dropped: Cell<bool>,
     /// It stands in the core's list of tables with history.
     pub is_aged: Cell<bool>,
@@ -106,6 +114,8 @@ pub struct Table {
     pub measured: Cell<usize>,
     /// Test: updates of rows are left out of the indexes.
     pub loses_updates: Cell<bool>,
+    /// Test: indexes fail at updates.
+    pub index_fault: Cell<Option<IndexFault>>,
 }
 
 impl Table {
@@ -139,11 +149,13 @@ impl Table {
             ids: RefCell::new(IdAllocator::new(share)),
             intents: RefCell::default(),
             indexes: RefCell::default(),
+            indexes_added: Cell::new(0),
             dropped: Cell::new(false),
             is_aged: Cell::new(false),
             is_unmerged: Cell::new(false),
             measured: Cell::new(0),
             loses_updates: Cell::new(false),
+            index_fault: Cell::new(None),
         }
     }
 
@@ -556,39 +568,40 @@ impl Table {
     }
 
     /// Adds an empty index. One that is there already stays as it is.
-    pub fn add_index(&self, definition: Arc<Index>) -> Result<()> {
+    pub fn add_index(&self, definition: Arc<Index>) {
         if self.find_index(definition.id).is_some() {
-            return Ok(());
+            return;
         }
-        let method = index::open(
-            &definition,
-            &self.collection(),
-            Pages::new(&self.buffer_pool),
-        )?;
-        self.indexes.borrow_mut().push(TableIndex {
+        self.indexes_added.update(|count| count + 1);
+        let empty = self.empty_index(definition);
+        self.indexes.borrow_mut().push(empty);
+    }
+
+    fn empty_index(&self, definition: Arc<Index>) -> TableIndex {
+        let pages = Pages::new(&self.buffer_pool);
+        TableIndex {
+            method: index::open(&definition, &self.collection(), pages),
             definition,
-            method,
             built: Rc::new(Cell::new(0)),
-        });
-        Ok(())
+        }
     }
 
     /// Makes an index empty and not built. Nobody reads it, and a build under way continues without effect.
-    pub(super) fn reset_index(&self, id: IndexId) -> Result<()> {
-        for index in self
-            .indexes
-            .borrow_mut()
-            .iter_mut()
-            .filter(|index| index.definition.id == id)
-        {
-            index.method = index::open(
-                &index.definition,
-                &self.collection(),
-                Pages::new(&self.buffer_pool),
-            )?;
-            index.built = Rc::new(Cell::new(0));
+    pub(super) fn reset_index(&self, id: IndexId) {
+        for index in self.indexes.borrow_mut().iter_mut() {
+            if index.definition.id == id {
+                *index = self.empty_index(index.definition.clone());
+            }
         }
-        Ok(())
+    }
+
+    /// The indexes that have become invalid since the last call, each with the cause.
+    pub fn take_invalidated(&self) -> Vec<(Arc<Index>, Failure)> {
+        let new = |index: &TableIndex| {
+            let cause = index.method.borrow_mut().take_new_cause()?;
+            Some((index.definition.clone(), cause))
+        };
+        self.indexes.borrow().iter().filter_map(new).collect()
     }
 
     /// Readers may use the index from here on.
@@ -629,9 +642,9 @@ impl Table {
         indexes.iter().map(|i| i.method.borrow().bytes()).sum()
     }
 
-    /// Ids of indexes ascend.
-    pub fn newest_index(&self) -> Option<IndexId> {
-        self.indexes.borrow().last().map(|i| i.definition.id)
+    /// Grows with each new index. A row that was checked at a lower count must be checked again.
+    pub fn indexes_added(&self) -> u64 {
+        self.indexes_added.get()
     }
 
     pub fn is_indexed(&self) -> bool {

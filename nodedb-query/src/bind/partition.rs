@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_types::partition::{Bound, remainder_key};
-use nodedb_types::schema::IndexState;
 use nodedb_types::{Collection, DataType, Failure, Result, Value, budget};
 
 use super::from::named;
@@ -174,7 +173,7 @@ impl Binder<'_> {
     ) -> Result<Scan> {
         self.pin(table);
         let mut indexes = self.context.catalog.indexes(table.id);
-        indexes.retain(|index| index.state == IndexState::Public);
+        indexes.retain(|index| super::relation::is_for_scans(index));
         let mut all = Vec::new();
         for (id, column) in columns.iter().zip(&table.columns) {
             self.declare_collation(*id, column.collation.as_ref());

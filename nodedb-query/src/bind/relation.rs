@@ -354,7 +354,7 @@ impl Binder<'_> {
     ) -> Result<(Rel, NamedRelation)> {
         self.pin(&collection);
         let mut indexes = self.context.catalog.indexes_of(&collection);
-        indexes.retain(|index| index.state == IndexState::Public);
+        indexes.retain(|index| is_for_scans(index));
         let columns = self.columns_of(&collection);
         let name = alias.map_or_else(|| collection.name.to_string(), |a| fold_case(&a.name));
         let mut scan = Scan {
@@ -384,5 +384,15 @@ impl Binder<'_> {
         self.resolutions = resolutions;
         relation.scan = Some(Arc::new(scan.clone()));
         Ok((Rel::Scan(scan), relation))
+    }
+}
+
+/// Whether a scan knows an index. An invalid fulltext index is kept, because it defines what a text search means. So
+/// views and policies with a search can still be bound, and only planning the search fails.
+pub(super) fn is_for_scans(index: &nodedb_types::Index) -> bool {
+    match index.state {
+        IndexState::WriteOnly => false,
+        IndexState::Public => true,
+        IndexState::Invalid => index.method == "fulltext",
     }
 }

@@ -33,7 +33,7 @@ pub(super) struct TextTest {
 impl TextTest {
     /// `None` for a score, and for a query that is NULL or no constant.
     pub(super) fn new(scan: &Scan, extra: &Extra) -> Result<Option<TextTest>> {
-        let op = (text::CONTRACT.predicate)(&scan.collection, &extra.index, &extra_call(extra))?;
+        let op = (text::CONTRACT.predicate)(&scan.collection, &extra.index, &extra_call(extra)?)?;
         let Some(IndexOp::Text(op)) = op else {
             return Ok(None);
         };

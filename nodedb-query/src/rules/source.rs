@@ -413,7 +413,7 @@ impl<'a> Sources<'a> {
         let Some(contract) = contract(&extra.index.method) else {
             return Ok(None);
         };
-        let op = (contract.predicate)(&self.scan.collection, &extra.index, &extra_call(extra))?;
+        let op = (contract.predicate)(&self.scan.collection, &extra.index, &extra_call(extra)?)?;
         Ok(op.map(|op| Source::Index {
             index: extra.index.id,
             op,

@@ -206,7 +206,7 @@ impl Source for InTransaction<'_> {
 
     async fn write(&mut self, (table, key): Self::Handle, row: Option<Arc<[u8]>>) -> Result<()> {
         if let Some(row) = &row {
-            check_row(&table, row)?;
+            self.writer.transaction().check_row(&table, row)?;
         }
         self.writer.put(&table, &key, None, row).await?;
         self.state.spend(ROW_UNITS).await;

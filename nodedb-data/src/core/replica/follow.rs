@@ -31,7 +31,7 @@ impl State {
         for index in self.known_indexes() {
             match index.state {
                 IndexState::WriteOnly => self.build_in_background(index.id),
-                _ => self.build_whole(index.id).await?,
+                _ => self.build_or_invalidate(index.id).await?,
             }
         }
         self.spawner.spawn(self.clone().replicate());
@@ -133,11 +133,9 @@ impl State {
                 RecordKind::Schema => Some(decode_step(record.payload)?),
                 _ => None,
             };
-            // The leader logs no build. The index exists nowhere if its table was dropped meanwhile.
-            if let Some(SchemaRecord::PublishIndex(id)) = step
-                && self.index_parts(id).is_ok()
-            {
-                self.build_whole(id).await?;
+            // The leader logs no build.
+            if let Some(SchemaRecord::PublishIndex(id)) = step {
+                self.build_or_invalidate(id).await?;
             }
             self.replay(&record, self.chain(), at).await?;
             if let Some(SchemaRecord::AddIndex(index)) = step {
@@ -159,6 +157,7 @@ impl State {
     /// A follower has applied a commit to a table.
     pub fn note_followed(&self, table: &Rc<crate::shard::table::Table>, commit_ts: CommitTs) {
         self.maintenance.changed(table);
+        self.report_invalid(table);
         if let Some(replication) = &self.replication {
             replication.shared.note_changed(table.id, commit_ts);
         }

@@ -24,7 +24,7 @@ use nodedb_bridge::plan::{
     TransactionRef, at_line,
 };
 use nodedb_bridge::request::{Op, Statement};
-use nodedb_types::{ActorId, CollectionId, Failure, IndexId, Result, ShardId, SqlState, TxnId};
+use nodedb_types::{ActorId, CollectionId, Failure, Result, ShardId, SqlState, TxnId};
 
 use super::{Stage, Transaction};
 use crate::core::commit::Part;
@@ -34,7 +34,7 @@ use crate::core::open::{BusyGuard, ROW_BYTES as OPEN_ROW_BYTES, Writer};
 use crate::core::queue::Queue;
 use crate::core::reply::{Reply, cancelled};
 use crate::core::state::State;
-use crate::core::write::{check_key, check_row};
+use crate::core::write::check_key;
 use crate::shard::insert::{Inserts, RUN_ROWS_MAX};
 use crate::shard::intent::{Dependencies, IntentOwner, KeyState, WritableRow};
 use crate::shard::table::Table;
@@ -52,8 +52,8 @@ const KEY_BYTES: usize = 64;
 /// Units for dropping a part of a set of keys.
 const DROP_UNITS: u32 = 100;
 
-/// Tables with loaded rows, each with its newest index when the first row came.
-type LoadedTables = BTreeMap<(ShardId, CollectionId), (Rc<Table>, Option<IndexId>)>;
+/// Tables with loaded rows.
+type LoadedTables = BTreeMap<(ShardId, CollectionId), Rc<Table>>;
 
 /// What a transaction has loaded on this core.
 #[derive(Default)]
@@ -151,13 +151,13 @@ impl LoadState {
 
     fn tables(&self) -> Vec<Rc<Table>> {
         let tables = self.tables.borrow();
-        tables.values().map(|(table, _)| table.clone()).collect()
+        tables.values().cloned().collect()
     }
 
     /// Notes a table into which rows are about to be loaded.
     fn enter(&self, table: &Rc<Table>) {
         let mut tables = self.tables.borrow_mut();
-        let new = || (table.clone(), table.newest_index());
+        let new = || table.clone();
         tables.entry((table.shard, table.id)).or_insert_with(new);
     }
 
@@ -283,7 +283,8 @@ impl State {
         // The rows that the load has locked. `None` as long as that is all of them.
         let mut accepted: Option<RowList> = None;
         for (at, row) in rows.iter().enumerate() {
-            let checked = check_key(row.key).and_then(|()| check_row(table, row.row));
+            let checked =
+                check_key(row.key).and_then(|()| writer.transaction().check_row(table, row.row));
             checked.map_err(|failure| placed(failure, row))?;
             // No other row ever gets the same hidden key.
             if !has_key || is_free(table, row.key, owner).await? {
@@ -395,21 +396,19 @@ impl State {
             return Ok(());
         }
         self.seal(transaction).await?;
-        let tables = loaded.tables.borrow().clone();
-        let has_new_index =
-            |(table, newest): &&(Rc<Table>, Option<IndexId>)| table.newest_index() != *newest;
-        let reindexed = tables.values().filter(has_new_index);
-        let reindexed: Vec<Rc<Table>> = reindexed.map(|(table, _)| table.clone()).collect();
+        let tables = loaded.tables();
         for chunk in loaded.all_chunks() {
             self.flushed(&chunk).await?;
-            if reindexed.is_empty() {
-                self.check_schema(&chunk.parts(), &[]).await?;
-            } else {
-                let parts = self.rows_of(&chunk).await?;
-                self.check_schema(&parts, &reindexed).await?;
-            }
+            let parts = match tables
+                .iter()
+                .all(|table| transaction.has_seen_indexes(table))
+            {
+                true => chunk.parts(),
+                false => self.rows_of(&chunk).await?,
+            };
+            self.recheck(transaction, &parts).await?;
         }
-        for (table, _) in tables.values() {
+        for table in &tables {
             table.intents.borrow_mut().enter(&transaction.owner);
         }
         Ok(())
@@ -489,7 +488,7 @@ impl State {
             }
         }
         if from == 0 {
-            for (table, _) in loaded.tables.take().into_values() {
+            for table in loaded.tables.take().into_values() {
                 table.intents.borrow_mut().leave(&transaction.owner);
             }
         }

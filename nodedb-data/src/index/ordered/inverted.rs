@@ -117,6 +117,10 @@ impl IndexMethod for Inverted {
         self.entries.change(surrogate.get(), &before, &after)
     }
 
+    fn check_row(&self, row: &RowView<'_>) -> Result<()> {
+        self.keys(row).map(drop)
+    }
+
     fn takes_unread(&self, value: &OutOfLine) -> bool {
         let mut own = self
             .columns

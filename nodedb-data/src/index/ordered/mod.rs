@@ -147,6 +147,15 @@ impl Ordered {
         Ok(Order::Value(key::of(&value)?.into_boxed_slice()))
     }
 
+    /// The order of a row that is to be added. Fails with 54000 if a leaf cannot hold it.
+    fn checked_order(&self, row: &RowView<'_>) -> Result<Order> {
+        let order = self.order(row)?;
+        if let Order::Value(bytes) = &order {
+            key::check_length(bytes)?;
+        }
+        Ok(order)
+    }
+
     fn pin_entry(&self, surrogate: u32, order: &Order) {
         if let Order::Value(bytes) = order {
             self.content.values.pin(bytes, surrogate);
@@ -278,15 +287,12 @@ impl IndexMethod for Ordered {
         after: Option<&RowView<'_>>,
     ) -> Result<()> {
         let before = before.map(|row| self.order(row)).transpose()?;
-        let after = after.map(|row| self.order(row)).transpose()?;
+        let after = after.map(|row| self.checked_order(row)).transpose()?;
         self.change(surrogate.get(), before.as_slice(), after.as_slice())
     }
 
     fn check_row(&self, row: &RowView<'_>) -> Result<()> {
-        match self.order(row)? {
-            Order::Value(bytes) => key::check_length(&bytes),
-            Order::Null => Ok(()),
-        }
+        self.checked_order(row).map(drop)
     }
 
     fn source(&self, op: &IndexOp) -> Result<OrderedSource> {

@@ -52,7 +52,7 @@ use nodedb_bridge::op::text::analyze::Analyzer;
 use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_bridge::plan::TextStatistics;
 use nodedb_types::row::{RowView, ValueRef};
-use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate};
+use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState, Surrogate};
 
 use self::backlog::Backlog;
 use self::corpus::{Corpus, Limits};
@@ -106,6 +106,12 @@ impl FullText {
     ) -> Result<FullText> {
         let columns = index.columns.iter();
         let columns = columns.map(|column| (*column, collection.columns[*column].data_type));
+        let is_text = |of: &DataType| matches!(of, DataType::Text(_) | DataType::Char(_));
+        if let Some((_, other)) = columns.clone().find(|(_, of)| !is_text(of)) {
+            let (name, other) = (&index.name, other.name());
+            let message = format!("fulltext index \"{name}\" requires text, not type {other}");
+            return Err(Failure::new(SqlState::DatatypeMismatch, message));
+        }
         Ok(FullText {
             columns: columns.collect(),
             analyzer: Rc::new(Analyzer::of(index)?),
@@ -220,6 +226,10 @@ impl IndexMethod for FullText {
         };
         step::leave(backlog.advance(corpus, &self.analyzer, &Budget::new(units)));
         Ok(())
+    }
+
+    fn check_row(&self, row: &RowView<'_>) -> Result<()> {
+        self.texts(row).map(drop)
     }
 
     fn source(&self, op: &IndexOp) -> Result<TextSource> {

@@ -241,6 +241,10 @@ impl IndexMethod for Vectors {
         )
     }
 
+    fn check_row(&self, row: &RowView<'_>) -> Result<()> {
+        self.vector(row).map(drop)
+    }
+
     fn source(&self, _: &IndexOp) -> Result<Self::Source> {
         Err(Failure::internal("a vector index answers no predicate"))
     }

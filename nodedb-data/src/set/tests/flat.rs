@@ -80,6 +80,10 @@ impl IndexMethod for Flat {
         Ok(())
     }
 
+    fn check_row(&self, row: &RowView<'_>) -> Result<()> {
+        self.vector(row).map(drop)
+    }
+
     fn source(&self, _: &IndexOp) -> Result<()> {
         Err(Failure::internal("no predicates here"))
     }

@@ -144,7 +144,7 @@ impl Shard {
             let index = index(id, "btree", column);
             (
                 id,
-                index::open(&index, &collection, index::testing::resident_pages()).unwrap(),
+                index::open(&index, &collection, index::testing::resident_pages()),
             )
         });
         let mut indexes: BTreeMap<_, _> = ordered.into_iter().collect();
@@ -159,13 +159,13 @@ impl Shard {
         ];
         indexes.insert(
             BY_BOTH,
-            index::open(&both, &collection, index::testing::resident_pages()).unwrap(),
+            index::open(&both, &collection, index::testing::resident_pages()),
         );
         let mut words = index(WORDS, "fulltext", 2);
         words.options = vec![("analyzer".to_owned(), "simple".to_owned())];
         indexes.insert(
             WORDS,
-            index::open(&words, &collection, index::testing::resident_pages()).unwrap(),
+            index::open(&words, &collection, index::testing::resident_pages()),
         );
         indexes.insert(NEAREST, flat::open(&index(NEAREST, "flat", 3)));
         Rc::new(Shard {
@@ -205,9 +205,8 @@ impl Shard {
         let after = after.as_ref().map(|row| RowView::new(row).unwrap());
         for method in self.indexes.values() {
             let mut method = method.borrow_mut();
-            method
-                .apply(named, before.as_ref(), after.as_ref())
-                .unwrap();
+            method.apply(named, before.as_ref(), after.as_ref());
+            assert_eq!(method.cause(), None);
         }
     }
 

@@ -104,7 +104,7 @@ impl Binder<'_> {
                 "ON CONFLICT for an exclusion constraint or a deferrable constraint",
             ));
         }
-        let is_unique = |i: &Arc<Index>| i.unique.is_some() && i.state == IndexState::Public;
+        let is_unique = |i: &Arc<Index>| i.unique.is_some() && i.state != IndexState::WriteOnly;
         let unique = indexes.into_iter().filter(is_unique);
         let (by_key, indexes) = match &on.conflict_target {
             None => (true, unique.collect()),

@@ -118,6 +118,13 @@ impl Composite {
         self.beginning(row, self.columns.len())
     }
 
+    /// The entry of a row that is to be added. Fails with 54000 if a leaf cannot hold it.
+    fn checked_entry(&self, row: &RowView<'_>) -> Result<Box<[u8]>> {
+        let entry = self.entry(row)?;
+        key::check_length(&entry)?;
+        Ok(entry)
+    }
+
     /// The pieces of the first columns.
     fn beginning(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>> {
         let mut entry = Vec::new();
@@ -165,7 +172,7 @@ impl IndexMethod for Composite {
         after: Option<&RowView<'_>>,
     ) -> Result<()> {
         let before = before.map(|row| self.entry(row)).transpose()?;
-        let after = after.map(|row| self.entry(row)).transpose()?;
+        let after = after.map(|row| self.checked_entry(row)).transpose()?;
         let row = surrogate.get();
         let is_null = |entry: &Option<Box<[u8]>>| entry.as_deref().is_some_and(begins_with_null);
         match (is_null(&before), is_null(&after)) {
@@ -183,7 +190,7 @@ impl IndexMethod for Composite {
     }
 
     fn check_row(&self, row: &RowView<'_>) -> Result<()> {
-        key::check_length(&self.entry(row)?)
+        self.checked_entry(row).map(drop)
     }
 
     fn source(&self, op: &IndexOp) -> Result<CompositeSource> {

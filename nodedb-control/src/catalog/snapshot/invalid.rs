@@ -1,0 +1,61 @@
+//! The indexes that are invalid on this node (N1).
+//!
+//! The cores own this state and report it after each failure and each start. It is no part of a stored definition, so a
+//! schema change neither copies it nor clears it. `REINDEX` gives the index a new id.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use nodedb_types::schema::IndexState;
+use nodedb_types::{CollectionId, Index, IndexId, Result};
+
+use super::Snapshot;
+
+impl Snapshot {
+    /// The same catalog with another set of invalid indexes.
+    #[must_use]
+    pub(crate) fn with_invalid_indexes(mut self, ids: &Arc<BTreeSet<IndexId>>) -> Snapshot {
+        if !Arc::ptr_eq(&self.invalid_indexes, ids) {
+            self.invalid_indexes = ids.clone();
+            self.cache = Arc::default();
+        }
+        self
+    }
+
+    /// Whether an index, or its counterpart on the table's history, is invalid.
+    pub fn is_invalid(&self, index: &Index) -> bool {
+        self.invalid_indexes.contains(&index.id) || self.is_invalid_on_history(index)
+    }
+
+    /// Whether the counterpart of an index on the table's history is invalid.
+    pub fn is_invalid_on_history(&self, index: &Index) -> bool {
+        let history = index.properties.history;
+        history.is_some_and(|id| self.invalid_indexes.contains(&id))
+    }
+
+    /// Fails with 55000 if a unique or exclusion index of the table is invalid.
+    pub fn check_enforcing_indexes(&self, table: CollectionId) -> Result<()> {
+        if self.invalid_indexes.is_empty() {
+            return Ok(());
+        }
+        let mut indexes = self.indexes_of(table);
+        match indexes.find(|index| index.is_enforcing() && self.is_invalid(index)) {
+            Some(index) => Err(index
+                .invalid()
+                .with_detail("The index enforces a constraint, so it refuses new values.")),
+            None => Ok(()),
+        }
+    }
+
+    /// The indexes of a table as the binder sees them.
+    pub(super) fn indexes_with_state(&self, table: CollectionId) -> Vec<Arc<Index>> {
+        let with_state = |index: &Arc<Index>| match self.is_invalid(index) {
+            true => Arc::new(Index {
+                state: IndexState::Invalid,
+                ..Index::clone(index)
+            }),
+            false => index.clone(),
+        };
+        self.indexes_of(table).map(with_state).collect()
+    }
+}

@@ -1,0 +1,65 @@
+//! Checks the rows of a transaction against the indexes that exist at its commit (N1).
+//!
+//! A row is checked when it is written. If its table has got an index since, it is checked again before the vote. Only
+//! [`Transaction::check_row`] records which indexes a transaction has seen, so it does not matter which path a row
+//! takes afterwards. An index that is added during the commit waits for it, and its build then meets the rows.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use nodedb_bridge::event::EventOp;
+use nodedb_types::{CollectionId, Result, ShardId};
+
+use super::{CHECK_UNITS, Transaction};
+use crate::core::commit::Part;
+use crate::core::state::{State, stale_schema};
+use crate::core::write::check_row;
+use crate::shard::insert::Inserts;
+use crate::shard::table::Table;
+
+/// [`Table::indexes_added`] of each table when the transaction's first row for it was checked.
+#[derive(Default)]
+pub(super) struct IndexesSeen(RefCell<BTreeMap<(ShardId, CollectionId), u64>>);
+
+impl Transaction {
+    /// Fails for a row that the table or one of its indexes cannot take.
+    pub fn check_row(&self, table: &Table, row: &[u8]) -> Result<()> {
+        let mut seen = self.indexes_seen.0.borrow_mut();
+        seen.entry((table.shard, table.id))
+            .or_insert_with(|| table.indexes_added());
+        check_row(table, row)
+    }
+
+    /// Whether all its rows in the table were checked against the indexes that the table has now.
+    pub(super) fn has_seen_indexes(&self, table: &Table) -> bool {
+        let seen = self.indexes_seen.0.borrow();
+        !table.is_indexed() || seen.get(&(table.shard, table.id)) == Some(&table.indexes_added())
+    }
+}
+
+impl State {
+    /// Fails if a table was dropped since the rows were written, or has got an index that refuses one of them.
+    pub(super) async fn recheck(&self, transaction: &Transaction, parts: &[Part]) -> Result<()> {
+        for part in parts {
+            if part.table.is_dropped() {
+                return Err(stale_schema(part.table.id));
+            }
+            if transaction.has_seen_indexes(&part.table) {
+                continue;
+            }
+            for effect in &part.effects {
+                if effect.op == EventOp::Delete {
+                    self.spend(1).await;
+                    continue;
+                }
+                check_row(&part.table, &effect.after)?;
+                self.spend(CHECK_UNITS).await;
+            }
+            for (_, row) in part.loaded.iter().flat_map(Inserts::rows) {
+                check_row(&part.table, row.row)?;
+                self.spend(CHECK_UNITS).await;
+            }
+        }
+        Ok(())
+    }
+}
