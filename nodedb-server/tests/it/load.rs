@@ -303,3 +303,28 @@ fn unique_indexes_and_foreign_keys_hold_for_loaded_rows() {
     });
     running.stop().expect("stops");
 }
+
+#[test]
+fn loaded_rows_are_checked_against_an_index_that_came_before_the_commit() {
+    let folder = Folder::new();
+    let node = node(&folder);
+    block_on(async {
+        let (loader, other) = (connect(&node).await, connect(&node).await);
+        loader.batch_execute(TABLE).await.expect("a table");
+        // A read turns loaded rows into ordinary uncommitted ones.
+        for ending in ["COMMIT", "SELECT count(*) FROM t; COMMIT"] {
+            loader.batch_execute("BEGIN").await.expect("begins");
+            let sink = loader.copy_in(COPY).await.expect("begins");
+            pin_mut!(sink);
+            let too_long = format!("0\t0\t{}\n", "x".repeat(2 * TEXT_BYTES));
+            sink.send(Bytes::from(too_long)).await.expect("is taken");
+            sink.send(lines(1..1500)).await.expect("is taken");
+            sink.finish().await.expect("a load");
+            let create = "CREATE INDEX late ON t (s)";
+            other.batch_execute(create).await.expect(create);
+            assert_eq!(code(loader.batch_execute(ending).await), "54000");
+            assert_sound(&other, 0).await;
+            other.batch_execute("DROP INDEX late").await.expect("drops");
+        }
+    });
+}

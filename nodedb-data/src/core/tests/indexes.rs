@@ -203,7 +203,7 @@ fn changes_become_events_in_order_and_the_mark_follows() {
 }
 
 #[test]
-fn a_build_fails_at_a_row_that_was_checked_before_the_index_was_added() {
+fn the_commit_or_the_build_fails_at_a_row_that_was_checked_before_the_index_was_added() {
     for is_prepared in [false, true] {
         let mut machine = Machine::new(16, 1);
         let mut node = with_collection(&mut machine, 1);
@@ -221,12 +221,15 @@ fn a_build_fails_at_a_row_that_was_checked_before_the_index_was_added() {
         };
         let build = node.send(CoreId(0), node.statement(), Op::Schema(build));
         (0..100).for_each(|_| node.step());
-        if !is_prepared {
-            node.prepare(&staged).unwrap().unwrap();
-        }
-        let outcome = Outcome::Committed(node.decide(&staged).unwrap());
-        node.finish_transaction(&staged, outcome).unwrap();
-        let failure = node.finish(build).unwrap().result.unwrap_err();
+        let failure = if is_prepared {
+            let outcome = Outcome::Committed(node.decide(&staged).unwrap());
+            node.finish_transaction(&staged, outcome).unwrap();
+            node.finish(build).unwrap().result.unwrap_err()
+        } else {
+            let refused = node.prepare(&staged).unwrap().unwrap_err();
+            node.finish(build).unwrap().result.unwrap();
+            refused
+        };
         assert_eq!(failure.code(), SqlState::ProgramLimitExceeded);
     }
 }
