@@ -294,6 +294,7 @@ def copies_and_secrets(node, options):
             if name == "loaded":
                 run(copy, "CREATE ROLE ada")
                 ndb("load", file, "--url", url(copy.pg))
+            run(copy, "RESUME JOBS")
             for query in ("SHOW MODELS WITH SECRETS", "SELECT table_name, column_name, source_column, model FROM ndb_embeddings ORDER BY 1, 2",
                           "SELECT name FROM ndb_consumers WHERE state = 'paused'"):
                 problems += expect(f"{name}: {query}", run(copy, query), run(node.server, query))

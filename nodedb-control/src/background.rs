@@ -94,6 +94,24 @@ impl<J: BackgroundJob> BackgroundJob for InEachDatabase<J> {
     }
 }
 
+/// A job that does not run in a restored copy before `RESUME JOBS` (`node::restored`).
+pub struct HeldAfterRestore(Box<dyn BackgroundJob>);
+
+impl HeldAfterRestore {
+    pub fn new(job: Box<dyn BackgroundJob>) -> Box<HeldAfterRestore> {
+        Box::new(HeldAfterRestore(job))
+    }
+}
+
+impl BackgroundJob for HeldAfterRestore {
+    fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
+        match context.worker.node.sessions.consumers.held.database() {
+            Some(_) => Box::pin(std::future::ready(Ok(()))),
+            None => self.0.run(context),
+        }
+    }
+}
+
 /// A run that is ready to be started on a worker.
 pub type JobTask = Box<dyn FnOnce(Rc<Worker>) -> LocalBoxFuture<'static, ()> + Send>;
 

@@ -1,13 +1,14 @@
 //! The list of background jobs. All periodic work that writes starts here, so it can be stopped and started as a whole.
 //!
-//! A new job implements [`BackgroundJob`] and gets an entry in `list`.
+//! A new job implements [`BackgroundJob`] and gets an entry in `list`. One that calls other servers or deletes visible
+//! rows is [`HeldAfterRestore`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use nodedb_bridge::clock::TimeSource;
-use nodedb_control::background::InEachDatabase;
 use nodedb_control::background::{BackgroundJob, JobRunner, Spawn};
+use nodedb_control::background::{HeldAfterRestore, InEachDatabase};
 use nodedb_control::expiry::Expiry;
 use nodedb_control::session::consumer::job::Consumers;
 use nodedb_control::session::group::progress::GroupProgress;
@@ -33,12 +34,12 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
         (
             "retention",
             Cadence::pausing(SECOND),
-            InEachDatabase::new(Retention::default),
+            HeldAfterRestore::new(InEachDatabase::new(Retention::default)),
         ),
         (
             "history_retention",
             Cadence::pausing(SECOND),
-            InEachDatabase::new(HistoryRetention::default),
+            HeldAfterRestore::new(InEachDatabase::new(HistoryRetention::default)),
         ),
         // Without an index a run scans whole tables, so it gets at most a fiftieth of the time.
         (
@@ -49,7 +50,7 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
         (
             "topic_retention",
             Cadence::pausing(SECOND),
-            InEachDatabase::new(TopicRetention::default),
+            HeldAfterRestore::new(InEachDatabase::new(TopicRetention::default)),
         ),
         (
             "group_progress",
@@ -70,7 +71,7 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
         (
             "subscriptions",
             Cadence::pausing(SECOND),
-            Box::new(Subscriptions),
+            HeldAfterRestore::new(Box::new(Subscriptions)),
         ),
         (
             "sync_cleanup",

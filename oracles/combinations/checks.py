@@ -197,6 +197,7 @@ def same_after_restore(round_):
         raise Difference(f"ndb restore fails: {error}")
     shutil.rmtree(round_.backup)
     with Node(node.ndb, restored, round_.draw.randint(1, 3)) as copy:
+        copy.connection.must("RESUME JOBS")
         fingerprint.check("after backup and restore", copy)
 
 

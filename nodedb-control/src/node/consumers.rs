@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use super::model::LocalModels;
 use super::outbound::Outbound;
 use super::registry::Registry;
+use super::restored::HeldJobs;
 use crate::catalog::Snapshot;
 use crate::catalog::consumer::{self, Definition, Position};
 
@@ -37,6 +38,8 @@ pub enum State {
 pub struct Progress {
     pub state: State,
     pub is_paused: bool,
+    /// A restored copy holds it. Only [`Consumers::list`] sets this.
+    pub is_held: bool,
     pub is_dropped: bool,
     pub position: Position,
     /// The commit in its row. It is behind `position` while there are no events for it.
@@ -54,6 +57,7 @@ impl Progress {
     pub fn state_name(&self) -> &'static str {
         match self.state {
             _ if self.is_paused => "paused",
+            _ if self.is_held => "held",
             State::Waiting => "waiting",
             State::Running => "running",
             State::Retrying => "retrying",
@@ -64,7 +68,7 @@ impl Progress {
     /// The age of its position in seconds, or 0 if it has nothing to do. `None` if it has no position yet.
     pub fn lag_seconds(&self, now_ms: u64) -> Option<f64> {
         match self.position.commit_ts {
-            _ if self.state == State::Waiting && !self.is_paused => Some(0.0),
+            _ if self.state == State::Waiting && !self.is_paused && !self.is_held => Some(0.0),
             CommitTs(0) => None,
             position => Some(now_ms.saturating_sub(position.unix_ms()) as f64 / 1000.0),
         }
@@ -202,6 +206,7 @@ impl LogSamples {
 #[derive(Default)]
 pub struct Consumers {
     all: Mutex<BTreeMap<CollectionId, Arc<Status>>>,
+    pub held: HeldJobs,
     /// The server sets it at startup.
     pub log: OnceLock<LogHold>,
     /// The same.
@@ -264,7 +269,11 @@ impl Consumers {
         let entries = self.entries();
         let with_progress = |definition: Definition| {
             let progress = entries.get(&definition.id).map(|status| status.progress());
-            (definition, progress.unwrap_or_default())
+            let progress = Progress {
+                is_held: self.held.holds(definition.kind, definition.id),
+                ..progress.unwrap_or_default()
+            };
+            (definition, progress)
         };
         all.into_iter().map(with_progress).collect()
     }

@@ -21,6 +21,7 @@ pub mod polls;
 pub mod recall;
 mod recall_table;
 pub mod registry;
+pub mod restored;
 pub mod statistics;
 pub mod sync;
 pub mod topics;

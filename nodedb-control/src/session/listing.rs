@@ -182,13 +182,7 @@ impl Listing<'_> {
                 parts::last(self.worker, &self.statement, SCHEDULE_RUNS, schedule.id).await?;
             let last = last.map(|row| Run::read(&row)).transpose()?;
             let due = last.as_ref().map(|run| run.due);
-            let is_paused = self
-                .worker
-                .node
-                .sessions
-                .consumers
-                .of(schedule.id)
-                .is_paused();
+            let is_paused = super::schedule::is_paused(self.worker, schedule);
             rows.push(vec![
                 text(schedule.name.schema()),
                 text(&*schedule.name),

@@ -101,8 +101,13 @@ impl BackgroundJob for Schedules {
     }
 }
 
-fn is_paused(worker: &Worker, schedule: &Schedule) -> bool {
-    worker.node.sessions.consumers.of(schedule.id).is_paused()
+/// Whether a schedule is paused, or held since a restore.
+pub(super) fn is_paused(worker: &Worker, schedule: &Schedule) -> bool {
+    let (consumers, kind) = (
+        &worker.node.sessions.consumers,
+        crate::catalog::consumer::Kind::Schedule,
+    );
+    consumers.of(schedule.id).is_paused() || consumers.held.holds(kind, schedule.id)
 }
 
 /// The newest run of a schedule, as of now.

@@ -18,10 +18,13 @@ use super::execution::{Execution, Tag};
 use super::settings::Settings;
 use super::{Session, access_token, backup, check, stream};
 use crate::catalog::consumer::shown;
+use crate::catalog::system::COUNTERS;
 use crate::ddl;
 use crate::node::cancel::Deadline;
 use crate::node::job::JobState;
 use crate::node::plans::Prepared;
+use crate::node::restored;
+use crate::persist::{self, store};
 use crate::write::audit::By;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::cursor::CursorStatement;
@@ -131,7 +134,9 @@ impl Session {
                 _ => None,
             },
             Statement::Maintenance(statement) => match **statement {
-                Maintenance::Vacuum { .. } | Maintenance::Checkpoint => None,
+                Maintenance::Vacuum { .. } | Maintenance::Checkpoint | Maintenance::ResumeJobs => {
+                    None
+                }
                 Maintenance::Backup(_) => Some(backup::backup_columns()),
                 Maintenance::Check(_) => Some(check::columns()),
                 Maintenance::CheckCluster => Some(check::cluster_columns()),
@@ -276,10 +281,29 @@ impl Session {
             Maintenance::CheckCluster => self.check_cluster(limits).await,
             Maintenance::CheckAudit => self.check_audit(limits).await,
             Maintenance::Describe(table) => self.describe(table),
+            Maintenance::ResumeJobs => self.resume_jobs(limits).await,
             Maintenance::ShowJobs => self.show_jobs(),
             Maintenance::ShowCollections => self.show_collections(),
             Maintenance::ShowStreams => self.show_streams(),
         }
+    }
+
+    /// Runs `RESUME JOBS`. It does nothing on a node that holds none.
+    async fn resume_jobs(&self, limits: &Deadline) -> Result<Execution> {
+        const TAG: &str = "RESUME JOBS";
+        self.check_alone(TAG)?;
+        self.check_writable(TAG)?;
+        let jobs = &self.worker.node.sessions.consumers.held;
+        if let Some(database) = jobs.database() {
+            let row = store::row_write(COUNTERS, &persist::restored::row(database, restored::ALL))?;
+            let by = By::new(self.caller([].into(), limits), self.activity());
+            match by.autocommit(TAG, "restored copy", COUNTERS, row).await {
+                Err(failure) if failure.code() != SqlState::UniqueViolation => return Err(failure),
+                // Another session may have stored the row.
+                _ => jobs.release(restored::ALL),
+            }
+        }
+        Ok(Execution::done(Tag::Plain(TAG)))
     }
 
     async fn change_streams(

@@ -167,7 +167,7 @@ fn consumers(out: &mut String, worker: &Worker) {
     const METRICS: [Metric; 7] = [
         ("ndb_consumer_position_seconds", "gauge", "Commit time up to which a consumer has applied its events.", |p, _| p.position.commit_ts.unix_ms() as f64 / 1000.0),
         ("ndb_consumer_lag_seconds", "gauge", "Age of that position; 0 when there is nothing to do.", |p, now_ms| p.lag_seconds(now_ms).unwrap_or_default()),
-        ("ndb_consumer_state", "gauge", "0 waiting, 1 running, 2 retrying, 3 stopped, 4 paused.", |p, _| if p.is_paused { 4.0 } else { f64::from(p.state as u8) }),
+        ("ndb_consumer_state", "gauge", "0 waiting, 1 running, 2 retrying, 3 stopped, 4 paused.", |p, _| if p.is_paused || p.is_held { 4.0 } else { f64::from(p.state as u8) }),
         ("ndb_consumer_events_total", "counter", "Events that a consumer has handled.", |p, _| p.events as f64),
         ("ndb_consumer_failures_total", "counter", "Failed attempts of a consumer.", |p, _| p.failures as f64),
         ("ndb_consumer_dead_letters", "gauge", "Events that a consumer has set aside.", |p, _| f64::from(p.dead_letters)),

@@ -23,6 +23,8 @@ pub enum Maintenance {
     CheckCluster,
     Checkpoint,
     Describe(ObjectName),
+    /// Starts the jobs that a restored copy holds.
+    ResumeJobs,
     ShowJobs,
     ShowCollections,
     ShowStreams,
@@ -63,6 +65,11 @@ pub(super) fn backup(parser: &mut Parser) -> ParseResult<Statement> {
 pub(super) fn checkpoint(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("checkpoint")?;
     Ok(Maintenance::Checkpoint.into())
+}
+
+pub(super) fn resume(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("resume jobs")?;
+    Ok(Maintenance::ResumeJobs.into())
 }
 
 pub(super) fn check(parser: &mut Parser) -> ParseResult<Statement> {
@@ -112,6 +119,7 @@ impl Print for Maintenance {
             Maintenance::CheckAudit => out.put("CHECK AUDIT"),
             Maintenance::CheckCluster => out.put("CHECK CLUSTER"),
             Maintenance::Describe(table) => out.put(("DESCRIBE TABLE ", table)),
+            Maintenance::ResumeJobs => out.put("RESUME JOBS"),
             Maintenance::ShowJobs => out.put("SHOW JOBS"),
             Maintenance::ShowCollections => out.put("SHOW COLLECTIONS"),
             Maintenance::ShowStreams => out.put("SHOW STREAMS"),

@@ -206,6 +206,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("analyze", maintenance::vacuum, "ANALYZE", Inspection, "Does nothing: the planner asks for row counts itself."),
     row("analyse", maintenance::vacuum, "ANALYZE", Inspection, "The same as `ANALYZE`."),
     row("backup", maintenance::backup, "BACKUP", Superuser, "Writes a backup to a directory of the server."),
+    row("resume jobs", maintenance::resume, "RESUME JOBS", Superuser, "Starts the jobs that are paused since a restore."),
     row("checkpoint", maintenance::checkpoint, "CHECKPOINT", Superuser, "Writes a checkpoint of every shard, so that the next start replays little."),
     row("check audit", maintenance::check, "CHECK AUDIT", Superuser, "Verifies the hash chain of the audit log."),
     row("check cluster", maintenance::check, "CHECK CLUSTER", Superuser, "Compares the rows of all nodes of a cluster."),

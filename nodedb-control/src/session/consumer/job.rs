@@ -109,6 +109,9 @@ fn start_missing(context: &JobContext, tasks: u16, wakes: bool) -> Result<()> {
         .zip(catalogs)
         .filter(|(definition, _)| definition.kind.has_task())
     {
+        if (node.sessions.consumers.held).holds(definition.kind, definition.id) {
+            continue;
+        }
         let context = &context.with_catalog(catalog);
         let status = node.sessions.consumers.of(definition.id);
         if wakes {

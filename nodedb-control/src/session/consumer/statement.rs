@@ -180,12 +180,20 @@ impl Session {
                     consumer.kind.name()
                 )));
             }
+            if consumers.held.holds(consumer.kind, consumer.id) {
+                let message = "cannot wait for a consumer that is held since a restore";
+                return Err(
+                    Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+                        .with_hint("Use ALTER CONSUMER name RESUME, or RESUME JOBS."),
+                );
+            }
             return consumers.of(consumer.id).wait_for(node.clock.now()).await;
         }
         let (mut all, who) = (consumer::all(&self.worker.catalog.load()), self.who());
         all.retain(|known| {
             known.kind.has_task() && (who.is_superuser || who.has_role(known.owner))
         });
+        all.retain(|known| !consumers.held.holds(known.kind, known.id));
         let all: Vec<_> = all.iter().map(|known| consumers.of(known.id)).collect();
         let events = || {
             all.iter()
@@ -251,7 +259,11 @@ impl Session {
                 status.update(|progress| progress.state = State::Running);
                 Ok(Vec::new())
             }
-            Action::Pause | Action::Resume => Ok(Vec::new()),
+            Action::Resume => {
+                crate::persist::restored::resume(&self.worker, consumer.id).await?;
+                Ok(Vec::new())
+            }
+            Action::Pause => Ok(Vec::new()),
         }
     }
 

@@ -1,0 +1,63 @@
+//! Which jobs a restored copy holds back (W4).
+//!
+//! The original may still be in production, and the copy may exist to recover old rows. So a copy does not call other
+//! servers, run schedules or apply retention before `RESUME JOBS`. `ALTER CONSUMER … RESUME` releases one consumer.
+//! Incremental views and asynchronous triggers go on: they only complete what the backup has committed.
+//!
+//! The manifest of the data directory says that it is a copy. `persist::restored` stores what was resumed.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use nodedb_types::CollectionId;
+
+use crate::catalog::consumer::Kind;
+
+/// Stands for all jobs in place of a consumer's id.
+pub(crate) const ALL: CollectionId = CollectionId(0);
+
+struct RestoredCopy {
+    /// The id that the restore has given to the data directory.
+    database: u64,
+    resumed: BTreeSet<CollectionId>,
+}
+
+/// Holds nothing, unless the node is a restored copy.
+#[derive(Default)]
+pub struct HeldJobs(Mutex<Option<RestoredCopy>>);
+
+impl HeldJobs {
+    fn copy(&self) -> MutexGuard<'_, Option<RestoredCopy>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Holds the jobs of the restored data directory with this id. The server calls it before the catalog is read.
+    pub fn hold(&self, database: u64) {
+        let resumed = BTreeSet::new();
+        *self.copy() = Some(RestoredCopy { database, resumed });
+    }
+
+    /// The id of the restored data directory, as long as its jobs are held.
+    pub fn database(&self) -> Option<u64> {
+        self.copy().as_ref().map(|copy| copy.database)
+    }
+
+    /// Whether a consumer is held.
+    pub fn holds(&self, kind: Kind, id: CollectionId) -> bool {
+        let can_be_held = match kind {
+            Kind::Schedule | Kind::Webhook | Kind::Embedding => true,
+            Kind::Trigger | Kind::View | Kind::Group => false,
+        };
+        can_be_held && (self.copy().as_ref()).is_some_and(|copy| !copy.resumed.contains(&id))
+    }
+
+    /// Releases a consumer, or [`ALL`] jobs.
+    pub(crate) fn release(&self, id: CollectionId) {
+        let mut known = self.copy();
+        if id == ALL {
+            *known = None;
+        } else if let Some(copy) = &mut *known {
+            copy.resumed.insert(id);
+        }
+    }
+}

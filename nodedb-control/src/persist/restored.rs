@@ -1,0 +1,50 @@
+//! Stores which jobs of a restored copy were resumed, as rows of `sys.counters`.
+//!
+//! A row's name has the id of the data directory. Each restore gives a new id, so a copy of a copy is held again.
+
+use nodedb_types::{CollectionId, Result, Value};
+
+use super::store;
+use crate::catalog::system::COUNTERS;
+use crate::node::Worker;
+
+fn prefix(database: u64) -> String {
+    format!("resumed.{database:016x}.")
+}
+
+/// The row that says that a consumer, or `node::restored::ALL`, was resumed.
+pub(crate) fn row(database: u64, id: CollectionId) -> Vec<Value> {
+    let name = format!("{}{}", prefix(database), id.0);
+    vec![Value::Text(name), Value::Int8(1)]
+}
+
+/// Releases what was resumed before this start, and logs if jobs are still held.
+pub(super) async fn load(worker: &Worker) -> Result<()> {
+    let held = &worker.node.sessions.consumers.held;
+    let Some(prefix) = held.database().map(prefix) else {
+        return Ok(());
+    };
+    for row in store::scan(worker, COUNTERS).await? {
+        if let Value::Text(name) = &row[0]
+            && let Some(Ok(id)) = name.strip_prefix(&prefix).map(str::parse)
+        {
+            held.release(CollectionId(id));
+        }
+    }
+    if held.database().is_some() {
+        tracing::warn!(
+            "this is a restored copy: schedules, webhooks, embeddings, subscriptions and retention are paused until RESUME JOBS"
+        );
+    }
+    Ok(())
+}
+
+/// Releases one consumer durably.
+pub(crate) async fn resume(worker: &Worker, id: CollectionId) -> Result<()> {
+    let held = &worker.node.sessions.consumers.held;
+    if let Some(database) = held.database() {
+        store::put(worker, COUNTERS, row(database, id)).await?;
+        held.release(id);
+    }
+    Ok(())
+}
