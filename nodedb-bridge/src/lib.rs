@@ -9,6 +9,7 @@
 //! * [`live`]: the event plane passes writes to the live queries that they concern.
 //! * [`upcall`]: a core notifies control.
 //! * [`replica`]: the cores of a cluster node exchange records with its Raft thread.
+//! * [`set_aside`]: the tables that a core could not load or apply a record to.
 //! * [`port`]: traits for services that one plane offers another.
 //! * [`plan`], [`key_operation`], [`op`]: plans, commands by key, and the contracts of index
 //!   methods.
@@ -31,6 +32,7 @@ pub mod replica;
 pub mod reply;
 pub mod request;
 pub mod schedule;
+pub mod set_aside;
 pub mod trace;
 pub mod upcall;
 pub mod wake;

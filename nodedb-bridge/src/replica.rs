@@ -16,6 +16,7 @@ use nodedb_types::{CollectionId, CommitTs, Lsn, ShardId};
 
 use crate::clock::TimeSource;
 use crate::event::LowMark;
+use crate::set_aside::SetAsideList;
 use crate::wake::Wake;
 
 /// From the Raft thread to a core, in the order of the Raft log. `index` is the entry's.
@@ -73,6 +74,7 @@ const NOTED_COLLECTIONS: usize = 64;
 /// Shared by the cores, the listeners and the Raft thread.
 pub struct Replica {
     pub cores: Box<[CoreProgress]>,
+    pub set_aside: Arc<SetAsideList>,
     time: Arc<dyn TimeSource>,
     /// No other node can lead before this time, in monotonic nanoseconds.
     lease_until_ns: AtomicU64,
@@ -167,6 +169,10 @@ pub fn wire(
         wake: Wake::new()?,
         replica: Arc::new(Replica {
             cores: (0..cores.len()).map(progress).collect(),
+            set_aside: cores
+                .first()
+                .map(|core| core.set_aside.clone())
+                .unwrap_or_default(),
             time,
             lease_until_ns: AtomicU64::new(0),
             is_over: AtomicBool::new(false),

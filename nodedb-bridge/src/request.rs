@@ -205,6 +205,8 @@ pub struct CoreReport {
     /// What bytes of log the core's shards keep for the streams of a user collection, `None` where
     /// they emit nothing; one entry when they agree.
     pub emitting: Vec<(CollectionId, Option<NonZeroU64>)>,
+    /// The node's tables that are set aside. Their definition on the core may be a placeholder.
+    pub set_aside: Vec<CollectionId>,
     /// Live rows of user collections.
     pub rows: u64,
     /// Turns by CPU time: counts of turns up to 100, 250, 500, 1000, 2000 microseconds, and longer.

@@ -1,6 +1,6 @@
 //! Notifications that a core sends to control without a request.
 
-use nodedb_types::{CoreId, Failure, Result};
+use nodedb_types::{CoreId, Failure, Result, ShardId};
 
 /// Sent over a ring of its own from each core to the first control worker.
 #[derive(Debug)]
@@ -14,6 +14,12 @@ pub enum Upcall {
     },
     /// Whether the core refuses writes because the disk is full. Sent at each change, in order.
     DiskFull { core: CoreId, is_full: bool },
+    /// A shard cannot load a table or apply a record to it (N1). Sent again at each start.
+    SetAside {
+        shard: ShardId,
+        table: String,
+        why: String,
+    },
     /// The core is read-only until restart (W1).
     ReadOnly { core: CoreId, why: Failure },
 }

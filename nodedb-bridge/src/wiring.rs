@@ -13,6 +13,7 @@ use crate::event::{Emitted, LowMark};
 use crate::replica::ReplicaEnds;
 use crate::reply::{Doorbell, Pump, doorbells};
 use crate::request::Request;
+use crate::set_aside::SetAsideList;
 use crate::upcall::Upcall;
 use crate::wake::Wake;
 
@@ -34,6 +35,8 @@ pub struct CoreEnds {
     pub log_end: Arc<AtomicU64>,
     /// Bytes that all cores together have logged since the start.
     pub logged: Arc<AtomicU64>,
+    /// One list for all cores.
+    pub set_aside: Arc<SetAsideList>,
     pub wake: Arc<Wake>,
     /// Only on a cluster node; see [`crate::replica::wire`].
     pub replica: Option<ReplicaEnds>,
@@ -102,6 +105,7 @@ pub fn wire(
         wake: event_wake.clone(),
     };
     let logged = Arc::new(AtomicU64::new(0));
+    let set_aside = Arc::new(SetAsideList::default());
     let worker_wakes = (0..workers)
         .map(|_| Wake::new())
         .collect::<io::Result<Vec<_>>>()?;
@@ -130,6 +134,7 @@ pub fn wire(
             low,
             log_end,
             logged: logged.clone(),
+            set_aside: set_aside.clone(),
             wake,
             replica: None,
         });

@@ -42,6 +42,7 @@ pub struct Check {
 
 /// Asks a server for a backup.
 pub async fn make(client: &Client, backup: &Backup) -> Result<Exit> {
+    backup::refuse_url(&backup.directory)?;
     // The server has another working directory.
     let target = std::path::absolute(&backup.directory)
         .context("could not determine the working directory")?;
@@ -80,6 +81,10 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
         std::io::stdout(),
         "restored to commit {until}; serve it with ndb serve --data-dir {}",
         quoted(&restore.data_dir)
+    )?;
+    writeln!(
+        std::io::stdout(),
+        "its schedules, webhooks, embeddings, subscriptions and retention are paused; resume them with the statement RESUME JOBS"
     )?;
     Ok(Exit::Good)
 }

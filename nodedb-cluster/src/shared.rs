@@ -212,6 +212,8 @@ impl Shared {
             Some("its disk is full")
         } else if busy_for > STALL_MAX {
             Some("its disk is stalled")
+        } else if self.lacks_a_table(&cores) {
+            Some("it has set aside a table that another node has")
         } else if self.time.unix_ms().abs_diff(self.cluster_time_ms()) > CLOCK_OFFSET_MS_MAX {
             Some("its clock differs from those of the other nodes")
         } else {
@@ -219,12 +221,27 @@ impl Shared {
         }
     }
 
+    /// Whether a table is set aside here and not on some reachable node. One that all nodes lack is no reason to move the lead.
+    fn lacks_a_table(&self, cores: &Cores) -> bool {
+        let peers = lock(&self.peers);
+        let answers = peers.values().filter_map(|peer| peer.status.as_ref());
+        let recent = answers.filter(|(_, at)| at.elapsed() < STATUS_AGE_MAX);
+        let mut others = recent.filter_map(|(status, _)| status.set_aside.as_ref());
+        others
+            .any(|other| (cores.replica.set_aside.collections()).any(|own| !other.contains(&own.0)))
+    }
+
     pub fn status(&self) -> Status {
+        let set_aside = |cores: Arc<Cores>| {
+            let ids = cores.replica.set_aside.collections().map(|id| id.0);
+            ids.collect()
+        };
         let closed = |closed: &AtomicU64| closed.load(Ordering::Relaxed) >> 16;
         let (newest, applied) = (&self.progress.newest_closed, &self.progress.closed);
         Status {
             clients: self.clients.clone(),
             problem: self.problem().map(str::to_owned),
+            set_aside: self.cores().map(set_aside),
             committed: self.committed.borrow().index(),
             applied: *self.progress.applied.borrow(),
             lag_ms: match closed(applied) {

@@ -19,7 +19,7 @@ use crate::types::{Blob, NodeId, Position, Types, Vote, decode, encode, invalid}
 
 const MAGIC: [u8; 4] = *b"NDBC";
 /// Nodes with the same version understand each other's messages and WAL records.
-const VERSION: u16 = 1;
+const VERSION: u16 = 2;
 /// The Raft group. All shards belong to one.
 const GROUP: u16 = 0;
 
@@ -70,6 +70,8 @@ pub struct Status {
     pub clients: ClientAddresses,
     /// Why it should not lead.
     pub problem: Option<String>,
+    /// The collections that it has set aside. `None` while it loads its data.
+    pub set_aside: Option<Vec<u32>>,
     /// The last entry of its log that is committed, and the last that its cores have applied.
     pub committed: u64,
     pub applied: u64,

@@ -5,6 +5,7 @@ mod chunks;
 pub mod core;
 pub mod emit;
 pub mod index;
+pub mod inventory;
 pub mod io;
 mod large;
 mod offload;

@@ -86,8 +86,26 @@ fn refused(message: String) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message)
 }
 
+/// Fails with 0A000 for a URL such as `s3://bucket/x`. As a path it would name a local folder `s3:`.
+pub fn refuse_url(place: &Path) -> Result<()> {
+    let text = place.to_string_lossy();
+    let in_scheme = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
+    match text.split_once(":/") {
+        Some((scheme, _))
+            if scheme.starts_with(|c: char| c.is_ascii_alphabetic())
+                && scheme.chars().all(in_scheme) =>
+        {
+            // The rest of a URL may hold a password.
+            Err(Failure::unsupported(format!("a URL ({scheme}://) in place of a directory"))
+                .with_hint("Give a directory of this machine. Copy backups from and to other storage with its own tools."))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// The directory of a backup, made if it is missing, and its lock.
 fn open_target(target: &Path, data_dir: &Path) -> Result<(PathBuf, File)> {
+    refuse_url(target)?;
     let shown = target.display();
     let is_plain = !target.components().any(|part| part == Component::ParentDir);
     if !target.is_absolute() || !is_plain {
@@ -165,8 +183,10 @@ impl Moment {
 }
 
 /// Makes a data directory of a backup, in a folder that is new or empty. Gives the last commit that
-/// counts in it.
+/// counts in it. Its jobs are held until `RESUME JOBS`.
 pub fn restore(backup: &Path, data_dir: &Path, to: Moment) -> Result<CommitTs> {
+    refuse_url(backup)?;
+    refuse_url(data_dir)?;
     let database = crate::planes::random_word()?;
     with_io(IoChoice::Threads, async |io| {
         let backup = restore::Backup::open(io, backup).await?;
@@ -175,6 +195,7 @@ pub fn restore(backup: &Path, data_dir: &Path, to: Moment) -> Result<CommitTs> {
         let text = String::from_utf8_lossy(&backup.manifest().await?).into_owned();
         let manifest = Manifest {
             database: format!("{database:016x}"),
+            restored: true,
             ..data_dir::read_manifest(&data_dir.join("manifest"), &text)?
         };
         let _lock = data_dir::open_empty(data_dir)?;
@@ -185,7 +206,7 @@ pub fn restore(backup: &Path, data_dir: &Path, to: Moment) -> Result<CommitTs> {
         match restored.and_then(|()| data_dir::write_manifest(data_dir, &manifest)) {
             Ok(_) => Ok(until),
             Err(failure) => {
-                for made in ["store", "wal"] {
+                for made in ["store", "wal", nodedb_data::inventory::FOLDER] {
                     match fs::remove_dir_all(data_dir.join(made)) {
                         Err(e) if e.kind() != ErrorKind::NotFound => {
                             return Err(failure.with_hint(format!("Remove {made} by hand: {e}.")));
@@ -201,6 +222,7 @@ pub fn restore(backup: &Path, data_dir: &Path, to: Moment) -> Result<CommitTs> {
 
 /// Reads every byte of a backup or of a stopped data directory.
 pub fn check(dir: &Path) -> Result<Findings> {
+    refuse_url(dir)?;
     if !dir.join("manifest").exists() {
         return with_io(IoChoice::Threads, async |io| {
             check::check_backup(io, dir).await

@@ -16,8 +16,9 @@ use nodedb_types::{Failure, Result, SqlState, limits};
 use serde::{Deserialize, Serialize};
 
 /// The format that this build reads and writes. 3: the manifest has a checksum, and the store packs
-/// what it writes. 4: columns have a form for short words.
-pub const FORMAT: u32 = 4;
+/// what it writes. 4: columns have a form for short words. 5: files have an inventory, tables can be set
+/// aside, and a restored copy is marked.
+pub const FORMAT: u32 = 5;
 /// The oldest format that this build converts: every collection has row ids of its own.
 const OLDEST: u32 = 2;
 
@@ -34,6 +35,9 @@ pub struct Manifest {
     pub database: String,
     /// Seed of the hash that spreads keys over shards. Hexadecimal.
     pub seed: String,
+    /// It was made from a backup, so its jobs are held until somebody resumes them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restored: bool,
 }
 
 impl Manifest {
@@ -118,6 +122,7 @@ impl DataDir {
                     extents: space.id_ranges,
                     database: format!("{:016x}", random[0]),
                     seed: format!("{:016x}", random[1]),
+                    restored: false,
                 };
                 let text = write_manifest(path, &manifest)?;
                 (manifest, text)
@@ -181,6 +186,7 @@ fn make_folder(path: &Path) -> Result<()> {
     if path.exists() {
         return Ok(());
     }
+    crate::backup::refuse_url(path)?;
     let mut make = fs::DirBuilder::new();
     let made = make.mode(0o700).recursive(true).create(path);
     made.map_err(|e| io("cannot make the data directory", path, &e))?;
@@ -209,6 +215,15 @@ pub(crate) fn open_stopped(path: &Path) -> Result<(Manifest, File)> {
     let bytes = fs::read(&file).map_err(|e| io("cannot read", &file, &e))?;
     let manifest = read_manifest(&file, &String::from_utf8_lossy(&bytes))?;
     Ok((manifest, lock))
+}
+
+/// Removes the inventory durably, before the files that it lists are replaced.
+pub(crate) fn remove_inventory(data_dir: &Path) -> Result<()> {
+    let inventory = data_dir.join(nodedb_data::inventory::FOLDER);
+    match fs::remove_dir_all(&inventory) {
+        Err(e) if e.kind() != ErrorKind::NotFound => Err(io("cannot remove", &inventory, &e)),
+        _ => sync_parent(&inventory),
+    }
 }
 
 /// What is no data directory, and no empty folder, stays as it is.

@@ -60,6 +60,7 @@ impl Node {
                 running: Some(Running::Member(Member::start(setup, lock, sockets, peers)?)),
             });
         }
+        cluster::refuse_lost_identity(&config.data_dir)?;
         let random = [random_word()?, random_word()?];
         let processors = planes::processors();
         let mut data_dir = DataDir::open(&config.data_dir, config.shards, processors, random)?;

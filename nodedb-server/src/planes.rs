@@ -77,7 +77,7 @@ pub(crate) struct Planes {
     cores: Vec<CoreThread>,
     /// Sends the last spans when it is dropped, after the cores have ended.
     _traces: Option<nodedb_protocol::otlp::Exporter>,
-    _data_dir: DataDir,
+    data_dir: DataDir,
 }
 
 pub(crate) fn cannot(what: &str, error: &std::io::Error) -> Failure {
@@ -194,7 +194,7 @@ impl Planes {
             workers: Some(workers),
             cores,
             _traces: traces,
-            _data_dir: data_dir,
+            data_dir,
         })
     }
 
@@ -248,6 +248,9 @@ impl Planes {
             source: source.clone(),
             io: self.io,
         }));
+        if self.data_dir.manifest.restored {
+            node.sessions.consumers.held.hold(source.database);
+        }
         let jobs = events.schedule(scheduler(config, node, self.pool.clone()));
         self.events = Some((events, jobs));
         self.run(async |worker| boot::boot(&worker).await)

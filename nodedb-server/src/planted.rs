@@ -19,6 +19,7 @@ pub fn of_raft() -> link::Faults {
 pub fn of_cores() -> core::Faults {
     core::Faults {
         release_decisions_early: is_planted("release_decisions_early"),
+        fail_updates: is_planted("fail_updates"),
         ..core::Faults::default()
     }
 }

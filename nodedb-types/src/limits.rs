@@ -250,6 +250,8 @@ pub const EXPRESSION_ROWS_MAX: usize = 256;
 pub const STATEMENT_RETRIES_MAX: u32 = 10;
 /// History that a core keeps for old snapshots, bytes; beyond it the oldest statement fails.
 pub const HISTORY_BYTES_MAX: usize = 256 << 20;
+/// Parts of tables, one per shard, that a node lists as set aside. Further ones are refused only by their own shard.
+pub const SET_ASIDE_LISTED_MAX: usize = 4096;
 /// Rows and key pages that a core has memory for at the least, bytes: what the steps of the
 /// statements under way read must fit several times.
 pub const BUFFER_POOL_BYTES_MIN: usize = 16 << 20;

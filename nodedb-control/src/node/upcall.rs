@@ -10,6 +10,13 @@ use super::Worker;
 pub fn answer(worker: &Worker, upcall: Upcall) {
     match upcall {
         Upcall::DiskFull { is_full, .. } => note_space(worker, is_full),
+        Upcall::SetAside { shard, table, why } => {
+            tracing::error!(
+                table,
+                shard = shard.0,
+                "a table is set aside and cannot be used: {why}"
+            );
+        }
         Upcall::ReadOnly { core, why } => {
             worker.node.counters.read_only.store(1, Ordering::Relaxed);
             let (core, detail) = (core.0, why.detail());

@@ -41,6 +41,7 @@ pub async fn boot(worker: &Rc<Worker>) -> Result<()> {
     }
     reconcile_names(worker, &catalogs).await?;
     super::consumer::load_all(worker).await?;
+    super::restored::load(worker).await?;
     worker.node.catalogs.replace(catalogs, Snapshot::succeeding);
     // What a crash has left.
     audit::seal_soon(worker);
@@ -305,7 +306,8 @@ async fn drop_orphans(
             })?;
             // An `ALTER TABLE` that was cut short has told it otherwise.
             let wanted = collection.of_cores();
-            if known.any(|known| known.of_cores() != wanted) {
+            let is_set_aside = report.set_aside.contains(&collection.id);
+            if !is_set_aside && known.any(|known| known.of_cores() != wanted) {
                 let step = SchemaStep::CreateCollection(Arc::new(wanted));
                 undo(worker, core, step).await?;
             }

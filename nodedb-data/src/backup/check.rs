@@ -1,6 +1,6 @@
 //! Verifies a backup or a stopped data directory by reading every byte.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::atomic::AtomicBool;
@@ -10,11 +10,15 @@ use nodedb_types::{Failure, Lsn, Result, ShardId, SqlState};
 use super::contents::{CONTENTS, Contents, Name, Sum};
 use super::file::{self, Reader, compare};
 use super::{check_wanted, damaged};
+use crate::inventory;
 use crate::io::{AlignedBuf, IoError, IoErrorKind, IoHandle};
+use crate::recover::check_readable;
 use crate::shard::manifest::{Manifest, PageGroups, Root};
+use crate::shard::schema_codec::placeholder;
 use crate::store::extent::Extent;
 use crate::store::file::{OpenFile, path as shard_path};
-use crate::store::page_table::ENTRY_BYTES;
+use crate::store::page_table::{ENTRY_BYTES, GROUP};
+use crate::store::row_log::Location;
 use crate::wal::codec::revise_frame;
 use crate::wal::{Chain, ChainReader, RecordKind, all_logged_ends, list_segments};
 
@@ -156,7 +160,7 @@ pub async fn check_data(
     database: u64,
 ) -> Result<Findings> {
     let mut findings = Findings::default();
-    let mut lsns = BTreeMap::new();
+    let (mut lsns, mut roots) = (BTreeMap::new(), Vec::new());
     for shard in (0..shards).map(ShardId) {
         let path = shard_path(&data_dir.join("store"), shard);
         let Some((root, problems)) = read_root(io, &path, shard, database).await? else {
@@ -168,6 +172,7 @@ pub async fn check_data(
             let cancelled = AtomicBool::new(false);
             let problems = check_shard(io, &path, shard, &root, &cancelled).await?;
             findings.add(&path, problems);
+            roots.push(root);
         }
         if let Some(reader) = Reader::open(io, &path).await? {
             findings.files += 1;
@@ -181,19 +186,25 @@ pub async fn check_data(
         Err(crate::wal::WalError::Io(IoError {
             kind: IoErrorKind::NotFound,
             ..
-        })) => return Ok(findings),
+        })) => BTreeMap::new(),
         Err(error) => return Err(error.into()),
     };
     let ends = all_logged_ends(io, &wal, database, &segments).await;
     let ends = findings.note(ends.map_err(Into::into))?.unwrap_or_default();
-    for (id, segments) in segments {
-        findings.files += segments.len() as u64;
-        let chain = Chain {
-            id,
-            segments,
-            end: ends.get(&id).copied(),
-        };
-        let checked = check_chain(io, &wal, database, &chain, &mut lsns, &mut findings.bytes).await;
+    let chain = |(id, segments)| Chain {
+        id,
+        segments,
+        end: ends.get(&id).copied(),
+    };
+    let chains: Vec<Chain> = segments.into_iter().map(chain).collect();
+    let mut missing = BTreeSet::from_iter(inventory::missing(io, data_dir).await?);
+    missing.extend(inventory::missing_for(roots.iter(), &chains, &wal));
+    for path in missing {
+        findings.add(&path, vec!["the file is missing or empty".to_owned()]);
+    }
+    for chain in chains {
+        findings.files += chain.segments.len() as u64;
+        let checked = check_chain(io, &wal, database, &chain, &mut lsns, &mut findings).await;
         findings.note(checked)?;
     }
     Ok(findings)
@@ -206,7 +217,7 @@ async fn check_chain(
     database: u64,
     chain: &Chain,
     lsns: &mut BTreeMap<ShardId, Lsn>,
-    bytes: &mut u64,
+    findings: &mut Findings,
 ) -> Result<()> {
     let from = chain.beginning();
     if chain.end.is_some_and(|end| end <= from) {
@@ -215,7 +226,7 @@ async fn check_chain(
     let mut reader = ChainReader::new(io.clone(), wal, database, chain, Some(from));
     while let Some(frame) = reader.next().await? {
         assert!(frame.position() >= from, "a reader only moves forward");
-        *bytes += u64::from(frame.end().offset() - frame.position().offset());
+        findings.bytes += u64::from(frame.end().offset() - frame.position().offset());
         for record in frame.records() {
             let header = record.header;
             let is_numbered = !matches!(
@@ -234,6 +245,20 @@ async fn check_chain(
                 return Err(damaged(wal, what));
             }
             *last = header.lsn;
+            if let Err(failure) = check_readable(header.kind, record.payload) {
+                let named =
+                    placeholder(record.payload).filter(|_| header.kind == RecordKind::Schema);
+                let of = named
+                    .map(|table| format!(", of table \"{}\",", table.name))
+                    .unwrap_or_default();
+                let (lsn, shard, why) = (header.lsn, header.shard, failure.message());
+                findings.add(
+                    wal,
+                    vec![format!(
+                        "record {lsn} of shard {shard}{of} cannot be replayed: {why}"
+                    )],
+                );
+            }
         }
     }
     Ok(())
@@ -282,13 +307,36 @@ impl CheckShard<'_> {
                 return Ok(());
             }
         };
-        self.pages(&manifest.segments, "of rows").await?;
+        let mut damaged_rows = BTreeSet::new();
+        let note_damage = |number: u32, page: Option<&[u8]>| {
+            if page.is_none() {
+                damaged_rows.insert(number);
+            }
+        };
+        self.visit_pages(&manifest.segments, "of rows", note_damage)
+            .await?;
         for table in &manifest.tables {
             let name = &table.collection.name;
+            if let Some(mark) = table.set_aside.as_ref().filter(|_| !table.dropped) {
+                self.problems
+                    .push(format!("table \"{name}\" is set aside: {}", mark.why));
+            }
             let keys = format!("of the keys of \"{name}\"");
             self.pages(&table.pages, &keys).await?;
             let locations = format!("of the row locations of \"{name}\"");
-            self.pages(&table.locations, &locations).await?;
+            let mut lost = 0;
+            let count_lost = |_, page: Option<&[u8]>| {
+                let rows = page.unwrap_or_default().as_chunks::<8>().0.iter();
+                let segments = rows.filter_map(|row| Location::from_bytes(*row).segment());
+                lost += segments.filter(|n| damaged_rows.contains(n)).count();
+            };
+            self.visit_pages(&table.locations, &locations, count_lost)
+                .await?;
+            if lost > 0 {
+                self.problems.push(format!(
+                    "{lost} rows of table \"{name}\" are in damaged blocks"
+                ));
+            }
             if let Some(columns) = &table.columns {
                 self.pages(&columns.heads, &locations).await?;
                 let columns_of = format!("of the columns of \"{name}\"");
@@ -311,18 +359,33 @@ impl CheckShard<'_> {
     }
 
     async fn pages(&mut self, groups: &PageGroups, what: &str) -> Result<()> {
-        for &(_, table) in groups {
+        self.visit_pages(groups, what, |_, _| {}).await
+    }
+
+    /// Reads pages, and shows each with its number. A damaged one has no content.
+    async fn visit_pages(
+        &mut self,
+        groups: &PageGroups,
+        what: &str,
+        mut visit: impl FnMut(u32, Option<&[u8]>),
+    ) -> Result<()> {
+        for &(group, table) in groups {
             let Some(entries) = self.extent(table, what).await? else {
                 continue;
             };
             let entries = entries[..table.bytes as usize].to_vec();
-            for entry in entries
+            for (at, entry) in entries
                 .chunks(ENTRY_BYTES)
-                .filter(|e| e.iter().any(|b| *b != 0))
+                .enumerate()
+                .filter(|(_, e)| e.iter().any(|b| *b != 0))
             {
                 let extent = entry.get(..Extent::ENCODED).and_then(Extent::decode);
                 match extent {
-                    Some(extent) => drop(self.extent(extent, what).await?),
+                    Some(extent) => {
+                        let page = self.extent(extent, what).await?;
+                        let page = page.as_ref().map(|page| &page[..extent.bytes as usize]);
+                        visit(group * GROUP as u32 + at as u32, page);
+                    }
                     None => {
                         let problem =
                             format!("block {}, {what}, has an invalid extent", table.block);

@@ -72,6 +72,23 @@ impl NewFile {
         Ok(())
     }
 
+    /// The checksum of all that was put.
+    pub fn crc(&self) -> u32 {
+        self.crc
+    }
+
+    /// Makes the content durable if it was `written` whole, and closes the file in any case.
+    pub async fn finish_after(mut self, written: Result<()>) -> Result<()> {
+        let finished = async {
+            written?;
+            self.flush().await?;
+            Ok(self.io.sync(self.file).await?)
+        };
+        let finished: Result<()> = finished.await;
+        self.io.close(self.file).await?;
+        finished
+    }
+
     /// Makes the content durable. The name is so with its folder's next sync.
     pub async fn finish(mut self) -> Result<Sum> {
         self.flush().await?;

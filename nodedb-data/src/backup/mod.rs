@@ -22,7 +22,7 @@
 
 pub mod check;
 pub mod contents;
-mod file;
+pub(crate) mod file;
 mod log;
 pub mod make;
 pub mod mark;

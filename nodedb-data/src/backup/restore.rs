@@ -21,6 +21,7 @@ use super::contents::{Base, CONTENTS, Contents, Name, Sum};
 use super::damaged;
 use super::file::{self, NewFile, Reader, compare};
 use super::make::put_root;
+use crate::inventory;
 use crate::io::{Create, FileId, IoHandle, OpenMode};
 use crate::shard::manifest::{Manifest, Root};
 use crate::store::extent::BLOCK_BYTES;
@@ -80,7 +81,7 @@ impl<'a> Backup<'a> {
         })
     }
 
-    /// Makes the folders `store` and `wal` of a data directory with all commits up to `until`, for a
+    /// Makes the folders `store`, `wal` and `inventory` of a data directory with all commits up to `until`, for a
     /// database with this id.
     pub async fn restore(
         &self,
@@ -92,11 +93,13 @@ impl<'a> Backup<'a> {
         let base = self.base_for(until)?;
         assert!(base.since <= until, "the base holds no later commit");
         let store = open_store(self.io, data_dir).await?;
+        inventory::create(self.io, data_dir).await?;
         let mut needed = ChainStarts::new();
         let mut retention_bytes = 0;
         for shard in (0..shards).map(ShardId) {
             let to = shard_path(&store, shard);
             let root = self.restore_shard(base, shard, &to, database).await?;
+            inventory::add(self.io, &to).await?;
             let from = needed.entry(root.chain).or_insert(root.from);
             *from = root.from.min(*from);
             // Every collection has a table in every shard.
@@ -273,7 +276,10 @@ impl Segment {
             create: Create::New,
             ..OpenMode::WRITE
         };
-        let file = io.open(wal.join(segment_name(chain, number)), mode).await?;
+        let path = wal.join(segment_name(chain, number));
+        let file = io.open(&*path, mode).await?;
+        // No start looks at the entry before the manifest is written.
+        inventory::add(io, &path).await?;
         Ok(Segment {
             chain,
             number,

@@ -29,6 +29,7 @@ impl State {
                 return Err(cancelled());
             }
         }
+        self.check_whole_for_backup()?;
         // The backup reads the log up to its published end after this answer.
         self.publish_low();
         Ok(())

@@ -282,6 +282,7 @@ impl State {
             self.prepare_index_snapshots(shard).await?;
             let from = self.needed_from();
             let snapshot = self.snapshot_between_commits(id).await?;
+            self.copy_out_skipped(shard).await?;
             let held = || self.watermarks.are_extents_held();
             let is_at_rest = || self.wal().stats().bytes == checkpoint.log_bytes.get();
             let written = shard

@@ -39,7 +39,8 @@ impl State {
             let changed = self.maintenance.columnar_changed.wait();
             let mut before = std::mem::take(&mut seen);
             for (&id, shard) in &self.shards {
-                for table in shard.tables().iter().filter(|table| table.has_columns()) {
+                let converts = |table: &&Rc<Table>| table.has_columns() && !table.is_set_aside();
+                for table in shard.tables().iter().filter(converts) {
                     let (id_ranges, changes) = table.touched_id_ranges();
                     let last = before.remove(&(id, table.id));
                     let oldest = self.snapshots.oldest();

@@ -107,6 +107,17 @@ impl Draft {
     pub fn bytes(&self) -> usize {
         RECORD_HEADER_BYTES + self.payload.len()
     }
+
+    /// Fails with XX000 if a replay could not read the record (N1). Release builds read back only schema steps.
+    fn read_back(&self) -> Result<()> {
+        if !cfg!(debug_assertions) && self.kind != RecordKind::Schema {
+            return Ok(());
+        }
+        crate::recover::check_readable(self.kind, &self.payload).map_err(|failure| {
+            Failure::internal("the change was refused because its log record cannot be read back")
+                .with_detail(format!("The reader says: {}.", failure.message()))
+        })
+    }
 }
 
 /// The effects of one statement on one table.
@@ -241,6 +252,11 @@ impl State {
     }
 
     fn append_work(&self, drafts: &[Draft], what: WorkKind, is_urgent: bool) -> Result<Rc<Ticket>> {
+        if let Err(failure) = drafts.iter().try_for_each(Draft::read_back) {
+            self.discard(&what);
+            self.changed.notify();
+            return Err(failure);
+        }
         let lsns: Vec<(ShardId, Lsn)> = drafts
             .iter()
             .map(|d| (d.shard, self.shards[&d.shard].take_lsn()))
@@ -568,10 +584,12 @@ impl State {
                 schema: part.schema,
             };
             let table = &*part.table;
+            // The rows of a table that is set aside may not have been read back.
+            table.skips_record();
             for effects in part.effects.chunks(PREFETCHED_MAX) {
                 table.prefetch_effects(effects);
                 for effect in effects {
-                    let units = self.apply_row(table, effect, commit).await?;
+                    let units = self.apply_or_skip(table, effect, commit).await?;
                     // In the same turn: the id of a new row counts once, here or there.
                     table.intents.borrow_mut().remove(&effect.key, owner);
                     self.spend_large(units).await;
@@ -618,6 +636,23 @@ impl State {
         copies
     }
 
+    /// Applies one effect, or sets its table aside. Returns the units that it took.
+    async fn apply_or_skip(
+        &self,
+        table: &Table,
+        effect: &RowEffect,
+        commit: Commit,
+    ) -> Result<u32> {
+        if table.skips_record() {
+            return Ok(1);
+        }
+        let applied = match self.planted_failure(table, std::slice::from_ref(effect)) {
+            Ok(()) => self.apply_row(table, effect, commit).await,
+            Err(failure) => Err(failure),
+        };
+        applied.or_else(|failure| self.set_table_aside(table, failure).map(|()| 1))
+    }
+
     /// Applies one effect in the turn in which everything that it needs is in memory and no check
     /// holds the rows still. Returns the units that it took.
     async fn apply_row(&self, table: &Table, effect: &RowEffect, commit: Commit) -> Result<u32> {
@@ -642,9 +677,10 @@ impl State {
                 self.indexes_ready(table).await;
                 self.apply_allowed().await;
             }
-            let (rows, units) = if table.is_indexed() || table.is_dropped() {
+            let (rows, units) = if table.is_indexed() || table.is_dropped() || table.is_set_aside()
+            {
                 let effect = rest.first_effect();
-                (1, self.apply_row(table, &effect, commit).await?)
+                (1, self.apply_or_skip(table, &effect, commit).await?)
             } else {
                 match table.try_insert(rest, commit) {
                     Ok(inserted) => {
@@ -654,7 +690,8 @@ impl State {
                         (inserted.rows, inserted.units)
                     }
                     Err(miss) => {
-                        miss.fetch().await?;
+                        let fetched = miss.fetch().await;
+                        fetched.or_else(|failure| self.set_table_aside(table, failure))?;
                         continue;
                     }
                 }

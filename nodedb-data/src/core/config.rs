@@ -26,6 +26,8 @@ pub struct Faults {
     pub forget_outcomes: bool,
     /// A follower lets the Raft log release a decision before the outcome is in its WAL.
     pub release_decisions_early: bool,
+    /// An update of a user's table cannot be applied.
+    pub fail_updates: bool,
     /// A task of the core panics.
     pub panics_in: Option<PanicIn>,
 }

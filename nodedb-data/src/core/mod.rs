@@ -37,6 +37,7 @@ pub mod replica;
 pub mod reply;
 pub mod run;
 pub mod schema;
+mod set_aside;
 pub mod state;
 mod trace;
 pub mod transaction;
@@ -180,6 +181,7 @@ impl Core {
             upcalls_waiting: RefCell::default(),
             shards,
             catalog: RefCell::default(),
+            set_aside: ends.set_aside,
             wal: OnceCell::new(),
             to_apply: RefCell::default(),
             to_apply_signal: executor::Signal::default(),
@@ -558,6 +560,7 @@ fn report(state: &State, turns: Turns) -> CoreReport {
         collections: collections(state),
         indexes: state.known_indexes(),
         emitting: emitting(state),
+        set_aside: state.set_aside.collections().collect(),
         rows: tables.filter(|t| !t.id.is_system()).map(|t| t.rows()).sum(),
         turns_cpu: turns.cpu,
         turns_wall: turns.wall,

@@ -136,6 +136,7 @@ impl State {
 
     /// Fails if the index's method or collection does not exist.
     fn check_index(&self, index: &Index) -> Result<()> {
+        self.check_not_set_aside(index.collection)?;
         let collection = self.catalog.borrow().get(&index.collection).cloned();
         let collection = collection.ok_or_else(|| stale_schema(index.collection))?;
         index::open(index, &collection, Pages::new(&self.buffer_pool)).map(drop)
@@ -193,13 +194,15 @@ impl State {
             }
             SchemaRecord::DropCollection(id) => {
                 if let Some(table) = shard.remove(*id) {
+                    self.set_aside.remove(*id, shard.id);
                     self.measure(&table);
                     self.maintenance.dropped(table);
                 }
             }
             SchemaRecord::AddIndex(index) => {
-                if let Some(table) = shard.table(index.collection) {
-                    table.add_index(index.clone())?;
+                if let Some(table) = shard.table(index.collection).filter(|t| !t.skips_record()) {
+                    let added = table.add_index(index.clone());
+                    added.or_else(|failure| self.set_table_aside(&table, failure))?;
                 }
             }
             SchemaRecord::PublishIndex(id) => each_index(*id, &|t, id| t.publish_index(id)),
@@ -308,6 +311,10 @@ impl State {
         index: &TableIndex,
         done: &mut u64,
     ) -> Result<bool> {
+        // Its index stays unbuilt.
+        if table.is_set_aside() {
+            return Ok(false);
+        }
         for _ in 0..BUILD_ROWS {
             self.indexes_ready(table).await;
             // From here to `built` one turn: a row that is not found now, though its surrogate may

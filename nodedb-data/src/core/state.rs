@@ -12,6 +12,7 @@ use std::sync::Arc;
 use nodedb_bridge::clock::{Clock, Snapshots};
 use nodedb_bridge::offload::Offload;
 use nodedb_bridge::request::Statement;
+use nodedb_bridge::set_aside::SetAsideList;
 use nodedb_bridge::upcall::Upcall;
 use nodedb_bridge::wake::Wake;
 use nodedb_types::{
@@ -67,6 +68,8 @@ pub struct State {
     pub upcalls_waiting: RefCell<VecDeque<Upcall>>,
     pub shards: BTreeMap<ShardId, Shard>,
     pub catalog: RefCell<BTreeMap<CollectionId, Arc<Collection>>>,
+    /// The tables that any core of the node has set aside.
+    pub set_aside: Arc<SetAsideList>,
     /// When the last index was added. A row that was checked before may not fit it.
     pub index_added_ts: Cell<CommitTs>,
     /// Set at the end of the recovery.
@@ -117,10 +120,13 @@ impl State {
         })
     }
 
+    /// The table for a request. Fails with XX001 if it is set aside.
     pub fn table(&self, shard: ShardId, collection: CollectionId) -> Result<Rc<Table>> {
-        self.shard(shard)?
-            .table(collection)
-            .ok_or_else(|| stale_schema(collection))
+        let table = self.shard(shard)?.table(collection);
+        let table = table.ok_or_else(|| stale_schema(collection))?;
+        self.check_not_set_aside(collection)?;
+        table.check_usable()?;
+        Ok(table)
     }
 
     /// The tables of a collection on this core, by shard, or the one of `only`.
@@ -144,6 +150,7 @@ impl State {
         let catalog = self.catalog.borrow();
         for (id, version) in &*statement.schema_versions {
             if catalog.get(id).is_none_or(|c| c.version != *version) {
+                self.check_not_set_aside(*id)?;
                 return Err(stale_schema(*id));
             }
         }

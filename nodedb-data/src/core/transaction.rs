@@ -516,6 +516,7 @@ impl State {
             }
         }
         check_before_images(&parts)?;
+        self.check_parts_usable(&parts)?;
         for part in parts.iter() {
             part.table.intents.borrow_mut().enter(&transaction.owner);
         }
@@ -648,6 +649,7 @@ impl State {
         self.reserve(drafts.iter().map(Draft::bytes).sum()).await?;
         // From here to the append one turn.
         check_before_images(&parts)?;
+        self.check_parts_usable(&parts)?;
         if let Some(part) = parts.iter().find(|part| part.table.is_dropped()) {
             return Err(stale_schema(part.table.id));
         }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use nodedb_types::limits::CORE_BUFFER_BYTES;
-use nodedb_types::{ActorId, CollectionId, CommitTs, Lsn, Result, SchemaVersion, ShardId, TxnId};
+use nodedb_types::{ActorId, CollectionId, CommitTs, Lsn, SchemaVersion, ShardId, TxnId};
 
-use crate::core::transaction::{PreparedAt, participants};
-use crate::shard::effect::{self, Piece, RowEffect};
-use crate::shard::fields::Fields;
+use super::payload::read_prepare;
+use crate::core::transaction::PreparedAt;
+use crate::shard::effect::RowEffect;
 use crate::wal::{ChainId, Position, Record, RecordHeader};
 
 /// Bytes of rows that are held until their outcome is found.
@@ -44,7 +44,7 @@ impl InDoubt {
         chain: ChainId,
         at: Position,
         may_hold: bool,
-    ) -> Result<()> {
+    ) {
         let (header, payload) = (&record.header, record.payload);
         let place = (header.txn, header.shard);
         let prepared = self.prepared.entry(place).or_insert_with(|| Prepared {
@@ -57,24 +57,20 @@ impl InDoubt {
             decision_entry: u64::MAX,
         });
         PreparedAt::note(&mut prepared.at, header.shard, header.lsn, chain, at);
-        let mut fields = Fields::new(payload);
-        participants(&mut fields)?;
-        // The values of large rows are stored when the rows are read again.
-        let may_hold = may_hold && Piece::read(fields)?.is_none();
-        if prepared.is_out || !may_hold || self.held_bytes + payload.len() > HELD_BYTES_MAX {
+        let may_hold =
+            may_hold && !prepared.is_out && self.held_bytes + payload.len() <= HELD_BYTES_MAX;
+        // Large rows, and rows that cannot be read, are dealt with when they are read again for a commit.
+        let Some(Ok(Some(effects))) = may_hold.then(|| read_prepare(payload)) else {
             prepared.is_out = true;
             prepared.parts.clear();
             self.held_bytes -= std::mem::take(&mut prepared.bytes);
-            return Ok(());
-        }
+            return;
+        };
         prepared.bytes += payload.len();
         self.held_bytes += payload.len();
-        let effects = effect::decode(&mut fields)?;
-        fields.end()?;
         prepared
             .parts
             .push((header.collection, header.schema_version, effects));
-        Ok(())
     }
 
     /// Removes what was prepared for this outcome.

@@ -22,6 +22,7 @@
 //! used.
 
 mod in_doubt;
+mod payload;
 mod replay;
 mod start;
 
@@ -34,9 +35,12 @@ use nodedb_types::{CommitTs, IndexId, Result, SqlState, TxnId};
 use crate::core::state::State;
 use crate::core::transaction::Transaction;
 use crate::shard::schema_codec::SchemaRecord;
-use crate::store;
-use crate::wal::{Chain, ChainEnd, ChainReader, Position, Wal, WalConfig, open_dir, scan_chains};
+use crate::wal::{
+    Chain, ChainEnd, ChainReader, Position, Wal, WalConfig, open_dir, scan_chains, segment_name,
+};
+use crate::{inventory, store};
 pub use in_doubt::InDoubt;
+pub use payload::check_readable;
 use replay::Replay;
 pub use replay::gap;
 use start::{ReplayFrom, Start};
@@ -60,11 +64,14 @@ pub async fn recover(state: Rc<State>) {
 
 async fn recover_all(state: &Rc<State>) -> Result<()> {
     let config = &state.config;
+    // Every core looks for itself: the end of a chain that one of them logs is final.
+    inventory::refuse(&inventory::missing(&state.io, &config.data_dir).await?)?;
     let dir = open_dir(&state.io, &config.data_dir).await?;
     let mut chains = scan_chains(&state.io, &dir, config.database).await?;
     chains.retain(|chain| chain.id.epoch < config.epoch);
     let store_dir = store::file::open_dir(&state.io, &config.data_dir).await?;
     let start = Start::load(state, &store_dir).await?;
+    inventory::refuse(&inventory::missing_for(start.roots(), &chains, &dir))?;
     *state.checkpoint.store_dir.borrow_mut() = store_dir;
     let mut ends = Vec::new();
     let mut replay = Replay::new(state, &start);
@@ -86,6 +93,7 @@ async fn recover_all(state: &Rc<State>) -> Result<()> {
         }));
     }
     replay.finish();
+    complete_inventory(state, &start, &dir, &chains).await?;
     let mut wal_config = WalConfig::new(dir.clone(), config.database, state.chain());
     if config.small_segments {
         wal_config.segment_bytes_max = wal_config.first_segment_bytes;
@@ -112,6 +120,31 @@ async fn recover_all(state: &Rc<State>) -> Result<()> {
     }
     *state.checkpoint.older.borrow_mut() = (dir, chains);
     Ok(())
+}
+
+/// Makes the inventory if there is none. One core enters the files that this start has found in use.
+async fn complete_inventory(
+    state: &State,
+    start: &Start,
+    dir: &std::path::Path,
+    chains: &[Chain],
+) -> Result<()> {
+    let data_dir = &state.config.data_dir;
+    inventory::create(&state.io, data_dir).await?;
+    if state.config.core.0 != 0 {
+        return Ok(());
+    }
+    let store_dir = state.checkpoint.store_dir.borrow().clone();
+    let shards = start
+        .roots()
+        .map(|root| store::file::path(&store_dir, root.shard));
+    let mut files: Vec<_> = shards.collect();
+    for chain in chains {
+        let has_frames = |segment: &&u32| chain.end > Some(Position::new(**segment, 0));
+        let used = chain.segments.iter().filter(has_frames);
+        files.extend(used.map(|&segment| dir.join(segment_name(chain.id, segment))));
+    }
+    Ok(inventory::complete(&state.io, data_dir, &files).await?)
 }
 
 /// Resolves what was left open. On a cluster node this waits for the beginning of its tenure.
@@ -194,7 +227,11 @@ async fn recover_indexes(state: &Rc<State>) -> Result<()> {
             continue;
         }
         let parts = state.index_parts(index.id)?;
-        if parts.len() < state.shards.len() {
+        // A table that is set aside may lack indexes that it had.
+        let is_set_aside = parts
+            .iter()
+            .any(|(table, _)| state.set_aside.contains(table.id));
+        if parts.len() < state.shards.len() && !is_set_aside {
             // Some shard never got it, so it was never public as a whole; or some shard has dropped the
             // collection already, and the others are about to.
             drop_index(state, index.id).await?;

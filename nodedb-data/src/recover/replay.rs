@@ -8,12 +8,13 @@ use nodedb_types::{
     ActorId, CollectionId, CommitTs, Failure, Result, SchemaVersion, SqlState, TxnId,
 };
 
+use super::payload::read_effects;
 use super::start::Start;
 use crate::core::commit::Part;
 use crate::core::state::State;
 use crate::core::transaction::{PreparedAt, Transaction};
 use crate::shard::apply::Commit;
-use crate::shard::effect::{self, RowEffect};
+use crate::shard::effect::RowEffect;
 use crate::shard::fields::{Fields, malformed};
 use crate::shard::schema_codec::decode_step;
 use crate::shard::table::Table;
@@ -93,29 +94,32 @@ impl State {
         let header = &record.header;
         match header.kind {
             RecordKind::Rows => {
-                let mut fields = Fields::new(record.payload);
-                let effects = effect::decode(&mut fields)?;
-                fields.end()?;
                 let (collection, schema) = (header.collection, header.schema_version);
-                self.replay_rows(header, header.actor, &[(collection, schema, effects)])
-                    .await
+                match read_effects(Fields::new(record.payload)) {
+                    Ok(effects) => {
+                        self.replay_or_skip(header, header.actor, &[(collection, schema, effects)])
+                            .await
+                    }
+                    Err(failure) => self.set_collection_aside(header.shard, collection, failure),
+                }
             }
             RecordKind::Prepare => {
                 let may_hold = !self.config.page_faults;
-                self.in_doubt.borrow_mut().add(record, chain, at, may_hold)
+                self.in_doubt.borrow_mut().add(record, chain, at, may_hold);
+                Ok(())
             }
             RecordKind::Decided if !self.config.faults.forget_outcomes => {
                 let open = self.in_doubt.borrow_mut().take(header);
                 let open = open.ok_or_else(|| malformed("an outcome without its Prepare"))?;
                 if !open.is_out {
-                    return self.replay_rows(header, open.actor, &open.parts).await;
+                    return self.replay_or_skip(header, open.actor, &open.parts).await;
                 }
                 let transaction = Transaction::recovered(header.txn, open.actor, None, open.at);
                 for part in self.read_back(&transaction).await? {
                     let loaded = part.loaded.iter().map(|rows| rows.effects().collect());
                     for effects in std::iter::once(part.effects).chain(loaded) {
                         let parts = [(part.table.id, part.schema, effects)];
-                        self.replay_rows(header, open.actor, &parts).await?;
+                        self.replay_or_skip(header, open.actor, &parts).await?;
                     }
                 }
                 Ok(())
@@ -124,16 +128,40 @@ impl State {
                 self.in_doubt.borrow_mut().take(header);
                 Ok(())
             }
-            RecordKind::Schema => {
-                let step = decode_step(record.payload)?;
-                self.apply_schema(&[header.shard], &step)
-            }
+            RecordKind::Schema => match decode_step(record.payload) {
+                Ok(step) => self.apply_schema(&[header.shard], &step),
+                Err(failure) => self.set_step_aside(header.shard, record.payload, failure),
+            },
             RecordKind::Void
             | RecordKind::Decision
             | RecordKind::Seal
             | RecordKind::ChainEnd
             | RecordKind::ManifestNote => Ok(()),
         }
+    }
+
+    /// Applies committed rows. A table that cannot take them is set aside.
+    async fn replay_or_skip(
+        &self,
+        header: &RecordHeader,
+        actor: ActorId,
+        parts: &[(CollectionId, SchemaVersion, Vec<RowEffect>)],
+    ) -> Result<()> {
+        for part in parts {
+            let table = self.shard(header.shard)?.table(part.0);
+            let Some(table) = table.filter(|table| !table.skips_record()) else {
+                continue;
+            };
+            let replayed = match self.planted_failure(&table, &part.2) {
+                Ok(()) => {
+                    self.replay_rows(header, actor, std::slice::from_ref(part))
+                        .await
+                }
+                Err(failure) => Err(failure),
+            };
+            replayed.or_else(|failure| self.set_table_aside(&table, failure))?;
+        }
+        Ok(())
     }
 
     async fn replay_rows(

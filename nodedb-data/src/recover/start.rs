@@ -77,6 +77,9 @@ impl Start {
             dropped,
         } = loaded;
         state.count(|stats| stats.index_snapshots += index_snapshots);
+        for table in shard.tables() {
+            state.announce_set_aside(&table);
+        }
         let mut catalog = state.catalog.borrow_mut();
         for table in manifest.tables.iter().filter(|t| !t.dropped) {
             catalog.insert(table.collection.id, table.collection.clone());
@@ -87,6 +90,11 @@ impl Start {
             .into_iter()
             .for_each(|t| state.maintenance.dropped(t));
         Ok(())
+    }
+
+    /// The roots of the shards that have a checkpoint.
+    pub fn roots(&self) -> impl Iterator<Item = &Root> {
+        self.roots.iter().flatten()
     }
 
     /// What a start needs of a chain, for any shard.

@@ -15,7 +15,10 @@ use std::sync::Arc;
 use nodedb_types::{Collection, CommitTs, Failure, Index, IndexId, Lsn, Result, SqlState, TxnId};
 
 use super::Shard;
-use super::manifest::{self, ColumnsEntry, IndexEntry, Manifest, Root, SnapshotEntry, TableEntry};
+use super::manifest::{
+    self, ColumnsEntry, IndexEntry, Manifest, Root, SetAsideMark, SnapshotEntry, TableEntry,
+};
+use super::set_aside::is_of_table;
 use super::table::{Table, TableIndex};
 use crate::core::executor::Signal;
 use crate::index::pages::Page;
@@ -26,7 +29,7 @@ use crate::pace::Budget;
 use crate::store::buffer_pool::PageKind;
 use crate::store::columns::{self, Columns};
 use crate::store::extent::{Extent, OwnedExtent};
-use crate::store::file::{ExtentReader, ExtentWriter, StoreFile, damaged};
+use crate::store::file::{ExtentReader, ExtentWriter, StoreFile, damaged, not_written};
 use crate::store::key_index::KeyIndex;
 use crate::store::key_page::{KeyPagesSnapshot, PageId, PageStore};
 use crate::store::location::{Chunk, LocationTable};
@@ -45,6 +48,8 @@ const FREE_UNITS: u32 = 2;
 pub struct Store {
     file: RefCell<Option<Rc<StoreFile>>>,
     sequence: Cell<u64>,
+    /// From where a start replays the log over the last checkpoint.
+    replay_from: Cell<Option<(ChainId, Position)>>,
     /// The manifest of the last checkpoint.
     manifest: RefCell<Vec<OwnedExtent>>,
     /// The parts of index snapshots that it names.
@@ -98,6 +103,9 @@ struct TableSnapshot {
     collection: Arc<Collection>,
     emit: Option<NonZeroU64>,
     dropped: bool,
+    set_aside: Option<SetAsideMark>,
+    /// Written in place of the fields below, for a table that could not be loaded.
+    unloaded: Option<Rc<TableEntry>>,
     next_id: u64,
     keys: (PageId, usize),
     pages: KeyPagesSnapshot,
@@ -123,7 +131,11 @@ impl Table {
             let pages = index.method.borrow().pages().save();
             indexes.push((index.definition.clone(), index_snapshot, pages));
         }
+        let set_aside = self.set_aside.borrow();
+        let set_aside = set_aside.as_ref().filter(|_| !dropped);
         Ok(TableSnapshot {
+            set_aside: set_aside.map(|state| state.mark.clone()),
+            unloaded: set_aside.and_then(|state| state.unloaded.clone()),
             collection: self.collection(),
             emit: self.emit.get(),
             dropped,
@@ -161,6 +173,11 @@ impl Shard {
             tables: tables.collect::<Result<_>>()?,
             mark,
         })
+    }
+
+    /// The number of the last checkpoint, and from where a start replays the log over it.
+    pub fn last_checkpoint(&self) -> (u64, Option<(ChainId, Position)>) {
+        (self.store.sequence.get(), self.store.replay_from.get())
     }
 
     /// Pages and other bytes of the shard's file, and how many of them are free.
@@ -328,8 +345,12 @@ impl Shard {
             "a root reads back"
         );
         file.sync().await?;
+        if sequence == 1 {
+            file.add_to_inventory().await?;
+        }
         file.write_root(sequence, &root).await?;
         self.store.sequence.set(sequence);
+        self.store.replay_from.set(Some((mark.chain, mark.from)));
         Ok(())
     }
 }
@@ -356,6 +377,15 @@ async fn write_manifest(
         tables: Vec::new(),
     };
     for table in &snapshot.tables {
+        if let Some(entry) = &table.unloaded {
+            manifest.tables.push(TableEntry {
+                collection: table.collection.clone(),
+                emit: table.emit,
+                set_aside: table.set_aside.clone(),
+                ..TableEntry::clone(entry)
+            });
+            continue;
+        }
         let mut indexes = Vec::new();
         for (definition, index_snapshot, pages) in &table.indexes {
             // Those of an index that is being built are written only to leave memory.
@@ -392,6 +422,7 @@ async fn write_manifest(
             collection: table.collection.clone(),
             emit: table.emit,
             dropped: table.dropped,
+            set_aside: table.set_aside.clone(),
             next_id: table.next_id,
             keys_root: table.keys.0.0,
             keys_len: table.keys.1 as u64,
@@ -523,7 +554,9 @@ pub async fn load(
     let mut reader = ExtentReader::new(&file, budget);
     let manifest = read_manifest(&mut reader, root).await?;
     let segments = PageTable::new(&shard.buffer_pool, PageKind::Rows);
-    let segments = reader.get_pages(&manifest.segments, segments).await?;
+    let (segments, damaged_rows) = reader
+        .get_shared_pages(&manifest.segments, segments)
+        .await?;
     *shard.log.borrow_mut() = RowLog::from_snapshot(segments, manifest.next_segment);
     let (mut parts, mut dropped) = (Parts::new(), Vec::new());
     for entry in &manifest.tables {
@@ -532,8 +565,9 @@ pub async fn load(
             reader: &mut reader,
             budget,
             clock: root.clock,
+            damaged_rows: &damaged_rows,
         };
-        let table = load.table(entry, &mut parts, &file).await?;
+        let table = load.table_or_placeholder(entry, &mut parts, &file).await?;
         if entry.dropped {
             shard.add_dropping(&table);
             dropped.push(table);
@@ -545,6 +579,7 @@ pub async fn load(
     shard.restore_lsn(root.lsn);
     let store = &shard.store;
     store.sequence.set(root.sequence);
+    store.replay_from.set(Some((root.chain, root.from)));
     *store.manifest.borrow_mut() = root.manifest.iter().map(|&p| file.own(p)).collect();
     let index_snapshots = parts.len() as u64;
     *store.parts.borrow_mut() = parts;
@@ -561,9 +596,61 @@ struct LoadTable<'a, 'b> {
     reader: &'a mut ExtentReader<'b>,
     budget: &'a Budget,
     clock: CommitTs,
+    /// Segments of the row log that do not hold what was written.
+    damaged_rows: &'a [Extent],
 }
 
 impl LoadTable<'_, '_> {
+    /// Loads a table. A user's table that cannot be loaded is set aside, and keeps its extents (N1).
+    async fn table_or_placeholder(
+        &mut self,
+        entry: &TableEntry,
+        parts: &mut Parts,
+        file: &StoreFile,
+    ) -> Result<Rc<Table>> {
+        let (count, mut own_parts) = (self.reader.count(), Parts::new());
+        let lasting = entry.set_aside.clone().filter(|mark| mark.has_skipped);
+        let failure = match self.table(entry, &mut own_parts, file).await {
+            Ok(table) => {
+                parts.extend(own_parts);
+                if let Some(mark) = lasting {
+                    table.set_aside.take();
+                    table.mark_set_aside(mark, None);
+                }
+                return Ok(table);
+            }
+            Err(failure) if is_of_table(&failure) && !entry.collection.id.is_system() => failure,
+            Err(failure) => return Err(failure),
+        };
+        let (groups, extents) = entry.extents();
+        self.reader.keep(count, &groups, extents).await?;
+        let (shard, collection) = (self.shard, entry.collection.clone());
+        let table = Table::new(
+            shard.share,
+            collection,
+            shard.log.clone(),
+            &shard.buffer_pool,
+        );
+        table.emit.set(entry.emit);
+        let mark = lasting.unwrap_or_else(|| SetAsideMark::new(&failure));
+        table.mark_set_aside(mark, Some(Rc::new(entry.clone())));
+        if entry.dropped {
+            table.set_dropped();
+        }
+        Ok(Rc::new(table))
+    }
+
+    /// Sets a user's table aside if the segment of this row is damaged.
+    fn check_segment(&self, table: &Table, location: crate::store::row_log::Location) {
+        if self.damaged_rows.is_empty() || table.id.is_system() || table.is_set_aside() {
+            return;
+        }
+        let extent = self.shard.log.borrow().extent_of(location);
+        if let Some(extent) = extent.filter(|extent| self.damaged_rows.contains(extent)) {
+            table.mark_set_aside(SetAsideMark::new(&not_written(table.shard, extent)), None);
+        }
+    }
+
     async fn table(
         &mut self,
         entry: &TableEntry,
@@ -681,6 +768,7 @@ impl LoadTable<'_, '_> {
                     over.push(surrogate);
                 } else {
                     lost |= !log.borrow().could_hold(location);
+                    self.check_segment(table, location);
                     table.alive.borrow_mut().insert(surrogate.get());
                 }
                 seen += 1;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use nodedb_types::{Collection, CommitTs, CoreId, Index, Lsn, Result, ShardId, TxnId};
 
-use super::fields::{Fields, malformed};
-use super::schema_codec::{SchemaRecord, decode_step, encode_step};
+use super::fields::{Fields, malformed, put_text};
+use super::schema_codec::{SchemaRecord, decode_step, encode_step, placeholder};
 use crate::store::extent::{BLOCK_BYTES, Extent};
 use crate::wal::{ChainId, Position};
 
@@ -174,6 +174,7 @@ pub struct TableEntry {
     pub emit: Option<NonZeroU64>,
     /// It was dropped and its rows are still to be freed.
     pub dropped: bool,
+    pub set_aside: Option<SetAsideMark>,
     /// Where the shard goes on looking for free row ids, see `store::ids`.
     pub next_id: u64,
     /// Root page and number of keys of the key index.
@@ -184,6 +185,14 @@ pub struct TableEntry {
     /// What a table that stores columns has beside that.
     pub columns: Option<ColumnsEntry>,
     pub indexes: Vec<IndexEntry>,
+}
+
+/// Why a table is set aside.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SetAsideMark {
+    pub why: String,
+    /// The table lacks committed records. Otherwise the next start tries to load it again.
+    pub has_skipped: bool,
 }
 
 /// Rows that are stored column by column.
@@ -264,11 +273,34 @@ impl Manifest {
 }
 
 impl TableEntry {
+    /// The groups of all its pages, and the extents that it names besides.
+    pub fn extents(&self) -> (PageGroups, Vec<Extent>) {
+        let (mut groups, mut parts) = ([&self.pages[..], &self.locations[..]].concat(), Vec::new());
+        if let Some(columns) = &self.columns {
+            groups.extend(columns.heads.iter().chain(&columns.parts));
+        }
+        for snapshot in self
+            .indexes
+            .iter()
+            .filter_map(|i| i.index_snapshot.as_ref())
+        {
+            groups.extend(snapshot.pages.iter().flatten());
+            parts.extend(snapshot.parts.iter().flat_map(|(_, extents)| extents));
+        }
+        (groups, parts)
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         put_step(out, &SchemaRecord::Collection(self.collection.clone()));
         let emit = self.emit.map_or(0, NonZeroU64::get);
         out.extend_from_slice(&emit.to_le_bytes());
-        out.push(u8::from(self.dropped));
+        match self.set_aside.as_ref().filter(|_| !self.dropped) {
+            None => out.push(u8::from(self.dropped)),
+            Some(mark) => {
+                out.push(2 + u8::from(mark.has_skipped));
+                put_text(out, &mark.why);
+            }
+        }
         out.extend_from_slice(&self.next_id.to_le_bytes());
         out.extend_from_slice(&self.keys_root.to_le_bytes());
         out.extend_from_slice(&self.keys_len.to_le_bytes());
@@ -289,14 +321,34 @@ impl TableEntry {
     }
 
     fn decode(fields: &mut Fields<'_>) -> Result<TableEntry> {
-        let SchemaRecord::Collection(collection) = decode_step(blob(fields)?)? else {
-            return Err(malformed("a table without its collection"));
+        let step = blob(fields)?;
+        let (collection, unreadable) = match decode_step(step) {
+            Ok(SchemaRecord::Collection(collection)) => (collection, None),
+            Ok(_) => return Err(malformed("a table without its collection")),
+            Err(failure) => {
+                // The next checkpoint has the placeholder, which can be read.
+                let mark = SetAsideMark {
+                    has_skipped: true,
+                    ..SetAsideMark::new(&failure)
+                };
+                (placeholder(step).ok_or(failure)?, Some(mark))
+            }
         };
         let has_columns = collection.engine.has_columns();
+        let (emit, state) = (NonZeroU64::new(fields.u64()?), fields.u8()?);
+        let set_aside = match state {
+            0 | 1 => None,
+            2 | 3 if !collection.id.is_system() => Some(SetAsideMark {
+                why: fields.text()?,
+                has_skipped: state == 3,
+            }),
+            _ => return Err(malformed("an unknown state of a table")),
+        };
         Ok(TableEntry {
             collection,
-            emit: NonZeroU64::new(fields.u64()?),
-            dropped: flag(fields)?,
+            emit,
+            dropped: state == 1,
+            set_aside: unreadable.or(set_aside),
             next_id: fields.u64()?,
             keys_root: fields.u32()?,
             keys_len: fields.u64()?,
@@ -510,6 +562,10 @@ mod tests {
             collection,
             emit: NonZeroU64::new(5),
             dropped: false,
+            set_aside: Some(SetAsideMark {
+                why: "damage".to_owned(),
+                has_skipped: true,
+            }),
             next_id: 7,
             keys_root: 2,
             keys_len: 6,

@@ -15,6 +15,7 @@ pub mod manifest;
 pub mod own;
 mod rows;
 pub mod schema_codec;
+pub mod set_aside;
 pub mod table;
 
 use std::cell::{Cell, RefCell};

@@ -156,6 +156,24 @@ fn altered(fields: &mut Fields<'_>) -> Result<Collection> {
 }
 
 fn collection(fields: &mut Fields<'_>) -> Result<Collection> {
+    let head = collection_head(fields)?;
+    let count = usize::from(fields.u16()?);
+    if count > COLUMNS_MAX || head.key.iter().any(|column| *column >= count) {
+        return Err(malformed("columns beyond the limits"));
+    }
+    let mut columns = Vec::new();
+    for _ in 0..count {
+        let (data_type, not_null) = (data_type(fields)?, boolean(fields)?);
+        columns.push(Column {
+            not_null,
+            ..Column::new(fields.text()?, data_type)
+        });
+    }
+    Ok(Collection { columns, ..head })
+}
+
+/// A collection without its columns.
+fn collection_head(fields: &mut Fields<'_>) -> Result<Collection> {
     let id = CollectionId(fields.u32()?);
     let version = SchemaVersion(fields.u32()?);
     let engine = match fields.u8()? {
@@ -176,18 +194,6 @@ fn collection(fields: &mut Fields<'_>) -> Result<Collection> {
         column => vec![column],
     };
     let name = RelationName::from_spelling(&fields.text()?);
-    let count = usize::from(fields.u16()?);
-    if count > COLUMNS_MAX || key.iter().any(|column| *column >= count) {
-        return Err(malformed("columns beyond the limits"));
-    }
-    let mut columns = Vec::new();
-    for _ in 0..count {
-        let (data_type, not_null) = (data_type(fields)?, boolean(fields)?);
-        columns.push(Column {
-            not_null,
-            ..Column::new(fields.text()?, data_type)
-        });
-    }
     Ok(Collection {
         properties: Default::default(),
         checks: Vec::new(),
@@ -206,9 +212,27 @@ fn collection(fields: &mut Fields<'_>) -> Result<Collection> {
         name,
         engine,
         version,
-        columns,
+        columns: Vec::new(),
         key,
     })
+}
+
+/// What can be read of a step that makes or changes a collection, if [`decode_step`] refuses it: all but the columns.
+pub fn placeholder(payload: &[u8]) -> Option<Arc<Collection>> {
+    let ([1 | 7], rest) = payload.split_first_chunk::<1>()? else {
+        return None;
+    };
+    let head = collection_head(&mut Fields::new(rest)).ok()?;
+    let key = Vec::new();
+    (!head.id.is_system()).then(|| Arc::new(Collection { key, ..head }))
+}
+
+/// The collection of a step that adds an index, also if [`decode_step`] refuses it.
+pub fn indexed_collection(payload: &[u8]) -> Option<CollectionId> {
+    match payload {
+        [3, _, _, _, _, id @ ..] => Some(CollectionId(u32::from_le_bytes(*id.first_chunk()?))),
+        _ => None,
+    }
 }
 
 /// Bits of a column's position in an index that tell how the column is sorted.

@@ -18,6 +18,7 @@ use nodedb_types::{
 };
 
 use super::intent::{IntentOwner, KeyState, NewestVersion, WritableRow, WriteIntents};
+use super::set_aside::SetAside;
 use crate::index::pages::Pages;
 use crate::index::{self, SharedIndex};
 use crate::set::{Changes, RowSet};
@@ -98,6 +99,7 @@ pub struct Table {
     pub intents: RefCell<WriteIntents>,
     pub(super) indexes: RefCell<Vec<TableIndex>>,
     pub(super) dropped: Cell<bool>,
+    pub(super) set_aside: RefCell<Option<SetAside>>,
     /// It stands in the core's list of tables with history.
     pub is_aged: Cell<bool>,
     /// It is in the core's list of tables whose indexes may merge.
@@ -140,6 +142,7 @@ impl Table {
             intents: RefCell::default(),
             indexes: RefCell::default(),
             dropped: Cell::new(false),
+            set_aside: RefCell::default(),
             is_aged: Cell::new(false),
             is_unmerged: Cell::new(false),
             measured: Cell::new(0),
@@ -433,6 +436,8 @@ impl Table {
 
     /// Fails with 72000 when the snapshot's history is gone, or what has changed since.
     pub fn check_snapshot(&self, snapshot: CommitTs) -> Result<()> {
+        // A reader may have waited for a commit that is now applied in part.
+        self.check_usable()?;
         let floor = self.history.borrow().floor();
         if snapshot >= floor.max(self.changes.borrow().floor()) {
             return Ok(());

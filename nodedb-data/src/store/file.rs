@@ -121,7 +121,8 @@ impl OpenFile {
     }
 }
 
-fn not_written(shard: ShardId, extent: Extent) -> Failure {
+/// The failure for an extent whose checksum is wrong.
+pub fn not_written(shard: ShardId, extent: Extent) -> Failure {
     let what = format!("block {} does not hold what was written", extent.block);
     damaged(shard, &what)
 }
@@ -130,6 +131,7 @@ fn not_written(shard: ShardId, extent: Extent) -> Failure {
 pub struct StoreFile {
     pub shard: ShardId,
     io: Rc<IoHandle>,
+    path: PathBuf,
     file: FileId,
     blocks: RefCell<BlockAllocator>,
     pending_free: Rc<PendingFreeList>,
@@ -142,6 +144,8 @@ pub struct StoreFile {
     /// First blocks of the extents that were written outside of a checkpoint, since the last one
     /// began.
     unnamed: RefCell<Option<BTreeSet<u32>>>,
+    /// First blocks of the extents of tables that could not be loaded. They are not freed before the next start.
+    kept: RefCell<BTreeSet<u32>>,
 }
 
 /// The folder of the shards' files, `<data>/store`, made durably when it is missing.
@@ -174,13 +178,13 @@ impl StoreFile {
         };
         let file = io.open(path(dir, shard), mode.direct()).await?;
         io.sync_dir(dir).await?;
-        Ok(StoreFile::new(io, file, shard))
+        Ok(StoreFile::new(io, dir, file, shard))
     }
 
     /// Opens the file of a shard; `None` when there is none.
     pub async fn open(io: &Rc<IoHandle>, dir: &Path, shard: ShardId) -> Result<Option<StoreFile>> {
         match io.open(path(dir, shard), OpenMode::WRITE.direct()).await {
-            Ok(file) => Ok(Some(StoreFile::new(io, file, shard))),
+            Ok(file) => Ok(Some(StoreFile::new(io, dir, file, shard))),
             Err(IoError {
                 kind: IoErrorKind::NotFound,
                 ..
@@ -189,10 +193,11 @@ impl StoreFile {
         }
     }
 
-    fn new(io: &Rc<IoHandle>, file: FileId, shard: ShardId) -> StoreFile {
+    fn new(io: &Rc<IoHandle>, dir: &Path, file: FileId, shard: ShardId) -> StoreFile {
         StoreFile {
             shard,
             io: io.clone(),
+            path: path(dir, shard),
             file,
             blocks: RefCell::default(),
             pending_free: Rc::new(PendingFreeList::of(OpenFile {
@@ -204,6 +209,7 @@ impl StoreFile {
             given_back: Cell::new(0),
             freed: Cell::new(0),
             unnamed: RefCell::default(),
+            kept: RefCell::default(),
         }
     }
 
@@ -231,6 +237,11 @@ impl StoreFile {
         let (written, buf) = self.io.write_synced(self.file, offset, buf).await;
         self.io.recycle(buf);
         written
+    }
+
+    /// Enters the file in the inventory of its data directory. It must be synced and not empty.
+    pub async fn add_to_inventory(&self) -> Result<(), IoError> {
+        crate::inventory::add(&self.io, &self.path).await
     }
 
     /// Makes all that was written durable.
@@ -282,7 +293,11 @@ impl StoreFile {
     pub fn free(&self, extents: &[Extent]) {
         self.freed.update(|freed| freed + bytes_of(extents));
         let mut blocks = self.blocks.borrow_mut();
-        extents.iter().for_each(|&p| blocks.release(p));
+        let kept = self.kept.borrow();
+        let unused = extents
+            .iter()
+            .filter(|extent| !kept.contains(&extent.block));
+        unused.for_each(|&p| blocks.release(p));
     }
 
     /// Gives the room of long free runs back to the file system, once much more is free than when that was
@@ -569,6 +584,8 @@ pub struct ExtentReader<'a> {
     decompressed: Vec<u8>,
     /// All that was read, for [`StoreFile::occupy`].
     seen: Vec<Extent>,
+    /// During [`ExtentReader::get_shared_pages`]: the pages that do not hold what was written.
+    damaged: Option<Vec<Extent>>,
 }
 
 impl<'a> ExtentReader<'a> {
@@ -580,6 +597,7 @@ impl<'a> ExtentReader<'a> {
             start: 0,
             decompressed: Vec::new(),
             seen: Vec::new(),
+            damaged: None,
         }
     }
 
@@ -591,6 +609,49 @@ impl<'a> ExtentReader<'a> {
     /// Notes that an extent is in use without reading it.
     pub fn skip(&mut self, extent: Extent) {
         self.seen.push(extent);
+    }
+
+    /// The number of extents that were read or skipped, for [`ExtentReader::keep`].
+    pub fn count(&self) -> usize {
+        self.seen.len()
+    }
+
+    /// Keeps the extents of a table that could not be loaded from being overwritten: those that were read after the
+    /// first `count`, these groups with their pages as far as they can be found, and the other extents.
+    pub async fn keep(
+        &mut self,
+        count: usize,
+        groups: &[(u32, Extent)],
+        mut kept: Vec<Extent>,
+    ) -> Result<()> {
+        for &(_, table) in groups {
+            match self.get(table).await {
+                Ok(entries) => {
+                    let entries = entries.as_chunks::<ENTRY_BYTES>().0.iter();
+                    kept.extend(entries.filter_map(|e| Extent::decode(&e[..Extent::ENCODED])));
+                }
+                Err(failure) if failure.code() == SqlState::DataCorrupted => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        kept.extend(self.seen.drain(count..));
+        let mut blocks = self.file.kept.borrow_mut();
+        kept.retain(|extent| blocks.insert(extent.block));
+        self.seen.extend(kept);
+        Ok(())
+    }
+
+    /// [`ExtentReader::get_pages`] for evictable pages that several tables share. Damaged ones are returned, and are
+    /// left to be read on demand, which fails only their readers.
+    pub async fn get_shared_pages<L: Pageable>(
+        &mut self,
+        tables: &[(u32, Extent)],
+        page_table: PageTable<L>,
+    ) -> Result<(PageTable<L>, Vec<Extent>)> {
+        self.damaged = Some(Vec::new());
+        let pages = self.get_pages(tables, page_table).await;
+        let damaged = self.damaged.take().unwrap_or_default();
+        Ok((pages?, damaged))
     }
 
     /// The content of an extent. Fails with XX001 when the extent is not what was written.
@@ -680,7 +741,15 @@ impl<'a> ExtentReader<'a> {
         let extent = Extent::decode(extent).ok_or_else(nonsense)?;
         let note = u32::from_le_bytes(note.try_into().expect("four bytes are left"));
         let page = if page_table.wants() {
-            Some(L::of_bytes(self.get(extent).await?).ok_or_else(nonsense)?)
+            let page = self.get(extent).await;
+            let page = page.and_then(|bytes| L::of_bytes(bytes).ok_or_else(nonsense));
+            match (page, &mut self.damaged) {
+                (Err(failure), Some(damaged)) if failure.code() == SqlState::DataCorrupted => {
+                    damaged.push(extent);
+                    None
+                }
+                (page, _) => Some(page?),
+            }
         } else {
             self.skip(extent);
             if !self.budget.spend(1) {

@@ -96,8 +96,13 @@ impl Location {
         Location(segment | deleted | (offset << LENGTH_BITS) | len)
     }
 
+    /// A location as a checkpoint has it.
+    pub fn from_bytes(bytes: [u8; 8]) -> Location {
+        Location(u64::from_le_bytes(bytes))
+    }
+
     /// `None` for nowhere, and for what no location is.
-    fn segment(self) -> Option<u32> {
+    pub fn segment(self) -> Option<u32> {
         u32::try_from((self.0 >> SEGMENT_SHIFT).checked_sub(1)?).ok()
     }
 
@@ -542,6 +547,11 @@ impl RowLog {
         let extent = location.segment().and_then(|n| self.segments.extent(n));
         let end = location.offset() + location.bytes();
         location.bytes() >= HEADER_BYTES && extent.is_some_and(|p| end <= p.bytes as usize)
+    }
+
+    /// Where the segment of a location is stored, if it is.
+    pub fn extent_of(&self, location: Location) -> Option<super::extent::Extent> {
+        self.segments.extent(location.segment()?)
     }
 
     /// Bytes of versions that were not released.

@@ -9,6 +9,7 @@ use super::codec::{ChainEnd, ChainId, Position, RecordKind};
 use super::error::WalError;
 use super::reader::ChainReader;
 use super::segment::{parse_segment_name, segment_name};
+use crate::inventory;
 use crate::io::{IoError, IoErrorKind, IoHandle, OpenMode};
 
 /// One chain: its segments and, once a newer chain has logged it, its end.
@@ -220,11 +221,16 @@ impl Chain {
             "segments are removed oldest first"
         );
         let before = self.segments.len();
-        for segment in self.segments.clone() {
-            if unneeded(segment) {
-                io.unlink(dir.join(segment_name(self.id, segment))).await?;
-                self.segments.retain(|&kept| kept != segment);
-            }
+        let mut going = self.segments.clone();
+        going.retain(|&segment| unneeded(segment));
+        let paths: Vec<_> = going
+            .iter()
+            .map(|&n| dir.join(segment_name(self.id, n)))
+            .collect();
+        inventory::forget(io, &paths).await?;
+        for (segment, path) in going.into_iter().zip(paths) {
+            io.unlink(path).await?;
+            self.segments.retain(|&kept| kept != segment);
         }
         let removed = before - self.segments.len();
         if removed > 0 {

@@ -13,6 +13,7 @@ use nodedb_types::CoreId;
 use nodedb_types::limits::{WAL_FRAME_BYTES_MAX, WAL_SEGMENT_BYTES_MAX};
 
 use super::codec::ChainId;
+use crate::inventory;
 use crate::io::{Create, FileId, IoError, IoErrorKind, IoHandle, OpenMode, Stage};
 
 /// Zeros written at a time: small, so that a commit's write waits behind little.
@@ -85,16 +86,25 @@ impl WalConfig {
             bytes as usize >= self.frame_bytes_max(),
             "a segment holds the longest frame"
         );
-        let path = self.segment_path(segment);
-        let file = self.make(io, path, Create::New, bytes).await?;
+        let file = self.make_segment(io, segment, bytes).await?;
         Ok(Prepared { file, bytes, free })
     }
 
     /// Makes the first segment, which needs to leave nothing free.
     pub(super) async fn prepare_first(&self, io: &IoHandle) -> Result<FileId, IoError> {
-        let path = self.segment_path(0);
-        self.make(io, path, Create::New, self.first_segment_bytes)
-            .await
+        self.make_segment(io, 0, self.first_segment_bytes).await
+    }
+
+    async fn make_segment(
+        &self,
+        io: &IoHandle,
+        segment: u32,
+        bytes: u32,
+    ) -> Result<FileId, IoError> {
+        let path = self.segment_path(segment);
+        let file = self.make(io, path.clone(), Create::New, bytes).await?;
+        inventory::add(io, &path).await?;
+        Ok(file)
     }
 
     /// Makes the core's spare segment, unless there is one.
@@ -125,6 +135,7 @@ impl WalConfig {
         {
             Ok(()) => {
                 io.sync_dir(&*self.dir).await?;
+                inventory::add(io, &self.segment_path(segment)).await?;
                 Ok(Some(file))
             }
             Err(error) if error.is_no_space() => {

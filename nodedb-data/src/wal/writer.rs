@@ -35,6 +35,7 @@ use super::group::{Group, OpenFrame};
 use super::segment::WalConfig;
 use super::signal::Signal;
 use super::space::{NextSegment, Segment, Spare};
+use crate::inventory;
 use crate::io::{FileId, IoError, IoHandle, IoOp};
 
 /// A core's log; `T` is what a statement leaves for the moment when it is durable.
@@ -399,6 +400,11 @@ impl<T> Wal<T> {
                 .map(|(n, _)| *n)
                 .collect()
         };
+        let paths: Vec<_> = unneeded
+            .iter()
+            .map(|&n| self.config.segment_path(n))
+            .collect();
+        inventory::forget(&self.io, &paths).await?;
         for &segment in &unneeded {
             assert!(
                 segment < self.state.borrow().current().number,

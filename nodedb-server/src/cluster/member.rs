@@ -222,6 +222,8 @@ impl Supervisor {
     fn install(&self, snapshot: Install) -> Result<()> {
         // It describes the log that is about to be replaced. Usually there is none.
         let _ = std::fs::remove_file(self.setup.config.data_dir.join(MARK));
+        // So does the inventory. The next start makes one of the new files.
+        crate::data_dir::remove_inventory(&self.setup.config.data_dir)?;
         let installed = snapshot.run();
         installed.map_err(|e| cannot("cannot install the snapshot", &e))
     }

@@ -47,6 +47,16 @@ pub fn recover(data_dir: &Path) -> Result<String> {
     admin::recover(data_dir)
 }
 
+/// Fails with XX001 for a data directory that has run in a cluster and lost its identity. As a single node it would
+/// take writes that its cluster never sees (W4).
+pub(crate) fn refuse_lost_identity(data_dir: &Path) -> Result<()> {
+    if is_member(data_dir) || admin::last_port(data_dir).is_none() {
+        return Ok(());
+    }
+    let identity = data_dir.join(nodedb_cluster::FOLDER).join("identity");
+    nodedb_data::inventory::refuse(&[identity])
+}
+
 /// Locks the data directory of a member, or the empty one of a node that is about to join.
 pub(crate) fn lock(config: &Config) -> Result<File> {
     match is_member(&config.data_dir) {

@@ -130,7 +130,8 @@ impl State {
     pub async fn apply_followed(self: &Rc<State>, records: &[u8], at: Position) -> Result<()> {
         for record in records_of(records) {
             let step = match record.header.kind {
-                RecordKind::Schema => Some(decode_step(record.payload)?),
+                // The replay deals with a step that cannot be read.
+                RecordKind::Schema => decode_step(record.payload).ok(),
                 _ => None,
             };
             // The leader logs no build. The index exists nowhere if its table was dropped meanwhile.

@@ -204,6 +204,7 @@ fn a_flipped_bit_in_the_store_is_never_a_wrong_answer() {
                 assert_eq!(failure.code(), SqlState::DataCorrupted, "block {block}");
                 found += 1;
             }
+            None if node.is_set_aside() => found += 1,
             None => assert_eq!(node.all().unwrap(), before, "block {block}"),
         }
         drop(node);

@@ -164,3 +164,22 @@ fn a_flipped_bit_in_the_log_is_found_and_the_core_does_not_start() {
     });
     assert_eq!(broken.unwrap().code(), SqlState::DataCorrupted);
 }
+
+#[test]
+fn a_record_that_a_replay_could_not_read_is_not_logged() {
+    let mut machine = Machine::new(25, 4);
+    let mut node = with_collection(&mut machine, 2);
+    let mut wide = nodedb_types::Collection::clone(&machine.collection());
+    wide.columns.resize(
+        nodedb_types::limits::COLUMNS_MAX + 1,
+        wide.columns[1].clone(),
+    );
+    let step = nodedb_bridge::plan::SchemaStep::CreateCollection(wide.into());
+    let refused = node.schema(step).unwrap().unwrap_err();
+    assert!(refused.message().contains("cannot be read back"));
+    let row = node.put(1, None, "row");
+    node.write(vec![row]).unwrap().result.unwrap();
+    drop(node);
+    machine.restart(TearVariant::LoseUnsynced);
+    assert_eq!(machine.start(1).unwrap().all().unwrap().len(), 1);
+}

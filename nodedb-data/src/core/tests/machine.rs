@@ -556,6 +556,11 @@ impl Node {
         Some(all)
     }
 
+    /// Whether a shard has set the collection aside.
+    pub fn is_set_aside(&self) -> bool {
+        self.cores[0].state.set_aside.collections().next().is_some()
+    }
+
     /// The set query's answers of all cores.
     pub fn query(&mut self, query: SetQuery, at: CommitTs) -> Option<Vec<Answer>> {
         let query = Arc::new(query);

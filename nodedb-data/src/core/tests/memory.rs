@@ -230,8 +230,10 @@ fn a_flipped_bit_in_a_row_that_is_not_in_memory_is_noticed_when_it_is_read() {
             _ if node.cores[0].is_recovered() => Some(None),
             _ => None,
         });
-        if let Some(failure) = broken.expect("it ends") {
-            assert_eq!(failure.code(), SqlState::DataCorrupted, "block {block}");
+        let broken = broken.expect("it ends");
+        if broken.is_some() || node.is_set_aside() {
+            let is_damage = broken.is_none_or(|f| f.code() == SqlState::DataCorrupted);
+            assert!(is_damage, "block {block}");
             refused += 1;
             drop(node);
             machine.restart(TearVariant::LoseUnsynced);

@@ -156,8 +156,12 @@ impl State {
                 let part = parts.entry((header.shard, header.collection));
                 let (part, incoming) =
                     part.or_insert_with(|| (Part::new(table, header.schema_version), None));
-                self.decode_prepare(record.payload, transaction, part, incoming)
-                    .await?;
+                if !part.table.is_set_aside() {
+                    let decoded = self
+                        .decode_prepare(record.payload, transaction, part, incoming)
+                        .await;
+                    decoded.or_else(|failure| self.set_table_aside(&part.table, failure))?;
+                }
             }
         }
         Ok(parts.into_values().map(|(part, _)| part).collect())

@@ -1,0 +1,65 @@
+//! The list of a node's tables that are set aside (N1).
+//!
+//! A core enters a table that it cannot use in one of its shards. All cores then refuse that table, and a node of a
+//! cluster gives up the lead (R6). The list has no lock (P2), and costs one load while it has always been empty.
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
+
+use nodedb_types::limits::SET_ASIDE_LISTED_MAX;
+use nodedb_types::{CollectionId, ShardId};
+
+/// Shared by the cores and the Raft thread.
+pub struct SetAsideList {
+    /// A collection above 16 bits of its shard, or 0.
+    slots: Box<[AtomicU64]>,
+    /// No slot from this one on was ever used.
+    used: AtomicUsize,
+}
+
+fn pack(collection: CollectionId, shard: ShardId) -> u64 {
+    (u64::from(collection.0) << 16) | u64::from(shard.0)
+}
+
+impl Default for SetAsideList {
+    fn default() -> SetAsideList {
+        SetAsideList {
+            slots: (0..SET_ASIDE_LISTED_MAX)
+                .map(|_| AtomicU64::new(0))
+                .collect(),
+            used: AtomicUsize::new(0),
+        }
+    }
+}
+
+impl SetAsideList {
+    /// Enters a user's table in one shard. Only the core of that shard calls it.
+    pub fn add(&self, collection: CollectionId, shard: ShardId) {
+        let entry = pack(collection, shard);
+        let takes = |slot: &AtomicU64| slot.compare_exchange(0, entry, SeqCst, SeqCst).is_ok();
+        if let Some(at) = self.slots.iter().position(takes) {
+            self.used.fetch_max(at + 1, SeqCst);
+        }
+    }
+
+    /// Forgets a table that one shard has dropped. Only the core of that shard calls it.
+    pub fn remove(&self, collection: CollectionId, shard: ShardId) {
+        for slot in &self.slots[..self.used.load(SeqCst)] {
+            if slot.load(SeqCst) == pack(collection, shard) {
+                slot.store(0, SeqCst);
+            }
+        }
+    }
+
+    /// The tables, once for each shard that has set them aside.
+    pub fn collections(&self) -> impl Iterator<Item = CollectionId> {
+        let entries = self.slots[..self.used.load(SeqCst)].iter();
+        let entries = entries
+            .map(|slot| slot.load(SeqCst))
+            .filter(|entry| *entry != 0);
+        entries.map(|entry| CollectionId((entry >> 16) as u32))
+    }
+
+    pub fn contains(&self, collection: CollectionId) -> bool {
+        self.collections().any(|listed| listed == collection)
+    }
+}

@@ -1,0 +1,124 @@
+//! A restored copy holds its jobs until they are resumed, and no tool takes a URL for a directory (W4).
+
+use std::path::Path;
+
+use tokio_postgres::Client;
+
+use crate::cluster::until;
+use crate::damage::ndb;
+use crate::load::rows;
+use crate::server::{Folder, Server, Start};
+
+fn start(data: &Path) -> Server {
+    Server::start(
+        data,
+        Start {
+            cores: 2,
+            io: "auto",
+        },
+    )
+}
+
+async fn back_up_and_restore(client: &Client, copy: &Path) {
+    let backup = copy.with_extension("backup").display().to_string();
+    rows(client, &format!("BACKUP TO '{backup}'")).await;
+    let (is_good, said) = ndb(&["restore", &backup, "--data-dir"], copy);
+    assert!(is_good && said.contains("RESUME JOBS"), "{said}");
+}
+
+async fn held(client: &Client) -> Vec<String> {
+    let found = rows(
+        client,
+        "SELECT name FROM ndb_consumers WHERE state = 'held' ORDER BY 1",
+    )
+    .await;
+    found.concat().into_iter().flatten().collect()
+}
+
+#[tokio::test]
+async fn a_restored_copy_holds_its_jobs_until_they_are_resumed() {
+    let folder = Folder::new("held");
+    let [data, copy, second] = ["data", "copy", "second"].map(|name| folder.path().join(name));
+    let server = start(&data);
+    let client = server.connect().await;
+    for sql in [
+        "CREATE TABLE runs (name TEXT)",
+        "CREATE TABLE old (at TIMESTAMPTZ NOT NULL) WITH (engine = 'timeseries', retention = '1 second')",
+        "CREATE SCHEDULE a EVERY '1 second' AS INSERT INTO runs VALUES ('a')",
+        "CREATE SCHEDULE b EVERY '1 second' AS INSERT INTO runs VALUES ('b')",
+    ] {
+        rows(&client, sql).await;
+    }
+    back_up_and_restore(&client, &copy).await;
+    assert!(held(&client).await.is_empty());
+    server.kill();
+
+    let server = start(&copy);
+    let client = server.connect().await;
+    assert_eq!(held(&client).await, ["a", "b"]);
+    rows(
+        &client,
+        "DELETE FROM runs; INSERT INTO old VALUES ('2001-01-01')",
+    )
+    .await;
+    rows(&client, "ALTER CONSUMER a RESUME").await;
+    server.kill();
+    let server = start(&copy);
+    // While `a` runs, the others would too.
+    until(
+        &server,
+        "SELECT count(*) > 1 FROM runs WHERE name = 'a'",
+        "t",
+    )
+    .await;
+    let client = server.connect().await;
+    assert_eq!(held(&client).await, ["b"]);
+    let state = "SELECT (SELECT count(*) > 0 FROM runs WHERE name = 'b') || ' ' || (SELECT count(*) FROM old)";
+    assert_eq!(rows(&client, state).await, [[Some("false 1".to_owned())]]);
+
+    rows(&client, "CREATE ROLE ada; SET ROLE ada").await;
+    let refused = client
+        .simple_query("RESUME JOBS")
+        .await
+        .expect_err("not hers");
+    assert_eq!(refused.code().map(|code| code.code()), Some("42501"));
+    for sql in ["RESET ROLE", "RESUME JOBS", "RESUME JOBS"] {
+        rows(&client, sql).await;
+    }
+    until(&server, state, "true 0").await;
+    server.kill();
+    let server = start(&copy);
+    let client = server.connect().await;
+    assert!(held(&client).await.is_empty());
+
+    back_up_and_restore(&client, &second).await;
+    assert_eq!(held(&start(&second).connect().await).await, ["a", "b"]);
+}
+
+#[tokio::test]
+async fn a_url_is_not_taken_for_a_directory() {
+    let folder = Folder::new("url");
+    let server = start(folder.path());
+    let refused = server
+        .connect()
+        .await
+        .simple_query("BACKUP TO 's3://bucket/x'")
+        .await;
+    assert_eq!(
+        refused.expect_err("a URL").code().map(|code| code.code()),
+        Some("0A000")
+    );
+    let url = format!("ndb://{}", server.native);
+    for arguments in [
+        &["backup", "--url", &url][..],
+        &["restore", "--data-dir", "/nowhere"],
+        &["restore", "/nowhere", "--data-dir"],
+        &["check"],
+    ] {
+        let (is_good, said) = ndb(arguments, Path::new("s3://bucket/x"));
+        assert!(
+            !is_good && said.contains("a URL (s3://)"),
+            "{arguments:?}: {said}"
+        );
+    }
+}

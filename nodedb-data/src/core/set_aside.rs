@@ -1,0 +1,232 @@
+//! Sets a table aside that cannot be loaded, or to which a committed record cannot be applied (N1).
+//!
+//! 1. The shard marks the table (`shard::set_aside`) and enters it in the node's list. Requests for it fail with XX001
+//!    on every core. The other tables go on.
+//! 2. Its later records are skipped, but for those that rename or drop it.
+//! 3. Before a checkpoint passes a skipped record, the table's records since the last checkpoint are copied to the
+//!    folder `set-aside`. So the shard's file and these copies still hold all that was committed (W4).
+//! 4. A table that has skipped nothing is tried again at the next start. Otherwise it stays aside until it is dropped.
+//!
+//! System tables are never set aside, and neither is a table for a failure of the disk. Both stop the core.
+
+use std::collections::BTreeSet;
+
+use nodedb_bridge::event::EventOp;
+use nodedb_bridge::upcall::Upcall;
+use nodedb_types::{CollectionId, Failure, Result, ShardId};
+
+use super::commit::Part;
+use super::state::State;
+use crate::backup::file::NewFile;
+use crate::io::IoErrorKind;
+use crate::shard::Shard;
+use crate::shard::effect::RowEffect;
+use crate::shard::manifest::SetAsideMark;
+use crate::shard::schema_codec::{SchemaRecord, indexed_collection, placeholder};
+use crate::shard::set_aside::is_of_table;
+use crate::shard::table::Table;
+use crate::store::file::spend_bytes;
+use crate::wal::{Chain, ChainReader, Position, RecordKind};
+
+/// The folder of the copied records in a data directory.
+const FOLDER: &str = "set-aside";
+/// A file of copied records begins with its magic and the version 1.
+const HEADER: &[u8] = b"NDBASIDE\x01\0\0\0";
+
+impl State {
+    /// Sets a table aside because a committed record cannot be applied. Returns a failure that must stop the core.
+    pub fn set_table_aside(&self, table: &Table, failure: Failure) -> Result<()> {
+        if table.id.is_system() || !is_of_table(&failure) {
+            return Err(failure);
+        }
+        if !table.is_set_aside() && !table.is_dropped() {
+            table.mark_set_aside(SetAsideMark::new(&failure), None);
+            self.announce_set_aside(table);
+        }
+        table.skips_record();
+        Ok(())
+    }
+
+    /// The same for a table that may have been dropped.
+    pub fn set_collection_aside(
+        &self,
+        shard: ShardId,
+        id: CollectionId,
+        failure: Failure,
+    ) -> Result<()> {
+        match self.shard(shard)?.table(id) {
+            Some(table) => self.set_table_aside(&table, failure),
+            None => Ok(()),
+        }
+    }
+
+    /// The same for the table of a schema step that cannot be read or applied. A new table gets a placeholder.
+    pub fn set_step_aside(&self, shard: ShardId, step: &[u8], failure: Failure) -> Result<()> {
+        if let Some(collection) = placeholder(step) {
+            let id = collection.id;
+            if self.shard(shard)?.table(id).is_none() {
+                self.apply_schema(&[shard], &SchemaRecord::Collection(collection))?;
+            }
+            return self.set_collection_aside(shard, id, failure);
+        }
+        match indexed_collection(step) {
+            Some(id) => self.set_collection_aside(shard, id, failure),
+            None => Err(failure),
+        }
+    }
+
+    /// Tells the other cores and the log of a table that has just been marked or loaded with a mark.
+    pub fn announce_set_aside(&self, table: &Table) {
+        let Some(mark) = table.set_aside_mark() else {
+            return;
+        };
+        self.set_aside.add(table.id, table.shard);
+        self.upcall(Upcall::SetAside {
+            shard: table.shard,
+            table: table.collection().name.to_string(),
+            why: mark.why,
+        });
+        // `ndb check` reads the mark from the checkpoint.
+        self.want_checkpoint();
+    }
+
+    /// Fails with XX001 if any shard of the node has set the collection aside.
+    pub fn check_not_set_aside(&self, id: CollectionId) -> Result<()> {
+        if !self.set_aside.contains(id) {
+            return Ok(());
+        }
+        let tables = self.shards.values().filter_map(|shard| shard.table(id));
+        let marked = tables.max_by_key(|table| table.is_set_aside());
+        marked.map_or(Ok(()), |table| Err(table.set_aside_failure()))
+    }
+
+    /// Fails with XX001 if a table was set aside since these rows were written to it.
+    pub fn check_parts_usable(&self, parts: &[Part]) -> Result<()> {
+        parts.iter().try_for_each(|part| {
+            self.check_not_set_aside(part.table.id)?;
+            part.table.check_usable()
+        })
+    }
+
+    /// Fails with XX001 while a shard of this core has a table set aside: the backup would lack its rows.
+    pub fn check_whole_for_backup(&self) -> Result<()> {
+        let mut tables = self.shards.values().flat_map(Shard::tables);
+        let checked = tables.try_for_each(|table| table.check_usable());
+        checked.map_err(|failure| {
+            failure.with_hint(
+                "A backup would lack this table. Drop it first; earlier backups are not affected.",
+            )
+        })
+    }
+
+    /// Fails for an update of a user's table if a test has asked for that.
+    pub fn planted_failure(&self, table: &Table, effects: &[RowEffect]) -> Result<()> {
+        let is_update = |effect: &RowEffect| effect.op == EventOp::Update;
+        match self.config.faults.fail_updates
+            && !table.id.is_system()
+            && effects.iter().any(is_update)
+        {
+            true => Err(Failure::internal("a fault that a test asked for")),
+            false => Ok(()),
+        }
+    }
+
+    /// Copies out the records of the tables that have skipped some. A checkpoint calls it after it has taken its snapshot.
+    pub async fn copy_out_skipped(&self, shard: &Shard) -> Result<()> {
+        for table in shard.tables().iter().filter(|table| table.take_copy_due()) {
+            if let Err(failure) = self.copy_out(shard, table.id).await {
+                // The next round copies them.
+                table.skips_record();
+                return Err(failure);
+            }
+        }
+        Ok(())
+    }
+
+    /// The file has the number of the next checkpoint. If that one fails, the next try copies the same records and more.
+    async fn copy_out(&self, shard: &Shard, table: CollectionId) -> Result<()> {
+        let (io, data_dir) = (&self.io, &self.config.data_dir);
+        let folder = data_dir.join(FOLDER);
+        match io.create_dir(&*folder).await {
+            Err(error) if error.kind != IoErrorKind::Exists => return Err(error.into()),
+            _ => io.sync_dir(&**data_dir).await?,
+        }
+        let number = shard.last_checkpoint().0 + 1;
+        let path = folder.join(format!(
+            "table-{}-shard-{:03}-{number:08}.log",
+            table.0, shard.id.0
+        ));
+        let unfinished = path.with_extension("new");
+        // An earlier try may have left it.
+        let _ = io.unlink(&*unfinished).await;
+        let mut file = NewFile::create(io, &unfinished).await?;
+        let copied = self.copy_records(shard, table, &mut file).await;
+        file.finish_after(copied).await?;
+        io.rename(unfinished, path).await?;
+        Ok(io.sync_dir(folder).await?)
+    }
+
+    /// Writes the table's rows, the outcomes of their transactions, and the shard's schema steps.
+    async fn copy_records(
+        &self,
+        shard: &Shard,
+        table: CollectionId,
+        file: &mut NewFile,
+    ) -> Result<()> {
+        let dir = self.config.data_dir.join("wal");
+        let (mut prepared, mut bytes) = (BTreeSet::new(), Vec::new());
+        file.put(HEADER).await?;
+        for (chain, from) in self.log_since_checkpoint(shard) {
+            let mut reader = ChainReader::new(
+                self.io.clone(),
+                &dir,
+                self.config.database,
+                &chain,
+                Some(from),
+            );
+            while let Some(frame) = reader.next().await? {
+                bytes.clear();
+                for record in frame
+                    .records()
+                    .filter(|record| record.header.shard == shard.id)
+                {
+                    let header = &record.header;
+                    let is_wanted = match header.kind {
+                        RecordKind::Rows => header.collection == table,
+                        RecordKind::Prepare if header.collection == table => {
+                            prepared.insert(header.txn);
+                            true
+                        }
+                        RecordKind::Decided | RecordKind::Abort => prepared.remove(&header.txn),
+                        kind => kind == RecordKind::Schema,
+                    };
+                    if is_wanted {
+                        record.append_to(&mut bytes);
+                    }
+                }
+                if let Err(failure) = file.put(&bytes).await {
+                    reader.close().await?;
+                    return Err(failure);
+                }
+                let frame_bytes = frame.end().offset() - frame.position().offset();
+                spend_bytes(&self.budget, frame_bytes as usize).await;
+            }
+        }
+        file.put(&file.crc().to_le_bytes()).await
+    }
+
+    /// The durable log that may have records of a shard which its last checkpoint lacks, oldest first.
+    fn log_since_checkpoint(&self, shard: &Shard) -> Vec<(Chain, Position)> {
+        let mut chains = self.checkpoint.older.borrow().1.clone();
+        chains.push(self.wal().chain());
+        let needed = |chain: Chain| {
+            let from = match shard.last_checkpoint().1 {
+                Some((id, from)) if id == chain.id => from,
+                Some((id, _)) if id.epoch >= chain.id.epoch => return None,
+                _ => chain.beginning(),
+            };
+            (chain.end > Some(from)).then_some((chain, from))
+        };
+        chains.into_iter().filter_map(needed).collect()
+    }
+}

@@ -1,0 +1,174 @@
+//! The inventory of a data directory: which files of the log and of the store must exist (W4).
+//!
+//! Nothing in a log says that a later segment follows, and a shard without a file looks like one
+//! without a checkpoint. So the folder `inventory` has an empty file, an **entry**, for each of them:
+//! `inventory/wal.NAME` stands for `wal/NAME`.
+//!
+//! 1. An entry is made when its file is durable, and before a commit depends on that file.
+//! 2. It is removed durably before its file is.
+//!
+//! So after any crash every entry has its file. A file may lack its entry: after a full disk, or in
+//! a data directory of an older format. A start adds these.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use nodedb_types::{Failure, Result, SqlState};
+
+use crate::io::{Create, IoError, IoErrorKind, IoHandle, OpenMode};
+use crate::shard::manifest::Root;
+use crate::wal::{Chain, Position, segment_name};
+
+/// The inventory's folder in a data directory.
+pub const FOLDER: &str = "inventory";
+
+/// Files that an error message names. It counts the others.
+const NAMED_MAX: usize = 16;
+
+/// The inventory's folder, and the entry of a file that lies in a folder of a data directory.
+fn entry_of(file: &Path) -> Option<(PathBuf, PathBuf)> {
+    let folder = file.parent()?;
+    let name = format!(
+        "{}.{}",
+        folder.file_name()?.display(),
+        file.file_name()?.display()
+    );
+    let inventory = folder.parent()?.join(FOLDER);
+    let entry = inventory.join(name);
+    Some((inventory, entry))
+}
+
+/// Ignores a full disk and an absent inventory. Neither may keep a commit or a start from going on.
+fn optional(result: Result<(), IoError>) -> Result<(), IoError> {
+    match result {
+        Err(error) if error.is_no_space() || error.kind == IoErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+/// Makes the inventory's folder, unless it exists.
+pub async fn create(io: &IoHandle, data_dir: &Path) -> Result<(), IoError> {
+    match io.create_dir(data_dir.join(FOLDER)).await {
+        Ok(()) => io.sync_dir(data_dir).await,
+        Err(error) if error.kind == IoErrorKind::Exists => Ok(()),
+        failed => optional(failed),
+    }
+}
+
+/// Enters a file that is durable and not empty.
+pub async fn add(io: &IoHandle, file: &Path) -> Result<(), IoError> {
+    let Some((inventory, entry)) = entry_of(file) else {
+        return Ok(());
+    };
+    let mode = OpenMode {
+        create: Create::IfMissing,
+        ..OpenMode::WRITE
+    };
+    let added = async {
+        io.close(io.open(entry, mode).await?).await?;
+        io.sync_dir(inventory).await
+    };
+    optional(added.await)
+}
+
+/// Enters those of the files that have no entry yet.
+pub async fn complete(io: &IoHandle, data_dir: &Path, files: &[PathBuf]) -> Result<(), IoError> {
+    let known: BTreeSet<PathBuf> = list(io, data_dir).await?.into_iter().collect();
+    for file in files.iter().filter(|file| !known.contains(*file)) {
+        add(io, file).await?;
+    }
+    Ok(())
+}
+
+/// Removes the entries of files of one data directory. The caller may then remove the files.
+pub async fn forget(io: &IoHandle, files: &[PathBuf]) -> Result<(), IoError> {
+    let mut changed = None;
+    for (inventory, entry) in files.iter().filter_map(|file| entry_of(file)) {
+        match io.unlink(entry).await {
+            Ok(()) => changed = Some(inventory),
+            Err(error) if error.kind == IoErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    match changed {
+        Some(inventory) => io.sync_dir(inventory).await,
+        None => Ok(()),
+    }
+}
+
+/// The files that have an entry.
+async fn list(io: &IoHandle, data_dir: &Path) -> Result<Vec<PathBuf>, IoError> {
+    let names = match io.list_dir(data_dir.join(FOLDER)).await {
+        Err(error) if error.kind == IoErrorKind::NotFound => Vec::new(),
+        names => names?,
+    };
+    let entries = names.iter().filter_map(|name| name.split_once('.'));
+    let own = entries.filter(|(folder, _)| matches!(*folder, "wal" | "store"));
+    Ok(own
+        .map(|(folder, name)| data_dir.join(folder).join(name))
+        .collect())
+}
+
+async fn has_content(io: &IoHandle, path: &Path) -> Result<bool, IoError> {
+    let file = match io.open(path, OpenMode::READ).await {
+        Err(error) if error.kind == IoErrorKind::NotFound => return Ok(false),
+        file => file?,
+    };
+    let bytes = io.size(file).await;
+    io.close(file).await?;
+    Ok(bytes? > 0)
+}
+
+/// The files that have an entry, and are absent or empty.
+pub async fn missing(io: &IoHandle, data_dir: &Path) -> Result<Vec<PathBuf>, IoError> {
+    let mut missing = Vec::new();
+    for file in list(io, data_dir).await? {
+        if !has_content(io, &file).await? {
+            missing.push(file);
+        }
+    }
+    if !missing.is_empty() {
+        // Another core of this start may have removed a file together with its entry.
+        let still: BTreeSet<PathBuf> = list(io, data_dir).await?.into_iter().collect();
+        missing.retain(|file| still.contains(file));
+    }
+    Ok(missing)
+}
+
+/// The absent segments at which the replay of these checkpoints begins. They are found without an inventory.
+pub fn missing_for<'a>(
+    roots: impl Iterator<Item = &'a Root>,
+    chains: &[Chain],
+    wal: &Path,
+) -> Vec<PathBuf> {
+    let lacks = |root: &&Root| {
+        let has =
+            |chain: &Chain| chain.id == root.chain && chain.segments.contains(&root.from.segment());
+        // A later start removes a chain that has no frames.
+        let may_be_empty = root.from == Position::START
+            && chains.iter().any(|chain| chain.id.epoch > root.chain.epoch);
+        !may_be_empty && !chains.iter().any(has)
+    };
+    let path = |root: &Root| wal.join(segment_name(root.chain, root.from.segment()));
+    let missing: BTreeSet<PathBuf> = roots.filter(lacks).map(path).collect();
+    missing.into_iter().collect()
+}
+
+/// Fails with XX001 and names the files, if any are missing.
+pub fn refuse(missing: &[PathBuf]) -> Result<()> {
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let named = missing.iter().take(NAMED_MAX);
+    let mut names: Vec<String> = named.map(|file| file.display().to_string()).collect();
+    if missing.len() > NAMED_MAX {
+        names.push(format!("and {} more", missing.len() - NAMED_MAX));
+    }
+    let message = format!(
+        "files of the data directory are missing or empty: {}",
+        names.join(", ")
+    );
+    Err(Failure::new(SqlState::DataCorrupted, message)
+        .with_detail("They may hold committed transactions.")
+        .with_hint("Put the files back, or restore a backup."))
+}

@@ -1,0 +1,100 @@
+//! The state of a table that its shard has set aside (N1). `core::set_aside` says when that happens.
+//!
+//! The table stays in the shard and in its checkpoints, as far as it has come, but it is neither read nor changed.
+
+use std::rc::Rc;
+
+use nodedb_types::{Failure, Result, SqlState};
+
+use super::manifest::{SetAsideMark, TableEntry};
+use super::table::Table;
+
+/// Characters of a reason that a checkpoint keeps.
+const REASON_CHARS_MAX: usize = 500;
+
+/// What a table has while it is set aside.
+pub(super) struct SetAside {
+    pub mark: SetAsideMark,
+    /// A record was skipped since the table's records were last copied out.
+    is_copy_due: bool,
+    /// The table could not be loaded, and is empty in memory. Checkpoints write this entry for it.
+    pub unloaded: Option<Rc<TableEntry>>,
+}
+
+/// Whether a failure lies in what a table holds. Those of the disk may pass, so they stop the core instead.
+pub fn is_of_table(failure: &Failure) -> bool {
+    !matches!(failure.code(), SqlState::IoError | SqlState::DiskFull)
+}
+
+impl SetAsideMark {
+    /// The mark of a table that has not skipped a record yet.
+    pub fn new(failure: &Failure) -> SetAsideMark {
+        SetAsideMark {
+            why: failure.message().chars().take(REASON_CHARS_MAX).collect(),
+            has_skipped: false,
+        }
+    }
+}
+
+impl Table {
+    pub fn is_set_aside(&self) -> bool {
+        self.set_aside.borrow().is_some()
+    }
+
+    /// Why the table is set aside, if it is.
+    pub fn set_aside_mark(&self) -> Option<SetAsideMark> {
+        let state = self.set_aside.borrow();
+        state.as_ref().map(|state| state.mark.clone())
+    }
+
+    /// Sets the table aside. It keeps the mark that it has.
+    pub fn mark_set_aside(&self, mark: SetAsideMark, unloaded: Option<Rc<TableEntry>>) {
+        assert!(!self.id.is_system(), "a node needs its system tables");
+        self.set_aside.borrow_mut().get_or_insert(SetAside {
+            mark,
+            is_copy_due: false,
+            unloaded,
+        });
+    }
+
+    /// Whether a committed record must be left out. It is then copied out before the next checkpoint ends.
+    pub fn skips_record(&self) -> bool {
+        let mut state = self.set_aside.borrow_mut();
+        if let Some(state) = &mut *state {
+            (state.mark.has_skipped, state.is_copy_due) = (true, true);
+        }
+        state.is_some()
+    }
+
+    /// Whether a record was skipped since the last call.
+    pub fn take_copy_due(&self) -> bool {
+        let mut state = self.set_aside.borrow_mut();
+        state
+            .as_mut()
+            .is_some_and(|state| std::mem::take(&mut state.is_copy_due))
+    }
+
+    /// Fails with XX001 if this shard has set the table aside.
+    pub fn check_usable(&self) -> Result<()> {
+        match self.is_set_aside() {
+            true => Err(self.set_aside_failure()),
+            false => Ok(()),
+        }
+    }
+
+    /// The answer of a table that this or another shard has set aside.
+    #[cold]
+    pub fn set_aside_failure(&self) -> Failure {
+        let message = format!(
+            "table \"{}\" is damaged and was set aside",
+            self.collection().name
+        );
+        let detail = match self.set_aside_mark() {
+            Some(mark) => format!("Shard {} cannot use it: {}.", self.shard, mark.why),
+            None => "The server's log has the reason.".to_owned(),
+        };
+        Failure::new(SqlState::DataCorrupted, message)
+            .with_detail(detail)
+            .with_hint("Drop the table, and load its rows from a restored backup. In a cluster, replace this node.")
+    }
+}
