@@ -248,6 +248,9 @@ pub const FETCH_ROWS_MAX: u64 = 1_000_000;
 pub const EXPRESSION_ROWS_MAX: usize = 256;
 /// Tries of a statement over several shards that met a locked key, before 40001.
 pub const STATEMENT_RETRIES_MAX: u32 = 10;
+/// Runs of a schema change whose definitions other transactions keep changing, before 40001. Each is a lost race with a
+/// commit, so many sessions that rewrite one table need many.
+pub const SCHEMA_CHANGE_ATTEMPTS_MAX: u32 = 1000;
 /// History that a core keeps for old snapshots, bytes; beyond it the oldest statement fails.
 pub const HISTORY_BYTES_MAX: usize = 256 << 20;
 /// Rows and key pages that a core has memory for at the least, bytes: what the steps of the

@@ -56,11 +56,14 @@ impl Address {
 
     /// Whether it is a part of a table that is stored as an expression.
     pub fn is_expression(&self) -> bool {
-        use Part::{Column, Constraint, Default, Index, Policy};
+        use Part::{Column, Constraint, Default, Index, Policy, Stream};
         matches!(
             self,
-            Address::Part(_, Column | Constraint | Default | Index | Policy, _)
-                | Address::OfType(_, Constraint, _)
+            Address::Part(
+                _,
+                Column | Constraint | Default | Index | Policy | Stream,
+                _
+            ) | Address::OfType(_, Constraint, _)
         )
     }
 

@@ -43,7 +43,7 @@ impl Group {
 
 impl Source {
     /// Whether it is this topic, or a stream that is dropped with this table.
-    pub(super) fn is_of(&self, catalog: &Snapshot, table: CollectionId) -> bool {
+    pub(crate) fn is_of(&self, catalog: &Snapshot, table: CollectionId) -> bool {
         match *self {
             Source::Topic(id) => id == table,
             Source::Stream(id) => catalog

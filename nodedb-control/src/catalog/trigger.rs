@@ -1,5 +1,6 @@
 //! Triggers in the definition of a table or a view: their stored form, and the columns that they name.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_sql::print::Edits;
@@ -9,6 +10,9 @@ use nodedb_types::trigger::{Event, State, Timing, Trigger, Triggers};
 use nodedb_types::{CollectionId, Result};
 use serde_json::{Map, Value as Json, json};
 use sqlparser::ast::Expr;
+
+use super::Snapshot;
+use super::object::Object;
 
 const CONSTRAINTS: [(&str, ReferenceTiming); 3] = [
     ("not deferrable", ReferenceTiming::Always),
@@ -87,6 +91,35 @@ fn decode(json: &Json) -> Option<Arc<Trigger>> {
             .find(|state| text("state") == Some(state.letter()))?,
         comment: text("comment").map(str::to_owned),
     }))
+}
+
+/// A catalog without the triggers whose function is gone. A temporary function takes its triggers with it when its session
+/// ends, but not when the node crashes. Ids are never reused, so the stored rows can keep these triggers.
+pub(crate) fn without_orphans(catalog: Snapshot) -> Snapshot {
+    let built_in = nodedb_query::routine::library().map(|routine| routine.id);
+    let mut routines: BTreeSet<_> = built_in.collect();
+    routines.extend(catalog.all_routines().map(|routine| routine.id));
+    let kept = |all: &Triggers| {
+        let mut kept = all.clone();
+        kept.retain(|trigger| routines.contains(&trigger.routine));
+        (kept.len() < all.len()).then_some(kept)
+    };
+    let mut next = catalog.clone();
+    for table in catalog.all_collections() {
+        if let Some(triggers) = kept(&table.triggers) {
+            let mut table = table.clone();
+            Arc::make_mut(&mut table).triggers = triggers;
+            next = next.with_collection(table);
+        }
+    }
+    for view in catalog.all_views() {
+        if let Some(triggers) = kept(&view.triggers) {
+            let mut view = view.clone();
+            Arc::make_mut(&mut view).triggers = triggers;
+            next = next.with_object(Object::View(view));
+        }
+    }
+    next
 }
 
 /// A `WHEN` condition with another name for a column, or `None` if it does not name that column.

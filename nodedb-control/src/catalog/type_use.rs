@@ -147,6 +147,14 @@ pub fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Use> {
             );
         }
     }
+    for stream in catalog.streams_of(table.id) {
+        let filter = stream.options.filter.as_deref().unwrap_or_default();
+        add(
+            Part::Stream,
+            stream.shown_name(),
+            named(catalog, filter, false),
+        );
+    }
     if let Some(view) = table.defining_view() {
         let whole = Address::Table(table.name.clone());
         all.retain(|(address, _)| !matches!(address, Address::Part(_, Part::Column, _)));

@@ -1,19 +1,24 @@
 //! Drops objects with `RESTRICT` or `CASCADE`: the one walk over the dependency graph.
 //!
 //! An object is locked before its dependents are looked up, and a statement that creates a dependent locks what it
-//! requires. So no dependent appears between the lookup and the commit. A dependent can still be renamed or redefined
-//! until it is locked itself, so the lookup is repeated after that.
+//! requires. So no dependent appears between the lookup and the commit.
+//!
+//! A column, an index or an attribute is dropped as its own statement with `CASCADE` would drop it. That finds the views,
+//! routines and policies which need it.
 
 use std::collections::BTreeSet;
 
+use nodedb_sql::name::ident;
+use nodedb_sql::statement::alter_table::Operation;
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 
-use super::change::{self, DdlContext};
+use super::change::{self, DdlContext, Outcome};
 use super::stop::Stop;
-use super::table::{columns, embedding};
+use super::table::{alter, embedding, partition};
 use super::{comment, namespace, object, sequence, trigger};
 use crate::catalog::Snapshot;
 use crate::catalog::dependency::{Address, Edge, Part, closure, edges_to};
+use crate::catalog::object::Kind;
 
 /// Dependents that a message lists, as in PostgreSQL.
 const LISTED_MAX: usize = 100;
@@ -35,8 +40,9 @@ pub async fn drop_all(
     let mut notices = report(&catalog, targets, &edges, cascade)?;
     // A policy of an earlier release can name a relation in a string without an edge.
     let broken = ddl.broken_policies();
+    let doomed = Doomed::new(&all, &edges);
     for target in targets {
-        remove(ddl, target, &all, stop).await?;
+        notices.extend(remove(ddl, target, &doomed, stop).await?);
     }
     notices.extend(ddl.revalidate_policies(&broken, cascade, stop).await?);
     Ok(notices)
@@ -73,14 +79,15 @@ pub(super) async fn drop_dependents(
         required: required.clone(),
     });
     let edges = closure(&ddl.catalog(), edges.collect(), &[]);
-    let notices = report(
+    let mut notices = report(
         &ddl.catalog(),
         std::slice::from_ref(required),
         &edges,
         cascade,
     )?;
+    let doomed = Doomed::new(&[], &edges);
     for dependent in &dependents {
-        remove(ddl, dependent, &[], stop).await?;
+        notices.extend(remove(ddl, dependent, &doomed, stop).await?);
     }
     Ok(notices)
 }
@@ -171,49 +178,120 @@ async fn lock(ddl: &DdlContext, address: &Address, stop: &mut Stop) -> Result<()
     }
 }
 
-/// Deletes a locked object after its dependents. Parts of the tables among `targets` are left to go with those.
+/// What a statement is going to drop.
+struct Doomed<'a> {
+    targets: &'a [Address],
+    /// The targets and their dependents.
+    all: BTreeSet<&'a Address>,
+}
+
+impl<'a> Doomed<'a> {
+    fn new(targets: &'a [Address], edges: &'a [Edge]) -> Doomed<'a> {
+        let dependents = edges.iter().map(|edge| &edge.dependent);
+        let all = targets.iter().chain(dependents).collect();
+        Doomed { targets, all }
+    }
+
+    /// The table or type of a column, if that is dropped as a whole.
+    fn whole_of(&self, column: &Address) -> Option<Address> {
+        let whole = match column {
+            Address::Part(table, Part::Column, _) => Address::Table(table.clone()),
+            Address::OfType(of, Part::Column, _) => Address::Object(Kind::Type, of.clone()),
+            _ => return None,
+        };
+        self.all.contains(&whole).then_some(whole)
+    }
+
+    /// The direct dependents of an object, in the order in which they are deleted. `begun`: what is being deleted already.
+    fn dependents(
+        &self,
+        catalog: &Snapshot,
+        of: &Address,
+        begun: &BTreeSet<Address>,
+    ) -> Vec<Address> {
+        let mut all = Vec::new();
+        for Edge { dependent, .. } in edges_to(catalog, of) {
+            match self.whole_of(&dependent) {
+                _ if matches!(dependent, Address::Part(..))
+                    && dependent.is_within(self.targets) => {}
+                Some(whole) if begun.contains(&whole) => {}
+                whole => all.push(whole.unwrap_or(dependent)),
+            }
+        }
+        // Columns go last, so that their own cascade does not report the others again.
+        all.sort_by_key(|own| {
+            matches!(
+                own,
+                Address::Part(_, Part::Column, _) | Address::OfType(_, Part::Column, _)
+            )
+        });
+        all
+    }
+
+    /// Fails with 2BP01 for a change stream whose table stays. No transaction can drop it.
+    fn check_stream(&self, dependent: &Address, required: &Address) -> Result<()> {
+        let Address::Part(table, Part::Stream, _) = dependent else {
+            return Ok(());
+        };
+        let table = Address::Table(table.clone());
+        if table == *required || self.all.contains(&table) {
+            return Ok(());
+        }
+        let message = format!("cannot drop {required} because the filter of {dependent} needs it");
+        Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+            .with_hint("Drop the change stream first."))
+    }
+}
+
+/// Deletes a locked object after its dependents. Returns notices about what has gone with a column or an index.
 async fn remove(
     ddl: &DdlContext,
     address: &Address,
-    targets: &[Address],
+    doomed: &Doomed<'_>,
     stop: &mut Stop,
-) -> Result<()> {
-    let goes_with_table = |d: &Address| matches!(d, Address::Part(..)) && d.is_within(targets);
-    let (mut stack, mut expanded) = (vec![address.clone()], BTreeSet::new());
+) -> Result<Vec<Failure>> {
+    let (mut stack, mut begun) = (vec![address.clone()], BTreeSet::new());
+    let mut notices = Vec::new();
     while let Some(address) = stack.pop() {
-        if !expanded.insert(address.clone()) {
-            Box::pin(delete(ddl, &address, stop)).await?;
+        if !begun.insert(address.clone()) {
+            notices.extend(Box::pin(delete(ddl, &address, stop)).await?);
             continue;
         }
-        let dependents = || {
-            let edges = edges_to(&ddl.catalog(), &address).into_iter();
-            edges
-                .map(|edge| edge.dependent)
-                .filter(|d| !goes_with_table(d))
-                .collect()
-        };
+        let dependents = || doomed.dependents(&ddl.catalog(), &address, &begun);
         let dependents = lock_all(ddl, dependents, stop).await?;
+        for dependent in &dependents {
+            doomed.check_stream(dependent, &address)?;
+        }
         stack.push(address);
         stack.extend(dependents.into_iter().rev());
     }
-    Ok(())
+    Ok(notices)
 }
 
-/// Deletes a locked object, unless it is gone already.
-pub(super) async fn delete(ddl: &DdlContext, address: &Address, stop: &mut Stop) -> Result<()> {
+/// Deletes a locked object, unless it is gone already. Returns notices about what has gone with it.
+pub(super) async fn delete(
+    ddl: &DdlContext,
+    address: &Address,
+    stop: &mut Stop,
+) -> Result<Vec<Failure>> {
     match address {
-        Address::Schema(name) => namespace::delete(ddl, name).await,
-        Address::Table(name) => change::delete_table(ddl, name).await,
-        Address::Sequence(name) => sequence::delete(ddl, name).await,
-        Address::Object(kind, name) => object::delete(ddl, *kind, name).await,
-        Address::OfType(of, part, name) => {
-            object::user_type::delete_part(ddl, of, *part, name).await
-        }
+        Address::Schema(name) => namespace::delete(ddl, name).await?,
+        Address::Table(name) => change::delete_table(ddl, name).await?,
+        Address::Sequence(name) => sequence::delete(ddl, name).await?,
+        Address::Object(kind, name) => object::delete(ddl, *kind, name).await?,
         Address::Part(table, Part::Trigger, name) => {
-            trigger::delete_dependent(ddl, table, name, stop).await
+            trigger::delete_dependent(ddl, table, name, stop).await?
         }
-        Address::Part(table, part, name) => delete_part(ddl, table, *part, name, stop).await,
+        // Boxed, because these have dependents of their own.
+        Address::OfType(of, part, name) => {
+            let part = (*part, name.as_str());
+            return Box::pin(object::user_type::delete_part(ddl, of, part, stop)).await;
+        }
+        Address::Part(table, part, name) => {
+            return Box::pin(delete_part(ddl, table, *part, name, stop)).await;
+        }
     }
+    Ok(Vec::new())
 }
 
 async fn delete_part(
@@ -222,40 +300,53 @@ async fn delete_part(
     part: Part,
     name: &str,
     stop: &mut Stop,
-) -> Result<()> {
-    let Some(found) = ddl.catalog().collection(table).cloned() else {
-        return Ok(());
+) -> Result<Vec<Failure>> {
+    let catalog = ddl.catalog();
+    let Some(found) = catalog.collection(table) else {
+        return Ok(Vec::new());
     };
+    let mut changed = Collection::clone(found);
     match part {
-        Part::Column => columns::drop(ddl, &found, name, true, true, stop)
-            .await
-            .map(drop),
-        Part::Embedding => embedding::remove(ddl, &found, name, true).await.map(drop),
-        Part::Default => sequence::delete_default(ddl, found.id, name).await,
+        Part::Column => return Box::pin(partition::drop_column(ddl, found, name, stop)).await,
+        Part::Index => return Box::pin(delete_index(ddl, table, name, stop)).await,
+        Part::Embedding => drop(embedding::remove(ddl, found, name, true).await?),
+        Part::Default => sequence::delete_default(ddl, found.id, name).await?,
         Part::Constraint => {
-            let mut changed = Collection::clone(&found);
             changed.references.retain(|key| key.name != name);
             changed.checks.retain(|check| check.name != name);
-            ddl.replace(changed).await
+            ddl.replace(changed).await?;
         }
-        // Boxed, because an index has dependents of its own.
-        Part::Index => Box::pin(change::drop_index(
-            ddl,
-            &table.beside(name),
-            true,
-            true,
-            stop,
-        ))
-        .await
-        .map(drop),
         Part::Policy => {
-            let mut changed = Collection::clone(&found);
             changed.policies.all.retain(|policy| policy.name != name);
-            ddl.replace(changed).await
+            ddl.replace(changed).await?;
         }
         // It leaves the catalog with its table. Its row is deleted by the next startup, because streams are
         // created and dropped outside of transactions.
-        Part::Stream => Ok(()),
-        Part::Trigger => Err(Failure::internal("a trigger may belong to a view")),
+        Part::Stream => {}
+        Part::Trigger => return Err(Failure::internal("a trigger may belong to a view")),
     }
+    Ok(Vec::new())
+}
+
+/// Deletes an index, or the constraint that it enforces.
+async fn delete_index(
+    ddl: &DdlContext,
+    table: &RelationName,
+    name: &str,
+    stop: &mut Stop,
+) -> Result<Vec<Failure>> {
+    let index = table.beside(name);
+    let outcome = match ddl.catalog().index(&index).map(|own| own.is_constraint()) {
+        None => Outcome::Done,
+        Some(false) => change::drop_index(ddl, &index, true, true, stop).await?,
+        Some(true) => {
+            let operation = Operation::DropConstraint {
+                name: ident(name),
+                if_exists: true,
+                cascade: true,
+            };
+            alter::alter_if(ddl, table, operation, &|_| Ok(()), stop).await?
+        }
+    };
+    Ok(outcome.into_notices())
 }

@@ -4,8 +4,8 @@
 //! transaction ([`crate::catalog::pending`]). A dropped object leaves the cores after the commit. So a crash or a rollback
 //! can only leave objects that no row names. A background task removes them, or else the next startup.
 //!
-//! A change runs as a task of its own, so a client that disconnects does not leave half of it. A cancel request stops it
-//! while it waits for a lock or builds an index ([`Stop`]).
+//! A change runs as a task of its own, so a client that disconnects does not leave half of it. A cancel request or the
+//! end of its session stops it while it waits for a lock or builds an index ([`Stop`]). It holds no lock of the whole node.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -23,10 +23,13 @@ use nodedb_types::{
     Value,
 };
 
+use super::attempt::{Attempt, Definition};
 use super::index::computed;
 use super::index::entries::fill;
 use super::object::view::{self, Altering};
+use super::object::{self, routine};
 use super::stop::Stop;
+use super::table::alter::revalidate_bodies;
 use super::table::readers::Readers;
 use super::{cascade, namespace, sequence};
 use crate::catalog::database;
@@ -104,10 +107,12 @@ pub(super) fn dropped() -> Failure {
     )
 }
 
-/// The statement and the transaction of a schema change.
+/// The statement and the transaction of a schema change. [`super::attempt::run`] makes one.
+#[derive(Clone)]
 pub struct DdlContext {
     pub caller: StatementContext,
     pub command: Command,
+    pub(super) attempt: Rc<Attempt>,
 }
 
 impl DdlContext {
@@ -131,13 +136,14 @@ impl DdlContext {
 
     /// The same statement, with other rights or another search path.
     pub(super) fn with_info(&self, change: impl FnOnce(&mut SessionInfo)) -> DdlContext {
-        let (mut caller, command) = (self.caller.clone(), self.command.clone());
-        change(Arc::make_mut(&mut caller.info));
-        DdlContext { caller, command }
+        let mut changed = self.clone();
+        change(Arc::make_mut(&mut changed.caller.info));
+        changed
     }
 
     /// Stores another definition of an index whose table is locked.
     pub(super) async fn replace_index(&self, index: Index) -> Result<()> {
+        self.lock(Definition::Table(index.collection)).await?;
         let row = store::row_replace(system::INDEXES, &system::index_row(&index)?)?;
         self.write(system::INDEXES, vec![row]).await?;
         self.note(Change::ChangeIndex(Arc::new(index)));
@@ -206,7 +212,10 @@ impl DdlContext {
                 Some(_) => return Err(duplicate(SqlState::DuplicateObject, "type", name)),
                 None => {}
             }
-            namespace::share(self, name.schema(), stop).await?;
+            // A new schema takes the empty name in itself.
+            if !name.is_empty() {
+                namespace::share(self, name.schema(), stop).await?;
+            }
         }
         let rows = names.iter().map(|name| {
             // Its id is not needed to tell names apart.
@@ -224,64 +233,45 @@ impl DdlContext {
     }
 
     /// Keeps a collection from being changed or dropped until the transaction ends, while others write it.
-    pub(super) async fn hold(&self, collection: CollectionId, stop: &mut Stop) -> Result<()> {
-        let is_there = self.touch(collection, stop).await?;
+    pub(super) async fn hold(&self, id: CollectionId, stop: &mut Stop) -> Result<Arc<Collection>> {
+        stop.unless(self.lock(Definition::Table(id))).await??;
+        self.share(id, stop).await?;
+        let now = self.catalog().collection_by_id(id).cloned();
+        now.ok_or_else(|| self.outdated())
+    }
+
+    /// Takes the shared lock of this id until the transaction ends.
+    pub(super) async fn share(&self, id: CollectionId, stop: &mut Stop) -> Result<()> {
         let mut caller = self.caller.clone();
         caller.command = Some(self.command.clone());
-        // A previous writer holds the table lock until its change is published.
-        let shared = table::share(&caller, collection);
-        stop.unless(shared).await?.map(drop)?;
-        match is_there {
-            true => Ok(()),
-            false => Err(dropped()),
-        }
+        stop.unless(table::share(&caller, id)).await?.map(drop)
     }
 
-    /// Keeps its row in the catalog as it is; false when it has been dropped.
-    async fn touch(&self, collection: CollectionId, stop: &mut Stop) -> Result<bool> {
-        let row = store::row_touch(&Value::Int8(i64::from(collection.0)))?;
-        let touched = self.write(system::COLLECTIONS, vec![row]);
-        Ok(stop.unless(touched).await?? > 0)
-    }
-
-    /// Takes the exclusive lock on a collection until the transaction ends, and returns its newest definition. `None`
-    /// if it was dropped during the wait.
+    /// Locks the definition of a collection, keeps its writers out until the transaction ends, and returns it.
     pub(super) async fn lock_exclusive(
         &self,
         id: CollectionId,
         stop: &mut Stop,
-    ) -> Result<Option<Arc<Collection>>> {
+    ) -> Result<Arc<Collection>> {
         self.command.open.check_unused(id)?;
-        let is_there = self.touch(id, stop).await?;
-        // As above.
+        stop.unless(self.lock(Definition::Table(id))).await??;
         self.take(id, stop).await?;
         let now = self.catalog().collection_by_id(id).cloned();
-        Ok(now.filter(|_| is_there))
+        now.ok_or_else(|| self.outdated())
     }
 
-    /// The same for the table of this name, which may be replaced during the wait. `may` checks the role's rights.
+    /// The same for the table of this name. `may` checks the role's rights.
     pub async fn table(
         &self,
         name: &RelationName,
         may: impl Fn(&Collection) -> Result<()>,
         stop: &mut Stop,
     ) -> Result<Arc<Collection>> {
-        loop {
-            let catalog = self.catalog();
-            let found = catalog.require(name)?;
-            // Before the lock, so that a role without rights cannot block others.
-            may(found)?;
-            let found = found.id;
-            let had = self.lock_exclusive(found, stop).await?;
-            match (had, self.catalog().collection(name)) {
-                (Some(table), _) if table.name == *name => {
-                    may(&table)?;
-                    return Ok(table);
-                }
-                (None, Some(same)) if same.id == found => return Err(dropped()),
-                _ => {}
-            }
-        }
+        let found = self.catalog().require(name)?.clone();
+        // Also before the lock, so that a role without rights cannot block others.
+        may(&found)?;
+        let table = self.lock_exclusive(found.id, stop).await?;
+        may(&table).map(|()| table)
     }
 
     pub(super) async fn unname(&self, names: Vec<RelationName>) -> Result<()> {
@@ -321,17 +311,15 @@ pub async fn create_collection(
     // A referenced table must not be dropped meanwhile, and later deletes there must see the new foreign keys.
     let referred: BTreeSet<_> = collection.references.iter().map(|r| r.to).collect();
     for id in referred.into_iter().filter(|id| *id != collection.id) {
-        let to = ddl.lock_exclusive(id, stop).await?.ok_or_else(dropped)?;
+        let to = ddl.lock_exclusive(id, stop).await?;
         key_value::check_referred(&to)?;
         for reference in collection.references.iter().filter(|r| r.to == id) {
             ddl.may_refer(&to, &reference.to_columns)?;
         }
     }
     let worker = ddl.worker();
-    let _lock = stop.unless(worker.node.changes.lock()).await?;
-    let first = CollectionId::FIRST_USER.0;
     let own = collection.id;
-    collection.id = CollectionId(boot::next_id(worker, "collection", first).await?);
+    collection.id = object::new_id(ddl, stop).await?;
     let to_itself = collection.references.iter_mut().filter(|r| r.to == own);
     to_itself.for_each(|reference| reference.to = collection.id);
     let collection = Arc::new(collection);
@@ -362,8 +350,7 @@ pub(super) async fn lock_to_drop(
         Err(failure) if failure.code() == SqlState::WrongObjectType => return Ok(false),
         table => table?,
     };
-    // Waits until a change stream that is being created is published.
-    drop(stop.unless(ddl.worker().node.changes.lock()).await?);
+
     for owned in ddl.catalog().sequences_of(table.id) {
         sequence::lock_named(ddl, &owned.definition.name, stop).await?;
     }
@@ -372,7 +359,7 @@ pub(super) async fn lock_to_drop(
 
 /// Deletes a locked table that has no dependents, with its indexes and sequences.
 pub(super) async fn delete_table(ddl: &DdlContext, name: &RelationName) -> Result<()> {
-    let (worker, now) = (ddl.worker(), ddl.catalog());
+    let now = ddl.catalog();
     let Some(collection) = now.collection(name) else {
         return Ok(());
     };
@@ -386,26 +373,12 @@ pub(super) async fn delete_table(ddl: &DdlContext, name: &RelationName) -> Resul
         ddl.delete_parts(system::PARTITIONS, collection.id).await?;
     }
     let mut names = collection.relation_names();
-    // Its row is locked now, so no other transaction makes another index. One that was made while this
-    // waited may not be published yet.
-    let mut indexes: Vec<Index> = Vec::new();
-    for row in store::scan(worker, system::INDEXES).await? {
-        let index = system::read_index(&row)?;
-        if index.collection == collection.id {
-            indexes.push(index);
-        }
-    }
     for index in now.indexes_of(collection.id) {
-        if !indexes.iter().any(|known| known.id == index.id) {
-            indexes.push(Index::clone(index));
-        }
-    }
-    for index in indexes {
         ddl.delete(system::INDEXES, key(index.id.0)).await?;
         if let Some(unique) = index.unique {
             ddl.note(Change::DropHidden(unique.entries));
         }
-        names.push(index.name);
+        names.push(index.name.clone());
     }
     ddl.unname(names).await?;
     ddl.note(Change::DropCollection(collection.id));
@@ -427,23 +400,18 @@ pub async fn create_index(
         let failure = duplicate(SqlState::DuplicateTable, "relation", &index.name);
         return exists(failure, if_not_exists);
     }
-    if index.is_enforcing() {
-        let alone = ddl.lock_exclusive(index.collection, stop).await?;
-        alone.ok_or_else(dropped)?;
-    } else {
-        ddl.hold(index.collection, stop).await?;
-    }
+    let collection = match index.is_enforcing() {
+        true => ddl.lock_exclusive(index.collection, stop).await?,
+        false => ddl.hold(index.collection, stop).await?,
+    };
     match ddl.name(vec![index.name.clone()], stop).await {
         Err(failure) if failure.code() == SqlState::DuplicateTable => {
             return exists(failure, if_not_exists);
         }
         named => named?,
     }
-    let catalog = ddl.catalog();
-    let collection = catalog.collection_by_id(index.collection);
-    let collection = collection.ok_or_else(dropped)?;
-    key_value::check_constraints(collection, [&index].into_iter())?;
-    build_index(ddl, collection, index, stop).await?;
+    key_value::check_constraints(&collection, [&index].into_iter())?;
+    build_index(ddl, &collection, index, stop).await?;
     Ok(Outcome::Done)
 }
 
@@ -454,13 +422,11 @@ pub(super) async fn build_index(
     mut index: Index,
     stop: &mut Stop,
 ) -> Result<()> {
-    let worker = ddl.worker();
-    let _lock = stop.unless(worker.node.changes.lock()).await?;
     index.state = IndexState::WriteOnly;
     let job = index_job(&ddl.caller, &index);
     let mut built = draw_and_build(ddl, collection, index, &job, stop).await;
     if let Ok(index) = &built
-        && let Err(failure) = stop.unless(fill(ddl, collection, index)).await?
+        && let Err(failure) = stop.unless(fill(ddl, collection, index)).await.flatten()
     {
         built = Err(failure);
     }
@@ -497,8 +463,7 @@ async fn draw_and_build(
         .condition
         .map(|text| type_use::qualified(&ddl.catalog(), &text));
     if let Some(unique) = &mut index.unique {
-        let first = CollectionId::FIRST_USER.0;
-        unique.entries = CollectionId(boot::next_id(worker, "collection", first).await?);
+        unique.entries = object::new_id(ddl, stop).await?;
         ddl.note(Change::MakeHidden(unique.entries));
     }
     if let Some(entries) = index.entries(collection) {
@@ -512,8 +477,7 @@ async fn draw_and_build(
     build(worker, index, job, stop).await
 }
 
-/// Builds the counterpart of an index if its table is system-versioned, and returns its id. The caller holds the lock of
-/// schema changes.
+/// Builds the counterpart of an index if its table is system-versioned, and returns its id.
 pub(super) async fn build_on_history(
     ddl: &DdlContext,
     table: &Collection,
@@ -596,8 +560,6 @@ pub async fn drop_index(
     cascade: bool,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    // An index that is being built is not there yet.
-    drop(stop.unless(ddl.worker().node.changes.lock()).await?);
     let now = ddl.catalog();
     let Some(index) = now.index(name).cloned() else {
         if let Some(other) = now.of_other_kind(name, "index") {
@@ -619,17 +581,10 @@ pub async fn drop_index(
         )));
     }
     // Open transactions write the entries of a unique one, and hidden columns.
-    let held = match index.is_enforcing() || computed::uses(&now, &index) {
-        true => ddl.lock_exclusive(index.collection, stop).await.map(drop),
-        false => ddl.hold(index.collection, stop).await,
+    let table = match index.is_enforcing() || computed::uses(&now, &index) {
+        true => ddl.lock_exclusive(index.collection, stop).await?,
+        false => ddl.hold(index.collection, stop).await?,
     };
-    if ddl.catalog().index(name).map(|now| now.id) != Some(index.id) {
-        // Its table was written anew meanwhile, or is gone.
-        return Box::pin(drop_index(ddl, name, if_exists, cascade, stop)).await;
-    }
-    held?;
-    let table = ddl.catalog().collection_by_id(index.collection).cloned();
-    let table = table.ok_or_else(dropped)?;
     super::table::array::check_droppable(&ddl.catalog(), &index)?;
     let what = Address::part(&table.name, Part::Index, name);
     let foreign_keys = || {
@@ -641,10 +596,12 @@ pub async fn drop_index(
     let mut notices = cascade::drop_dependents(ddl, &what, foreign_keys, cascade, stop).await?;
     // A text search cannot be bound without its index.
     let (readers, broken) = (Readers::of(ddl, &table, None), ddl.broken_policies());
+    let bodies = routine::broken_over(ddl, &table.name);
     if remove_index(ddl, &ddl.catalog(), &index).await? != Outcome::Done {
         return missing(SqlState::UndefinedObject, "index", name, if_exists);
     }
     let altering = Altering::Drop { what, cascade };
+    notices.extend(revalidate_bodies(ddl, &table.name, &bodies, &altering, stop).await?);
     notices.extend(view::revalidate(ddl, &readers, altering, stop).await?);
     notices.extend(ddl.revalidate_policies(&broken, cascade, stop).await?);
     Ok(Outcome::noted(notices))
@@ -677,6 +634,10 @@ pub(super) async fn remove_index(
 
 /// Deletes an index and its entries, but keeps its name and its hidden columns. False if it has gone meanwhile.
 pub(super) async fn delete_index(ddl: &DdlContext, index: &Index) -> Result<bool> {
+    // A deferred check would not find the index that replaces it.
+    if index.properties.exclusion.is_some() {
+        ddl.command.open.check_settled(index.collection)?;
+    }
     if ddl
         .delete(system::INDEXES, Value::Int8(i64::from(index.id.0)))
         .await?

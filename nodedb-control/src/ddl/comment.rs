@@ -7,13 +7,13 @@ use nodedb_sql::name::{fold, relation};
 use nodedb_sql::statement::comment::{Comment, Subject};
 use nodedb_types::comment::{Comments, Described};
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, CollectionId, Failure, Index, RelationName, Result, SqlState};
+use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState};
 use sqlparser::ast::ObjectName;
 
 use super::change::{DdlContext, Outcome};
 use super::object::{routine, user_type, view};
 use super::stop::Stop;
-use super::{locks, namespace, sequence};
+use super::{namespace, sequence};
 use crate::catalog::Snapshot;
 
 pub(super) fn set(comments: &mut Comments, what: Described, text: Option<String>) {
@@ -158,18 +158,7 @@ pub(super) async fn held(
     let found = catalog
         .collection(name)
         .ok_or_else(|| absent(&catalog, name, wanted))?;
-    hold(ddl, found.id, stop).await
-}
-
-async fn hold(ddl: &DdlContext, id: CollectionId, stop: &mut Stop) -> Result<Arc<Collection>> {
-    ddl.hold(id, stop).await?;
-    ddl.take(locks::relation(id), stop).await?;
-    // The previous holder of the lock may have changed it.
-    let now = ddl.catalog().collection_by_id(id).cloned();
-    now.ok_or_else(|| {
-        let message = "the collection was dropped meanwhile".to_owned();
-        undefined(SqlState::UndefinedTable, message)
-    })
+    ddl.hold(found.id, stop).await
 }
 
 async fn of_collection(
@@ -214,13 +203,13 @@ async fn index(
     let catalog = ddl.catalog();
     let mut keyed = catalog.all_collections().filter(|c| c.has_primary_key());
     if let Some(of) = keyed.find(|c| c.name.beside(c.key_name()) == *name) {
-        let collection = hold(ddl, of.id, stop).await?;
+        let collection = ddl.hold(of.id, stop).await?;
         return of_collection(ddl, &collection, Described::KeyIndex, text).await;
     }
     let index = catalog
         .index(name)
         .ok_or_else(|| absent(&catalog, name, "index"))?;
-    hold(ddl, index.collection, stop).await?;
+    ddl.hold(index.collection, stop).await?;
     of_index(ddl, name, Described::Object, text).await
 }
 

@@ -11,7 +11,8 @@ use nodedb_types::limits::{CONSUMER_FEEDS_MAX, STREAM_RETENTION_BYTES};
 use nodedb_types::schema::Stream;
 use nodedb_types::{CollectionId, Failure, Result, RoleId, SqlState, StreamId, Value};
 
-use super::change::{DdlContext, dropped};
+use super::attempt::Definition;
+use super::change::DdlContext;
 use super::stop::Stop;
 use crate::catalog::consumer::{self, AT_COMMIT, Position};
 use crate::catalog::pending::Change;
@@ -48,17 +49,14 @@ pub async fn create(
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
     }
     for (index, table) in tables.iter().enumerate() {
-        let table = ddl
-            .lock_exclusive(*table, stop)
-            .await?
-            .ok_or_else(dropped)?;
+        let table = ddl.lock_exclusive(*table, stop).await?;
         table.refuse_partitioned("an async trigger, a webhook or an incremental view")?;
         if table.name.is_temporary() {
             return Err(Failure::unsupported("a consumer of a temporary table"));
         }
-        let lock = stop.unless(worker.node.changes.lock()).await?;
+
         let stream = StreamId(boot::next_id(worker, "stream", 1).await?);
-        drop(lock);
+
         let feed = Arc::new(Stream {
             id: stream,
             name: consumer::feed_name(id, index),
@@ -108,6 +106,7 @@ pub async fn forget_dropped(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
         for feed in consumer::feeds(before, old.id) {
             // A dropped table has taken its feeds out of the catalog.
             while let Some(table) = ddl.catalog().stream(&feed.name).map(|now| now.collection) {
+                ddl.lock(Definition::Table(table)).await?;
                 table::take(&ddl.caller, &ddl.command, table).await?;
                 let now = ddl.catalog().stream(&feed.name).cloned();
                 if let Some(now) = now.filter(|now| now.collection == table) {

@@ -16,6 +16,7 @@ use nodedb_types::limits::{DATABASE_LEAVE_WAIT_MS, DATABASES_MAX, SETTINGS_BYTES
 use nodedb_types::role::Right;
 use nodedb_types::{DatabaseId, Failure, NamespaceId, Result, RoleId, SqlState, Value};
 
+use super::attempt::Definition;
 use super::change::{DdlContext, Outcome, duplicate};
 use super::object::owned::check_member;
 use super::stop::Stop;
@@ -231,7 +232,8 @@ async fn lock(
         if locked.replace(found.id) == Some(found.id) {
             return Ok(Database::clone(found));
         }
-        ddl.take(locks::database(found.id), stop).await?;
+        stop.unless(ddl.lock(Definition::Database(found.id)))
+            .await??;
     }
 }
 
@@ -303,6 +305,17 @@ async fn vacate(
             .await?;
     }
     Ok(())
+}
+
+/// Ends the sessions of schedules, consumers and other jobs in a database that has no clients, and waits for the schema
+/// changes that are still open in it.
+async fn end_background_work(ddl: &DdlContext, stop: &mut Stop) -> Result<()> {
+    let (id, sessions) = (ddl.database(), &ddl.worker().node.sessions);
+    // In this order: the request for the lock already keeps new sessions out.
+    let end = async { sessions.end_those(|session| session.database == id) };
+    futures::future::join(ddl.take(locks::contents_of(id), stop), end)
+        .await
+        .0
 }
 
 async fn create(
@@ -427,6 +440,7 @@ async fn drop(ddl: &DdlContext, name: &str, is_forced: bool, stop: &mut Stop) ->
         .without_retry());
     }
     vacate(ddl, &database, "database", is_forced, stop).await?;
+    end_background_work(ddl, stop).await?;
     // Its owner drops what others own in it. No expression runs.
     let owner = &ddl.with_info(|info| info.role = RoleId::OWNER);
     let everything = || {

@@ -687,6 +687,9 @@ async fn memberships(
                 return Err(not_admin(&of));
             }
             ddl.keep_role(of.id, stop).await?;
+            if passing.is_grant {
+                role::keep_memberships(ddl, of.id, stop).await?;
+            }
             let name = member.name.clone();
             let member = role::held(ddl, &name, |_| Ok(()), stop).await?;
             let catalog = ddl.catalog();
@@ -749,6 +752,9 @@ async fn defaults(
     }
     let to = passing.roles.iter().map(|role| ddl.grantee(role));
     let to: Vec<RoleId> = to.collect::<Result<_>>()?;
+    for role in &to {
+        ddl.keep_role(*role, stop).await?;
+    }
     let (catalog, who) = (ddl.catalog(), ddl.who());
     let mut places = Vec::new();
     for name in schemas {
@@ -757,6 +763,7 @@ async fn defaults(
             let message = format!("schema \"{name}\" does not exist");
             Failure::new(SqlState::InvalidSchemaName, message)
         })?;
+        namespace::share(ddl, &name, stop).await?;
         places.push(Some(schema.id));
     }
     if places.is_empty() {

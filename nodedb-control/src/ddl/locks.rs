@@ -1,19 +1,22 @@
 //! Locks on definitions and roles.
 //!
-//! The lock on a catalog row ends with the commit, but the new snapshot is published a moment later. A statement that
-//! changes a definition also takes one of these locks, which last until then. Otherwise the next writer could start from
-//! the old definition. They are table locks, under ids that no collection has.
+//! The lock on a catalog row ends with the commit, but the new snapshot is published a moment later. These locks last until
+//! then, so the next holder finds the new definition. They are table locks, under ids that no collection has.
+//! [`DdlContext::lock`] takes those of definitions.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use nodedb_types::DatabaseId;
-use nodedb_types::{CollectionId, NamespaceId, RelationName, Result, RoleId, SequenceId, SqlState};
+use nodedb_types::{
+    CollectionId, Failure, NamespaceId, RelationName, Result, RoleId, SequenceId, SqlState,
+};
 
 use super::change::DdlContext;
 use super::object;
 use super::stop::Stop;
 use crate::catalog::object::Kind;
+use crate::node::Worker;
 use crate::transaction::locks::table;
 
 /// Ids from here on are no collections'.
@@ -25,6 +28,7 @@ const ROLES: u32 = 2 << 30;
 const EXISTING_ROLES: u32 = ROLES | 1 << 28;
 const DATABASES: u32 = ROLES | 2 << 28;
 const DATABASE_SESSIONS: u32 = ROLES | 3 << 28;
+const DATABASE_CONTENTS: u32 = DATABASE_SESSIONS | 1 << 27;
 const ID_MASK: u32 = (1 << 28) - 1;
 
 /// The definition of a collection or a view.
@@ -46,6 +50,16 @@ pub(super) fn routine_name(name: &RelationName) -> CollectionId {
     CollectionId(ROUTINE_NAMES | hash as u32 & ID_MASK)
 }
 
+/// The right to create or drop the change stream of this name. A transaction that creates a reader of it shares the lock.
+pub(super) fn stream_name(name: &str) -> CollectionId {
+    routine_name(&RelationName::new("change stream", name))
+}
+
+/// The right to create or drop a change stream of this table.
+pub(super) fn streams_of(table: CollectionId) -> CollectionId {
+    routine_name(&RelationName::new("change streams", table.0.to_string()))
+}
+
 pub(super) fn role(id: RoleId) -> CollectionId {
     CollectionId(ROLES | id.0 & ID_MASK)
 }
@@ -60,7 +74,42 @@ pub(crate) fn sessions_of(id: DatabaseId) -> CollectionId {
     CollectionId(DATABASE_SESSIONS | id.0 & ID_MASK)
 }
 
+/// Every schema change in the database shares this lock, and `DROP DATABASE` takes it.
+pub(super) fn contents_of(id: DatabaseId) -> CollectionId {
+    CollectionId(DATABASE_CONTENTS | id.0 & ID_MASK)
+}
+
+/// Fails with 3D000 if the worker's database is gone, or if `DROP DATABASE` has begun to empty it.
+pub(crate) fn check_not_dropped(worker: &Worker) -> Result<()> {
+    let (node, id) = (&worker.node, worker.database());
+    match node.relations.is_taken(contents_of(id)) {
+        true => Err(dropped_database()),
+        false => check_exists(worker),
+    }
+}
+
+fn check_exists(worker: &Worker) -> Result<()> {
+    let shared = worker.node.catalogs.shared();
+    let found = shared.database_by_id(worker.database());
+    found.map(drop).ok_or_else(dropped_database)
+}
+
+fn dropped_database() -> Failure {
+    Failure::new(SqlState::InvalidCatalogName, "the database was dropped")
+}
+
 impl DdlContext {
+    /// Keeps the session's database from being dropped until the transaction ends. Fails with 3D000 if it is gone.
+    pub(super) async fn keep_database(&self, stop: &mut Stop) -> Result<()> {
+        let session = self.worker().node.sessions.activity(self.caller.session);
+        // `CREATE DATABASE` and `DROP DATABASE` run in a database that is not their session's.
+        if session.is_some_and(|session| session.database != self.database()) {
+            return Ok(());
+        }
+        self.share(contents_of(self.database()), stop).await?;
+        check_exists(self.worker())
+    }
+
     /// Locks the relations that a new definition names, so that they are not changed or dropped before the commit.
     ///
     /// `reads` binds the definition. It is called again after each round of locks, because a wait can change what the
@@ -93,10 +142,7 @@ impl DdlContext {
                     .collection(&name)
                     .filter(|table| locked.insert(table.id))
                 {
-                    match self.hold(table.id, stop).await {
-                        Err(failure) if failure.code() == SqlState::UndefinedTable => {}
-                        held => held?,
-                    }
+                    self.hold(table.id, stop).await?;
                 }
             }
             if locked.len() == count {
@@ -110,10 +156,15 @@ impl DdlContext {
         if [RoleId::PUBLIC, RoleId::OWNER].contains(&id) {
             return Ok(());
         }
-        let mut caller = self.caller.clone();
-        caller.command = Some(self.command.clone());
-        let kept = table::share(&caller, CollectionId(EXISTING_ROLES | id.0 & ID_MASK));
-        stop.unless(kept).await?.map(drop)
+        self.share(CollectionId(EXISTING_ROLES | id.0 & ID_MASK), stop)
+            .await?;
+        match self.catalog().role_by_id(id) {
+            Some(_) => Ok(()),
+            None => Err(Failure::new(
+                SqlState::UndefinedObject,
+                "the role was dropped meanwhile",
+            )),
+        }
     }
 
     /// Waits for transactions that grant something to a role, and blocks new ones while it is dropped.

@@ -1,6 +1,7 @@
-//! Schema changes: one module for each kind of object. All run in a transaction through [`change`].
+//! Schema changes: one module for each kind of object. All run in a transaction through [`attempt`].
 
 pub mod access_token;
+pub mod attempt;
 pub mod cascade;
 pub mod change;
 pub mod comment;

@@ -14,35 +14,36 @@ use nodedb_types::role::DefaultGrant;
 use nodedb_types::schema::Namespace;
 use nodedb_types::{CollectionId, Failure, NamespaceId, RelationName, Result, SqlState};
 
+use super::attempt::Definition;
 use super::change::{DdlContext, Outcome, duplicate, exists};
 use super::stop::Stop;
-use super::{cascade, role};
-use super::{comment, locks};
+use super::{cascade, comment, role};
 use crate::catalog::dependency::contents;
 use crate::catalog::namespace::row;
 use crate::catalog::pending::Change;
 use crate::catalog::system;
 use crate::persist::{boot, store};
-use crate::transaction::locks::table;
 
 /// What a schema is locked under: an id that no collection has.
 fn lock_id(namespace: &Namespace) -> CollectionId {
     CollectionId(u32::MAX - namespace.id.0)
 }
 
-/// Keeps a schema until the transaction ends, which makes something in it.
+/// Keeps a schema until the transaction ends, which makes something in it. Fails with 3F000 if it does not exist.
 pub(super) async fn share(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Result<()> {
-    let Some(namespace) = ddl.catalog().schema(name) else {
-        // That of a session's temporary tables stays for as long as the session.
+    // The schema of a session's temporary tables stays for as long as the session.
+    if name == "pg_catalog" || RelationName::new(name, "").is_temporary() {
         return Ok(());
-    };
-    let mut caller = ddl.caller.clone();
-    caller.command = Some(ddl.command.clone());
-    let shared = table::share(&caller, lock_id(&namespace));
-    stop.unless(shared).await?.map(drop)?;
-    match ddl.catalog().has_namespace(name) {
+    }
+    let namespace = ddl.catalog().schema(name).ok_or_else(|| undefined(name))?;
+    ddl.share(lock_id(&namespace), stop).await?;
+    match ddl
+        .catalog()
+        .schema(name)
+        .is_some_and(|now| now.id == namespace.id)
+    {
         true => Ok(()),
-        false => Err(undefined(name)),
+        false => Err(ddl.outdated()),
     }
 }
 
@@ -106,12 +107,12 @@ pub async fn create(
         }
         named => named?,
     }
-    let lock = stop.unless(ddl.worker().node.changes.lock()).await?;
+
     let id = match &*name {
         PUBLIC => NamespaceId::PUBLIC.0,
         _ => boot::next_id(ddl.worker(), "schema", 1).await?,
     };
-    drop(lock);
+
     if id >= NamespaceId::MADE_MAX {
         let message = "no schema id is left";
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
@@ -133,10 +134,9 @@ pub(super) async fn lock(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Resul
         return Ok(false);
     };
     ddl.take(lock_id(&namespace), stop).await?;
-    Ok(ddl
-        .catalog()
-        .schema(name)
-        .is_some_and(|now| now.id == namespace.id))
+    stop.unless(ddl.lock(Definition::Schema(name.to_owned())))
+        .await??;
+    Ok(ddl.catalog().has_namespace(name))
 }
 
 /// Deletes a locked schema that is empty.
@@ -185,12 +185,10 @@ pub(super) async fn redefine<T>(
     stop: &mut Stop,
 ) -> Result<T> {
     share(ddl, name, stop).await?;
-    let find = || ddl.catalog().schema(name).ok_or_else(|| undefined(name));
-    let row_id = ddl.row_key(find()?.id.0);
-    let held = ddl.write(system::NAMESPACES, vec![store::row_touch(&row_id)?]);
-    stop.unless(held).await??;
-    ddl.take(locks::schema(find()?.id), stop).await?;
-    let mut changed = Namespace::clone(&*find()?);
+    stop.unless(ddl.lock(Definition::Schema(name.to_owned())))
+        .await??;
+    let found = ddl.catalog().schema(name).ok_or_else(|| undefined(name))?;
+    let mut changed = Arc::unwrap_or_clone(found);
     let done = change(&mut changed)?;
     write(ddl, &changed).await?;
     ddl.note(Change::MakeNamespace(Arc::new(changed)));

@@ -239,6 +239,7 @@ pub(super) async fn reassign(
             "cannot reassign ownership of objects because they are required by the database system",
         ));
     }
+    ddl.keep_role(to, stop).await?;
     for (object, access) in all_objects(&catalog) {
         if access.owner == from {
             if let Object::Schema(_) = object {

@@ -10,6 +10,7 @@ use nodedb_types::role::{OWNER, Right, Role};
 use nodedb_types::scram::Verifier;
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
 
+use super::attempt::Definition;
 use super::change::{DdlContext, Outcome};
 use super::stop::Stop;
 use super::{grant, locks, owner};
@@ -150,6 +151,7 @@ async fn verifier(ddl: &DdlContext, password: String) -> Result<Option<Verifier>
 }
 
 pub(super) async fn write(ddl: &DdlContext, role: Role) -> Result<()> {
+    ddl.lock(Definition::Role(role.id)).await?;
     let values = row(&role)?;
     let replaced = store::row_replace(system::ROLES, &values)?;
     // The superuser has no row before something of it is changed.
@@ -168,17 +170,23 @@ pub(super) async fn held(
     may: impl Fn(&Role) -> Result<()>,
     stop: &mut Stop,
 ) -> Result<Role> {
-    let find = || ddl.catalog().role(name).ok_or_else(|| undefined(name));
-    // Before the lock, so that a role without rights cannot block others.
-    let found = find()?;
+    let found = ddl.catalog().role(name).ok_or_else(|| undefined(name))?;
+    // Also before the lock, so that a role without rights cannot block others.
     may(&found)?;
-    ddl.take(locks::role(found.id), stop).await?;
-    // The change of the lock's previous holder is published by now.
-    let now = find()?;
-    may(&now)?;
-    match now.id == found.id {
-        true => Ok(Role::clone(&now)),
-        false => Err(undefined(name)),
+    stop.unless(ddl.lock(Definition::Role(found.id))).await??;
+    may(&found).map(|()| Arc::unwrap_or_clone(found))
+}
+
+/// Keeps the memberships of a role, and of the roles above it, as they are until the transaction ends. Otherwise two
+/// concurrent grants could close a cycle.
+pub(super) async fn keep_memberships(ddl: &DdlContext, of: RoleId, stop: &mut Stop) -> Result<()> {
+    let above = ddl.catalog().roles_of(of, false);
+    for id in &above {
+        ddl.share(locks::role(*id), stop).await?;
+    }
+    match ddl.catalog().roles_of(of, false) == above {
+        true => Ok(()),
+        false => Err(ddl.outdated()),
     }
 }
 
@@ -212,17 +220,24 @@ pub async fn create(
     )?;
     role.member_of = grant::entered(ddl, &options.in_roles)?;
     let notices = apply(ddl, &mut role, options).await?;
-    let lock = stop.unless(ddl.worker().node.changes.lock()).await?;
+    for membership in &role.member_of {
+        ddl.keep_role(membership.of, stop).await?;
+    }
     role.id = RoleId(boot::next_id(ddl.worker(), "role", RoleId::MADE_MIN).await?);
-    drop(lock);
+    insert(ddl, role, stop).await?;
+    Ok(Outcome::noted(notices))
+}
+
+/// Stores a role under a new name. Fails with 42710 if another transaction has taken that name.
+async fn insert(ddl: &DdlContext, role: Role, stop: &mut Stop) -> Result<()> {
     let row = store::row_write(system::ROLES, &row(&role)?)?;
     let written = stop.unless(ddl.write(system::ROLES, vec![row])).await?;
     written.map_err(|failure| match failure.code() {
-        SqlState::UniqueViolation => taken(&name),
+        SqlState::UniqueViolation => taken(&role.name),
         _ => failure,
     })?;
     ddl.note(Change::MakeRole(Arc::new(role)));
-    Ok(Outcome::noted(notices))
+    Ok(())
 }
 
 pub async fn alter(
@@ -278,7 +293,7 @@ pub async fn rename(ddl: &DdlContext, name: &str, to: String, stop: &mut Stop) -
     }
     remove(ddl, name).await?;
     role.name = to.into();
-    write(ddl, role).await?;
+    insert(ddl, role, stop).await?;
     Ok(Outcome::Done)
 }
 

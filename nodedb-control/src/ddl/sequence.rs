@@ -14,14 +14,15 @@ use nodedb_types::{
     Collection, CollectionId, DataType, Failure, RelationName, Result, SequenceId, SqlState, Value,
 };
 
+use super::attempt::Definition;
 use super::change::{DdlContext, Outcome, duplicate, exists, missing};
+use super::comment;
 use super::stop::Stop;
 use super::table::serial;
-use super::{comment, locks};
 use crate::catalog::dependency::{Address, Part};
 use crate::catalog::pending::Change;
 use crate::catalog::sequence::Values;
-use crate::catalog::sequence::{read_sequence, sequence_row};
+use crate::catalog::sequence::sequence_row;
 use crate::catalog::snapshot::NodeSequence;
 use crate::catalog::{Snapshot, system};
 use crate::persist::{boot, store};
@@ -32,22 +33,10 @@ fn key(id: SequenceId) -> Value {
 
 /// Numbers that no sequence and no values ever had; the first of `count`.
 async fn draw(ddl: &DdlContext, count: u32, stop: &mut Stop) -> Result<u32> {
-    let worker = ddl.worker();
-    let _lock = stop.unless(worker.node.changes.lock()).await?;
-    let last = boot::next_ids(worker, "sequence", 1, count).await?;
+    let last = stop
+        .unless(boot::next_ids(ddl.worker(), "sequence", 1, count))
+        .await??;
     Ok(last - (count - 1))
-}
-
-/// Holds the collection for the transaction, so that nobody drops it meanwhile.
-async fn hold_collection(ddl: &DdlContext, id: CollectionId) -> Result<()> {
-    let row = store::row_touch(&Value::Int8(i64::from(id.0)))?;
-    match ddl.write(system::COLLECTIONS, vec![row]).await? {
-        0 => Err(Failure::new(
-            SqlState::UndefinedTable,
-            "the collection was dropped meanwhile",
-        )),
-        _ => Ok(()),
-    }
 }
 
 /// Makes sequences whose names nobody has yet; their ids are drawn here.
@@ -137,9 +126,7 @@ pub async fn make_owned(
 /// Locks the sequences that a default calls, so that they are not dropped before the commit.
 pub(super) async fn lock_called(ddl: &DdlContext, default: &str, stop: &mut Stop) -> Result<()> {
     for name in serial::called(default, serial::kept).0 {
-        if ddl.catalog().sequence(&name).is_some() && !lock_named(ddl, &name, stop).await? {
-            return Err(undefined(&name));
-        }
+        lock_named(ddl, &name, stop).await?;
     }
     Ok(())
 }
@@ -187,7 +174,7 @@ async fn owner(
             message,
         ));
     }
-    hold_collection(ddl, collection.id).await?;
+    ddl.lock(Definition::Table(collection.id)).await?;
     Ok(Some(Some(Owner {
         collection: collection.id,
         column: position,
@@ -227,29 +214,6 @@ fn find(
     found.ok_or_else(|| catalog.of_other_kind(name, "sequence"))
 }
 
-/// Locks the definition's row, and makes sure that the catalog knows what it says.
-async fn lock(ddl: &DdlContext, sequence: &Sequence) -> Result<bool> {
-    let row = store::row_touch(&key(sequence.id))?;
-    if ddl.write(system::SEQUENCES, vec![row]).await? == 0 {
-        return Ok(false);
-    }
-    let worker = ddl.worker();
-    let published = worker.catalog.load();
-    let Some(published) = published.sequence_by_id(sequence.id) else {
-        // Its own.
-        return Ok(true);
-    };
-    for row in store::scan(worker, system::SEQUENCES).await? {
-        if row[0] == key(sequence.id) && read_sequence(&row)? != *published.definition {
-            return Err(Failure::new(
-                SqlState::SerializationFailure,
-                "could not serialize access due to concurrent update",
-            ));
-        }
-    }
-    Ok(true)
-}
-
 pub async fn alter(
     ddl: &DdlContext,
     name: RelationName,
@@ -264,9 +228,7 @@ pub async fn alter(
         Err(None) => return missing(SqlState::UndefinedTable, "relation", &name, if_exists),
     };
     ddl.owns(&old.definition.access, "sequence", &name)?;
-    if !lock(ddl, &old.definition).await? {
-        return missing(SqlState::UndefinedTable, "relation", &name, if_exists);
-    }
+    lock_named(ddl, &name, stop).await?;
     let mut sequence = Sequence::clone(&old.definition);
     let restart = options.define(
         &mut sequence,
@@ -343,12 +305,7 @@ pub(super) async fn change<T>(
         Some(other) => Failure::new(other.code(), other.message()),
         None => undefined(name),
     })?;
-    let lock_id = locks::sequence(old.definition.id);
-    ddl.take(lock_id, stop).await?;
-    let old = find(&ddl.catalog(), name).map_err(|_| undefined(name))?;
-    if !lock(ddl, &old.definition).await? {
-        return Err(undefined(name));
-    }
+    lock_named(ddl, name, stop).await?;
     let mut sequence = Sequence::clone(&old.definition);
     let done = change(&mut sequence)?;
     redefine(ddl, old, sequence, None, stop).await?;
@@ -388,7 +345,7 @@ pub(super) async fn follow(
 ) -> Result<()> {
     let owned: Vec<NodeSequence> = ddl.catalog().sequences_of(from).cloned().collect();
     for old in owned {
-        lock(ddl, &old.definition).await?;
+        lock_named(ddl, &old.definition.name, stop).await?;
         let mut sequence = Sequence::clone(&old.definition);
         if let Some(owner) = &mut sequence.owner {
             owner.collection = to;
@@ -406,7 +363,7 @@ pub(super) async fn restart_owned(
 ) -> Result<()> {
     let owned: Vec<NodeSequence> = ddl.catalog().sequences_of(of).cloned().collect();
     for old in owned {
-        lock(ddl, &old.definition).await?;
+        lock_named(ddl, &old.definition.name, stop).await?;
         let sequence = Sequence::clone(&old.definition);
         let start = sequence.start;
         redefine(ddl, old, sequence, Some(start), stop).await?;
@@ -420,18 +377,9 @@ pub(super) async fn lock_named(
     name: &RelationName,
     stop: &mut Stop,
 ) -> Result<bool> {
-    let find = || {
-        ddl.catalog()
-            .sequence(name)
-            .map(|found| found.definition.clone())
-    };
-    while let Some(before) = find() {
-        ddl.take(locks::sequence(before.id), stop).await?;
-        if let Some(now) = find().filter(|now| now.id == before.id) {
-            return lock(ddl, &now).await;
-        }
-    }
-    Ok(false)
+    stop.unless(ddl.lock(Definition::Sequence(name.clone())))
+        .await??;
+    Ok(ddl.catalog().sequence(name).is_some())
 }
 
 /// Fails with 2BP01 for the sequence of an identity column, which is dropped only with that column.
@@ -487,10 +435,12 @@ pub(super) async fn lock_owned(
     ddl: &DdlContext,
     table: CollectionId,
     column: usize,
+    stop: &mut Stop,
 ) -> Result<Vec<RelationName>> {
     let mut names = Vec::new();
     for sequence in ddl.catalog().sequences_of(table).map(|s| &s.definition) {
-        if sequence.owner.is_some_and(|owner| owner.column == column) && lock(ddl, sequence).await?
+        if sequence.owner.is_some_and(|owner| owner.column == column)
+            && lock_named(ddl, &sequence.name, stop).await?
         {
             names.push(sequence.name.clone());
         }

@@ -30,17 +30,6 @@ use super::{comment, drop, grant, namespace, policy, role, sequence};
 /// The names of temporary relations must have their session's schema already. `CREATE TABLE AS` runs through
 /// [`rewrite::create_as`], because its session binds the query.
 pub async fn run(ddl: &DdlContext, statement: SchemaStatement, stop: &mut Stop) -> Result<Outcome> {
-    let before = ddl.catalog();
-    let outcome = dispatch(ddl, statement, stop).await?;
-    super::object::hold_used(ddl, &before, stop).await?;
-    Ok(outcome)
-}
-
-async fn dispatch(
-    ddl: &DdlContext,
-    statement: SchemaStatement,
-    stop: &mut Stop,
-) -> Result<Outcome> {
     let catalog = ddl.catalog();
     // On the heap, so that this future is not as large as the largest of them.
     match statement {
@@ -186,7 +175,7 @@ async fn create_schema(
             );
             return Err(Failure::new(SqlState::InvalidTableDefinition, message));
         }
-        Box::pin(dispatch(within, element, stop)).await?;
+        Box::pin(run(within, element, stop)).await?;
     }
     Ok(done)
 }

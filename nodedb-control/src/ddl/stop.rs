@@ -1,24 +1,24 @@
 //! Cancellation of a schema change.
 //!
-//! The change runs as a task of its own, and can be cancelled only where it awaits through [`Stop::unless`]. If its session
-//! disconnects without a cancel request, the change continues.
+//! The change runs as a task of its own, and can be cancelled only where it awaits through [`Stop::unless`]. It is also stopped
+//! when its statement is dropped, because the client has disconnected or the session was ended.
 
-use std::future::{Future, poll_fn};
-use std::pin::{Pin, pin};
-use std::task::Poll;
+use std::pin::pin;
 
 use futures::channel::oneshot;
-use nodedb_types::{Failure, Result};
+use futures::future::{Either, FutureExt, Shared, select};
+use nodedb_types::{Failure, Result, SqlState};
 
-/// The statement's end.
+/// The statement's end. Dropping it stops the change.
 pub struct Stopper(oneshot::Sender<Failure>);
 
 /// The change's end.
-pub struct Stop(Option<oneshot::Receiver<Failure>>);
+#[derive(Clone)]
+pub struct Stop(Shared<oneshot::Receiver<Failure>>);
 
 pub fn pair() -> (Stopper, Stop) {
     let (sender, receiver) = oneshot::channel();
-    (Stopper(sender), Stop(Some(receiver)))
+    (Stopper(sender), Stop(receiver.shared()))
 }
 
 impl Stopper {
@@ -32,27 +32,13 @@ impl Stopper {
 impl Stop {
     /// Awaits `work`, or drops it and fails once the change is asked to stop.
     pub async fn unless<T>(&mut self, work: impl Future<Output = T>) -> Result<T> {
-        let mut work = pin!(work);
-        poll_fn(|cx| {
-            if let Poll::Ready(output) = work.as_mut().poll(cx) {
-                return Poll::Ready(Ok(output));
-            }
-            let Some(receiver) = &mut self.0 else {
-                return Poll::Pending;
-            };
-            match Pin::new(receiver).poll(cx) {
-                Poll::Pending => Poll::Pending,
-                Poll::Ready(Ok(why)) => {
-                    self.0 = None;
-                    Poll::Ready(Err(why))
-                }
-                Poll::Ready(Err(oneshot::Canceled)) => {
-                    self.0 = None;
-                    Poll::Pending
-                }
-            }
-        })
-        .await
+        match select(pin!(work), self.0.clone()).await {
+            Either::Left((output, _)) => Ok(output),
+            Either::Right((why, _)) => Err(why.unwrap_or_else(|_| {
+                let message = "canceling statement because its session has ended";
+                Failure::new(SqlState::QueryCanceled, message)
+            })),
+        }
     }
 }
 
@@ -60,7 +46,6 @@ impl Stop {
 mod tests {
     use super::*;
     use futures::executor::block_on;
-    use nodedb_types::SqlState;
 
     #[test]
     fn work_is_done_or_stopped() {
@@ -74,18 +59,10 @@ mod tests {
     }
 
     #[test]
-    fn a_session_that_is_gone_stops_nothing() {
+    fn a_session_that_is_gone_stops_the_work() {
         let (stopper, mut stop) = pair();
         drop(stopper);
-        let mut turns = 0;
-        let work = poll_fn(|cx| {
-            turns += 1;
-            cx.waker().wake_by_ref();
-            match turns {
-                3 => Poll::Ready(turns),
-                _ => Poll::Pending,
-            }
-        });
-        assert_eq!(block_on(stop.unless(work)), Ok(3));
+        let stopped = block_on(stop.unless(std::future::pending::<()>()));
+        assert_eq!(stopped.map_err(|f| f.code()), Err(SqlState::QueryCanceled));
     }
 }

@@ -3,6 +3,7 @@
 //! Streams are created and dropped outside of clients' transactions, by one commit of their rows. Both wait for
 //! transactions that change one of the tables, so such a transaction knows all streams of its table.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_query::BindContext;
@@ -10,6 +11,7 @@ use nodedb_query::catalog::similar;
 use nodedb_sql::name::fold;
 use nodedb_sql::print;
 use nodedb_sql::statement::stream::StreamTable;
+use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::limits::{STREAM_RETENTION_BYTES, STREAM_TABLES_MAX};
 use nodedb_types::schema::{Stream, StreamOptions};
 use nodedb_types::{
@@ -18,7 +20,7 @@ use nodedb_types::{
 
 use super::change::{DdlContext, Outcome, dropped, duplicate, exists, missing};
 use super::stop::Stop;
-use super::stream_history;
+use super::{locks, stream_history};
 use crate::catalog::group::Source;
 use crate::catalog::pending::Change;
 use crate::catalog::snapshot::SessionCatalog;
@@ -27,6 +29,7 @@ use crate::catalog::{Snapshot, system, type_use};
 use crate::persist::cores::{emit_step, everywhere, sweep};
 use crate::persist::{boot, store};
 use crate::transaction::locks::table;
+use crate::transaction::{StatementContext, Transaction};
 use crate::write::audit::By;
 
 /// A `CREATE CHANGE STREAM` whose names are resolved.
@@ -37,34 +40,57 @@ pub struct NewStream {
     pub if_not_exists: bool,
 }
 
-/// Locks the tables that `find` returns against schema changes. After a lock wait they are looked up again.
-async fn share_tables(
+/// The locks of a statement that creates or drops a stream. They belong to a transaction that writes nothing.
+struct Locks {
+    tables: Vec<CollectionId>,
+    _holder: StatementContext,
+}
+
+/// Locks the name of a stream, and the tables that `find` returns against schema changes and other such statements. After a
+/// lock wait they are looked up again.
+async fn lock(
     by: &By,
+    name: &str,
     find: impl Fn(&Snapshot) -> Vec<CollectionId>,
     stop: &mut Stop,
-) -> Result<Vec<table::Held>> {
-    let catalog = &by.caller.worker.catalog;
+) -> Result<Locks> {
+    let (mut caller, catalog) = (by.caller.clone(), &by.caller.worker.catalog);
+    let command =
+        Transaction::new(&caller.worker, Isolation::ReadCommitted).command(caller.patience);
+    caller.command = Some(command.clone());
     loop {
-        let (ids, mut held) = (find(&catalog.load()), Vec::new());
-        for id in &ids {
-            held.extend(stop.unless(table::share(&by.caller, *id)).await??);
+        let tables = find(&catalog.load());
+        // Also before the locks, so that a role without rights cannot block others.
+        check_owns(by, &tables)?;
+        let all = async {
+            table::take(&caller, &command, locks::stream_name(name)).await?;
+            for id in BTreeSet::from_iter(&tables) {
+                table::share(&caller, *id).await?;
+                table::take(&caller, &command, locks::streams_of(*id)).await?;
+            }
+            check_owns(by, &tables)
+        };
+        stop.unless(all).await??;
+        if find(&catalog.load()) == tables {
+            return Ok(Locks {
+                tables,
+                _holder: caller,
+            });
         }
-        let now = catalog.load();
-        if find(&now) != ids {
-            continue;
-        }
-        let who = now.authority(by.caller.info.role);
-        let mut tables = ids.iter().filter_map(|id| now.collection_by_id(*id));
-        if let Some(table) = tables.find(|table| !table.access.is_owned_by(&who)) {
-            let message = format!("must be owner of table {}", table.name);
-            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
-        }
-        return Ok(held);
     }
 }
 
-fn is_held(held: &[table::Held], table: CollectionId) -> bool {
-    held.iter().any(|held| held.is_for(table, false))
+fn check_owns(by: &By, tables: &[CollectionId]) -> Result<()> {
+    let now = by.caller.worker.catalog.load();
+    let who = now.authority(by.caller.info.role);
+    let mut tables = tables.iter().filter_map(|id| now.collection_by_id(*id));
+    match tables.find(|table| !table.access.is_owned_by(&who)) {
+        Some(table) => {
+            let message = format!("must be owner of table {}", table.name);
+            Err(Failure::new(SqlState::InsufficientPrivilege, message))
+        }
+        None => Ok(()),
+    }
 }
 
 /// The options of `WITH`: the retention, and those that all tables share.
@@ -158,17 +184,12 @@ fn shape(
 }
 
 /// One stream for each table, without their ids.
-fn define(
-    by: &By,
-    now: &Arc<Snapshot>,
-    new: &NewStream,
-    held: &[table::Held],
-) -> Result<Vec<Stream>> {
+fn define(by: &By, now: &Arc<Snapshot>, new: &NewStream, held: &Locks) -> Result<Vec<Stream>> {
     let (retention_bytes, shared) = read_options(&new.options)?;
     let mut streams: Vec<Stream> = Vec::new();
     for (name, written) in &new.tables {
         let table = now.require(name)?;
-        if !is_held(held, table.id) {
+        if !held.tables.contains(&table.id) {
             // The table was created after the statement had begun.
             return Err(dropped());
         }
@@ -209,8 +230,7 @@ pub async fn create(by: &By, new: &NewStream, stop: &mut Stop) -> Result<Outcome
             .filter_map(|(name, _)| Some(now.collection(name)?.id))
             .collect()
     };
-    let held = share_tables(by, tables, stop).await?;
-    let _lock = stop.unless(worker.node.changes.lock()).await?;
+    let held = lock(by, &new.name, tables, stop).await?;
     let now = worker.catalog.load();
     if now.stream(&new.name).is_some() {
         return exists(
@@ -274,11 +294,10 @@ async fn start(by: &By, now: &Snapshot, streams: &mut [Stream]) -> Result<()> {
 pub async fn drop(by: &By, name: &str, if_exists: bool, stop: &mut Stop) -> Result<Outcome> {
     let worker = &by.caller.worker;
     let tables = |now: &Snapshot| now.captured(name).iter().map(|one| one.table.id).collect();
-    let held = share_tables(by, tables, stop).await?;
-    let _lock = stop.unless(worker.node.changes.lock()).await?;
+    let held = lock(by, name, tables, stop).await?;
     let now = worker.catalog.load();
     let all = now.captured(name);
-    if all.is_empty() || !all.iter().all(|one| is_held(&held, one.table.id)) {
+    if all.is_empty() || !all.iter().all(|one| held.tables.contains(&one.table.id)) {
         return missing(SqlState::UndefinedObject, "change stream", name, if_exists);
     }
     let source = Source::Stream(all[0].stream.id);

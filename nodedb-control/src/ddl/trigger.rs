@@ -15,12 +15,11 @@ use sqlparser::ast::Ident;
 
 use super::change::{DdlContext, Outcome};
 use super::consumer::{self, Start};
-use super::object::view;
+use super::object::{new_id, view};
 use super::stop::Stop;
 use crate::catalog::dependency::{Address, Part};
 use crate::catalog::trigger::{names_column, renamed_condition};
 use crate::catalog::type_use;
-use crate::persist::boot;
 
 /// A locked table or view.
 struct Subject {
@@ -260,13 +259,6 @@ async fn create(
         consumer::create(ddl, id, &[subject.table.id], Start::AfterCommit, stop).await?;
     }
     Ok(())
-}
-
-async fn new_id(ddl: &DdlContext, stop: &mut Stop) -> Result<CollectionId> {
-    let _lock = stop.unless(ddl.worker().node.changes.lock()).await?;
-    boot::next_id(ddl.worker(), "collection", CollectionId::FIRST_USER.0)
-        .await
-        .map(CollectionId)
 }
 
 /// Replaces the copies that a locked partition has of row triggers of its table. A trigger that has changed is among both

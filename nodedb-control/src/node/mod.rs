@@ -91,8 +91,8 @@ pub struct Node {
     pub kept: Arc<MemoryPool>,
     pub clock: Arc<Clock>,
     pub catalogs: Catalogs,
-    /// Held by the one schema change that runs.
-    pub changes: futures::lock::Mutex<()>,
+    /// Held while an id is drawn.
+    pub ids: futures::lock::Mutex<()>,
     pub jobs: Jobs,
     pub audit: audit::Log,
     pub sessions: Arc<Registry>,
@@ -179,7 +179,7 @@ impl Node {
             offload: OnceLock::new(),
             facts,
             catalogs: Catalogs::default(),
-            changes: futures::lock::Mutex::new(()),
+            ids: futures::lock::Mutex::new(()),
             jobs: Jobs::default(),
             audit: audit::Log::default(),
             sessions,

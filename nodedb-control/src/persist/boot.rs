@@ -27,8 +27,9 @@ use crate::catalog::consumer::AT_COMMIT;
 use crate::catalog::database;
 use crate::catalog::object::Object;
 use crate::catalog::snapshot::Snapshot;
-use crate::catalog::{namespace, role, serial, stream, system};
+use crate::catalog::{namespace, role, serial, stream, system, trigger};
 use crate::node::Worker;
+use crate::{runtime, shutdown};
 
 /// Reads the catalog, drops what has no row in it, and publishes it.
 pub async fn boot(worker: &Rc<Worker>) -> Result<()> {
@@ -102,6 +103,10 @@ pub(super) async fn read(worker: &Worker) -> Result<Vec<Snapshot>> {
         .map(|known| (known.id, shared.empty_beside(known.id)));
     let mut all = Loading(empty.collect());
     for (of, schema) in schemas {
+        if all.is_orphan(of) {
+            forget(worker, system::NAMESPACES, &database::key(of, schema.id.0)).await?;
+            continue;
+        }
         all.add(of, |catalog| match schema.name.is_empty() {
             true => catalog.without_namespace(PUBLIC),
             false => catalog.with_namespace(Arc::new(schema)),
@@ -109,7 +114,11 @@ pub(super) async fn read(worker: &Worker) -> Result<Vec<Snapshot>> {
     }
     let tables = read_tables(worker, &mut all).await?;
     for (of, sequence) in sequence::read(worker, |id| tables.contains_key(&id)).await? {
-        all.add(of, |catalog| catalog.with_sequence(sequence))?;
+        let key = Value::Int8(sequence.definition.id.0.into());
+        match all.is_orphan(of) {
+            true => forget(worker, system::SEQUENCES, &key).await?,
+            false => all.add(of, |catalog| catalog.with_sequence(sequence))?,
+        }
     }
     let mut catalogs: Vec<Snapshot> = all.0.into_values().collect();
     stream_history::load(worker, &mut catalogs).await?;
@@ -121,19 +130,32 @@ pub(super) async fn read(worker: &Worker) -> Result<Vec<Snapshot>> {
     );
     for row in store::scan(worker, system::OBJECTS).await? {
         match Object::from_row(&row)? {
-            (_, object) if object.header().name.is_temporary() => {
+            (of, object) if object.header().name.is_temporary() || all.is_orphan(of) => {
                 forget(worker, system::OBJECTS, &row[0]).await?
             }
             (of, object) => all.add(of, |catalog| catalog.with_object(object))?,
         }
     }
-    Ok(all.0.into_values().collect())
+    let catalogs = all.0.into_values();
+    Ok(catalogs.map(trigger::without_orphans).collect())
 }
 
 /// The catalogs while they are read.
 struct Loading(BTreeMap<DatabaseId, Snapshot>);
 
 impl Loading {
+    /// Whether a row of this database has outlived it. Such a row is deleted, and does not fail the start (N1).
+    fn is_orphan(&self, of: DatabaseId) -> bool {
+        let is_orphan = !self.0.contains_key(&of);
+        if is_orphan {
+            tracing::warn!(
+                database = of.0,
+                "removing a catalog row of a dropped database"
+            );
+        }
+        is_orphan
+    }
+
     fn add(&mut self, to: DatabaseId, add: impl FnOnce(Snapshot) -> Snapshot) -> Result<()> {
         let catalog = self
             .0
@@ -162,9 +184,9 @@ async fn read_tables(
             column.default.take_if(|text| calls_temporary(text));
         }
         // Temporary tables end with their session, however that has ended.
-        match collection.name.is_temporary() {
+        let of = database::of_row(&row)?;
+        match collection.name.is_temporary() || all.is_orphan(of) {
             false => {
-                let of = database::of_row(&row)?;
                 tables.insert(collection.id, of);
                 all.add(of, |catalog| catalog.with_collection(Arc::new(collection)))?;
             }
@@ -390,13 +412,26 @@ async fn reconcile_names(worker: &Worker, catalogs: &[Snapshot]) -> Result<()> {
 }
 
 /// The next id of a kind, durable before it is used, so that no id names two objects in turn.
-/// The caller holds the lock of schema changes.
-pub(crate) async fn next_id(worker: &Worker, kind: &str, first: u32) -> Result<u32> {
+pub(crate) async fn next_id(worker: &Rc<Worker>, kind: &'static str, first: u32) -> Result<u32> {
     next_ids(worker, kind, first, 1).await
 }
 
 /// The same for several ids; gives the last of them.
-pub(crate) async fn next_ids(worker: &Worker, kind: &str, first: u32, count: u32) -> Result<u32> {
+pub(crate) async fn next_ids(
+    worker: &Rc<Worker>,
+    kind: &'static str,
+    first: u32,
+    count: u32,
+) -> Result<u32> {
+    let own = worker.clone();
+    // In its own task: the caller may be dropped, and the lock must last until the core has written the counter.
+    let task = async move { advance_counter(&own, kind, first, count).await };
+    let drawn = runtime::spawn(&*worker.runtime, task).await;
+    drawn.unwrap_or_else(|| Err(shutdown::terminated()))
+}
+
+async fn advance_counter(worker: &Worker, kind: &str, first: u32, count: u32) -> Result<u32> {
+    let _lock = worker.node.ids.lock().await;
     let rows = store::scan(worker, system::COUNTERS).await?;
     let mut last = first - 1;
     for row in &rows {

@@ -261,7 +261,6 @@ impl Session {
                 found => found?,
             },
             _ => {
-                let _lock = limits.guard(node.changes.lock()).await?;
                 let id = boot::next_id(&self.worker, "database", DatabaseId::CREATED_MIN).await?;
                 self.worker
                     .with_catalog(node.catalogs.unlisted(DatabaseId(id)))

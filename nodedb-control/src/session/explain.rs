@@ -15,7 +15,9 @@ use super::compute::Planner;
 use super::execution::{Execution, Tag};
 use super::{Session, utility, written_again};
 use crate::catalog::snapshot::SessionCatalog;
+use crate::ddl::attempt;
 use crate::ddl::change::DdlContext;
+use crate::ddl::stop::{self, Stop};
 use crate::ddl::table::preview;
 use crate::dispatch::collect::unexpected;
 use crate::execute::read;
@@ -178,11 +180,14 @@ impl Session {
                 Transaction::new(&self.worker, Isolation::ReadCommitted).command(caller.patience)
             }
         };
-        let ddl = DdlContext { caller, command };
+
         let name = self.catalog().relation(&altered.name)?;
-        let access = self.catalog().require(&name)?.access.clone();
-        ddl.owns(&access, "table", &name)?;
-        answer(preview::preview(&ddl, &name, &altered.operations).await?)
+        let task = async |ddl: &DdlContext, _: &mut Stop| {
+            ddl.owns(&ddl.catalog().require(&name)?.access, "table", &name)?;
+            preview::preview(ddl, &name, &altered.operations).await
+        };
+        let (_stopper, mut stop) = stop::pair();
+        answer(attempt::run(caller, command, &mut stop, task).await?)
     }
 }
 

@@ -180,6 +180,10 @@ impl Session {
                 logging,
             )
         })?;
+        if origin.client.is_none() {
+            // It is registered, so `DROP DATABASE` either ends it or is seen here.
+            crate::ddl::locks::check_not_dropped(worker)?;
+        }
         let info = SessionInfo {
             user: role.name.to_string(),
             role: role.id,

@@ -198,6 +198,8 @@ impl Task {
             if worker.node.shutdown.has_begun() || failure.code() == SqlState::TooManyConnections {
                 return Err(failure);
             }
+            // Its row would outlive the database.
+            crate::ddl::locks::check_not_dropped(worker)?;
             run.sqlstate = Some(failure.sqlstate().to_owned());
             finish(&mut run, worker, started_ns, "failed", failure.message());
         }

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::ddl::{consumer, statement};
+use crate::ddl::{attempt, consumer, statement};
 use futures::future::LocalBoxFuture;
 use nodedb_sql::build::cache_key;
 use nodedb_sql::parse::{Parsed, Statement};
@@ -38,7 +38,7 @@ impl Session {
         &self,
         tag: &'static str,
         limits: &Deadline,
-        task: impl FnOnce(DdlContext, Stop) -> T + 'static,
+        task: impl FnOnce(DdlContext, Stop) -> T + Clone + 'static,
     ) -> Result<Execution>
     where
         T: Future<Output = Result<Outcome>> + 'static,
@@ -52,7 +52,7 @@ impl Session {
         &mut self,
         tag: &'static str,
         limits: &Deadline,
-        task: impl FnOnce(DdlContext, Stop) -> T + 'static,
+        task: impl FnOnce(DdlContext, Stop) -> T + Clone + 'static,
     ) -> Result<Execution>
     where
         T: Future<Output = Result<Outcome>> + 'static,
@@ -79,7 +79,7 @@ impl Session {
         &self,
         mut caller: StatementContext,
         tag: &'static str,
-        task: impl FnOnce(DdlContext, Stop) -> T + 'static,
+        task: impl FnOnce(DdlContext, Stop) -> T + Clone + 'static,
     ) -> LocalBoxFuture<'static, Result<Execution>>
     where
         T: Future<Output = Result<Outcome>> + 'static,
@@ -94,33 +94,20 @@ impl Session {
         };
         let open = command.open.clone();
         let by = By::new(caller.clone(), self.activity());
-        let (before, within) = (open.catalog(), command.clone());
-        let ddl = DdlContext {
-            caller: caller.clone(),
-            command,
-        };
-        let number = ddl.command.within.command;
-        let whole = move |_, stop| async move {
-            let mut changed = task(ddl, stop).await;
-            let ddl = DdlContext {
-                caller: caller.clone(),
-                command: within.clone(),
+        let number = command.within.command;
+        let once = async move |ddl: &DdlContext, stop: &mut Stop| {
+            let before = ddl.command.open.catalog();
+            let done = match task.clone()(ddl.clone(), stop.clone()).await? {
+                skipped @ Outcome::Skipped(_) => return Ok(skipped),
+                done => done.into_notices(),
             };
-            if let Ok(Outcome::Done | Outcome::Noted(_)) = &changed
-                && let Err(failure) = Box::pin(consumer::forget_dropped(&ddl, &before)).await
-            {
-                changed = Err(failure);
-            }
-            if let Ok(done @ (Outcome::Done | Outcome::Noted(_))) = changed {
-                let paused = Box::pin(consumer::pause_reassigned(&ddl, &before)).await;
-                changed =
-                    paused.map(|paused| Outcome::noted([done.into_notices(), paused].concat()));
-            }
-            if let Ok(Outcome::Done | Outcome::Noted(_)) = &changed
-                && let Err(failure) = by.changed(&within, tag, &before).await
-            {
-                changed = Err(failure);
-            }
+            Box::pin(consumer::forget_dropped(ddl, &before)).await?;
+            let paused = Box::pin(consumer::pause_reassigned(ddl, &before)).await?;
+            by.changed(&ddl.command, tag, &before).await?;
+            Ok(Outcome::noted([done, paused].concat()))
+        };
+        let whole = move |_, mut stop: Stop| async move {
+            let changed = attempt::run(caller.clone(), command, &mut stop, once).await;
             match &changed {
                 // What it has done before it was skipped goes.
                 Ok(Outcome::Skipped(_)) if !is_alone => open.undo(number, false).await?,
@@ -135,7 +122,7 @@ impl Session {
     }
 
     /// Runs a schema change as a task of its own, so that it ends whatever the client does. Once the
-    /// statement is cancelled or late, the change is asked to stop, and has the last word on that.
+    /// statement is cancelled, late or dropped, the change is asked to stop, and has the last word on that.
     pub(super) async fn change<T>(
         worker: &Rc<Worker>,
         tag: &'static str,

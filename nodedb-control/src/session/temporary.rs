@@ -19,8 +19,9 @@ use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 use super::Session;
 use crate::catalog::dependency::{Address, contents};
 use crate::ddl::change::DdlContext;
+use crate::ddl::stop::{self, Stop};
 use crate::ddl::table::rewrite;
-use crate::ddl::{cascade, stop};
+use crate::ddl::{attempt, cascade};
 use crate::execute::nested::RunAs;
 use crate::node::cancel::{Cancel, Deadline};
 use crate::transaction::{LockTimeouts, Transaction};
@@ -125,13 +126,14 @@ impl Session {
         if !together && dropped.is_empty() {
             return Ok(());
         }
-        let ddl = DdlContext { caller, command };
-        if together {
-            rewrite::truncate(&ddl, emptied, false, false, &mut stop).await?;
-        }
         let dropped: Vec<Address> = dropped.into_iter().map(Address::Table).collect();
-        cascade::drop_all(&ddl, &dropped, true, &mut stop).await?;
-        Ok(())
+        let task = async |ddl: &DdlContext, stop: &mut Stop| {
+            if together {
+                rewrite::truncate(ddl, emptied.clone(), false, false, stop).await?;
+            }
+            cascade::drop_all(ddl, &dropped, true, stop).await.map(drop)
+        };
+        attempt::run(caller, command, &mut stop, task).await
     }
 
     /// Drops all that is temporary; `None` when nothing was ever made.
@@ -149,13 +151,11 @@ impl Session {
         (caller.command, caller.patience) = (None, LockTimeouts::default());
         Some(async move {
             let open = Transaction::new(&caller.worker, Isolation::ReadCommitted);
-            let ddl = DdlContext {
-                command: open.command(caller.patience),
-                caller: caller.clone(),
+            let (command, (_stopper, mut stop)) = (open.command(caller.patience), stop::pair());
+            let task = async |ddl: &DdlContext, stop: &mut Stop| {
+                cascade::drop_all(ddl, &contents(&ddl.catalog(), &schema), true, stop).await
             };
-            let (_stopper, mut stop) = stop::pair();
-            let all = contents(&ddl.catalog(), &schema);
-            let cleared = match cascade::drop_all(&ddl, &all, true, &mut stop).await {
+            let cleared = match attempt::run(caller.clone(), command, &mut stop, task).await {
                 Ok(_) => open.commit(&caller).await,
                 Err(failure) => Err(failure),
             };

@@ -593,9 +593,13 @@ impl Transaction {
         self.shards.take();
         let steps = self.schema.undo(0);
         let relations = self.relations.take();
-        let is_empty = cores.is_empty() && steps.is_empty();
+        if cores.is_empty() && steps.is_empty() {
+            drop(relations);
+            self.worker.node.victims.remove(self.id);
+            return None;
+        }
         let (worker, txn) = (self.worker.clone(), self.id);
-        (!is_empty).then_some(async move {
+        Some(async move {
             abort(worker, txn, cores, steps).await;
             drop(relations);
         })

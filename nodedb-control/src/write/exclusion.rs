@@ -16,7 +16,9 @@ use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::failure::Object;
 use nodedb_types::properties::Exclusion;
-use nodedb_types::{Collection, CollectionId, Failure, Index, Result, SqlState, Value, key, text};
+use nodedb_types::{
+    Collection, CollectionId, Failure, Index, IndexId, Result, SqlState, Value, key, text,
+};
 
 use super::staged::write_system;
 use super::tracked::Written;
@@ -32,7 +34,8 @@ const ROWS_AT_A_TIME: usize = 128;
 /// New rows that are to be checked against one constraint.
 pub(super) struct Check {
     table: CollectionId,
-    constraint: String,
+    /// The constraint may be renamed before the check runs.
+    index: IndexId,
     /// The values of each in the index's columns.
     rows: Vec<Vec<Value>>,
 }
@@ -61,7 +64,7 @@ pub(super) fn checks(command: &Command, written: &Written) -> Vec<Check> {
         });
         Check {
             table: written.collection.id,
-            constraint: index.name.to_string(),
+            index: index.id,
             rows: new.collect(),
         }
     };
@@ -103,14 +106,14 @@ impl DeferredCheck for Check {
             if let Some(table) = catalog.collection_by_id(self.table)
                 && let Some(index) = catalog
                     .indexes_of(table.id)
-                    .find(|index| *index.name == self.constraint)
+                    .find(|index| index.id == self.index)
                 && let Some(exclusion) = &index.properties.exclusion
             {
                 if !is_commit
                     && command
                         .open
                         .deferred
-                        .is_deferred(&self.constraint, exclusion.timing)
+                        .is_deferred(&index.name, exclusion.timing)
                 {
                     return Ok(false);
                 }

@@ -81,7 +81,7 @@ pub(super) async fn copy(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop)
         let mut new = Collection::clone(table);
         new.properties.first_id = Some(table.first_id());
         if let Some(versioning) = &mut new.properties.versioning {
-            versioning.history = history::new_id(ddl, stop).await?;
+            versioning.history = object::new_id(ddl, stop).await?;
         }
         let new = rewrite::create_hidden(ddl, new, stop).await?;
         stop.unless(copy_rows(ddl, table, &new)).await??;

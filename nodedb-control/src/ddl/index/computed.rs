@@ -43,15 +43,9 @@ pub(in crate::ddl) async fn create(
             return Ok(Outcome::Done);
         }
     }
-    let find = || ddl.catalog().collection(&name).map(|table| table.id);
-    loop {
-        let before = find();
-        match try_create(ddl, create, exclusion, comments, stop).await {
-            // Another table has taken its place while this waited.
-            Err(failure) if failure.code() == SqlState::UndefinedTable && find() != before => {}
-            Ok(Outcome::Done) => return Ok(Outcome::noted(vector_notices(create))),
-            created => return created,
-        }
+    match build(ddl, create, exclusion, comments, stop).await? {
+        Outcome::Done => Ok(Outcome::noted(vector_notices(create))),
+        other => Ok(other),
     }
 }
 
@@ -75,7 +69,7 @@ fn vector_notices(create: &CreateIndex) -> Vec<Failure> {
 }
 
 /// Where it needs another hidden column, all rows are written again.
-async fn try_create(
+async fn build(
     ddl: &DdlContext,
     create: &CreateIndex,
     exclusion: Option<&Exclusion>,
@@ -88,24 +82,16 @@ async fn try_create(
     };
     let skip = create.if_not_exists;
     let mut new = index(create, exclusion, &ddl.catalog(), &typed)?;
-    if new.collection.is_some() {
+    if let Some(changed) = new.collection {
         let name = &new.index.name;
         if ddl.catalog().has_relation(name) {
             return exists(duplicate(SqlState::DuplicateTable, "relation", name), skip);
         }
-        let locked = ddl.lock_exclusive(new.index.collection, stop).await?;
-        locked.ok_or_else(change::dropped)?;
-        ddl.command.open.check_settled(new.index.collection)?;
-        // The previous holder of the lock may have changed the table.
-        let catalog = ddl.catalog();
-        new = index(create, exclusion, &catalog, &typed)?;
-        if let Some(changed) = new.collection {
-            ddl.check_definitions(&changed)?;
-            let old = catalog.require(&changed.name)?;
-            let all = rewrite::same(old, old.kept());
-            rewrite::replace(ddl, old, changed, Some(&all), stop).await?;
-            new.index.collection = ddl.catalog().require(&old.name)?.id;
-        }
+        let old = ddl.lock_exclusive(new.index.collection, stop).await?;
+        ddl.check_definitions(&changed)?;
+        let all = rewrite::same(&old, old.kept());
+        rewrite::replace(ddl, &old, changed, Some(&all), stop).await?;
+        new.index.collection = ddl.catalog().require(&old.name)?.id;
     }
     new.index.comments = comments.clone();
     change::create_index(ddl, new.index, skip, stop).await

@@ -4,8 +4,9 @@
 
 use nodedb_query::extension::{PLPGSQL, Package};
 use nodedb_query::routine::{Declared, Language, Routine};
+use nodedb_types::name::OWN_TEMPORARY;
 use nodedb_types::trigger::Triggers;
-use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, SqlState};
+use nodedb_types::{Collection, CollectionId, DataType, Failure, Result};
 
 use crate::catalog::Snapshot;
 use crate::catalog::object::Object;
@@ -13,7 +14,6 @@ use crate::catalog::pending::Change;
 use crate::ddl::change::DdlContext;
 use crate::ddl::locks;
 use crate::ddl::stop::Stop;
-use crate::transaction::locks::table;
 
 /// What the new definitions of a statement refer to.
 #[derive(Default)]
@@ -122,7 +122,7 @@ fn plain(text: &str) -> String {
     text.to_lowercase().replace('"', "")
 }
 
-/// Keeps what a statement's new definitions call from being dropped or replaced before the commit. Fails with 40001 if that has
+/// Keeps what a statement's new definitions call from being dropped or replaced before the commit. Ends the attempt if that has
 /// happened since `before`, the catalog at the start of the statement.
 pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
     let mut uses = Uses::default();
@@ -134,12 +134,9 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
     let mut extensions = before.extensions();
     extensions.retain(|own| uses.has_package(own.package) && !uses.own.contains(&own.package.id));
 
-    let mut caller = ddl.caller.clone();
-    caller.command = Some(ddl.command.clone());
     let ids = routines.iter().map(|routine| routine.id);
     for id in ids.chain(extensions.iter().map(|extension| extension.package.id)) {
-        stop.unless(table::share(&caller, locks::relation(id)))
-            .await??;
+        ddl.share(locks::relation(id), stop).await?;
     }
     let (now, installed) = (ddl.catalog(), ddl.catalog().extensions());
     let is_kept = |old: &Routine| {
@@ -150,11 +147,68 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
         new.is_some_and(|new| new.id == old.id && (old.language != Language::Sql || is_same(new)))
     };
     let is_installed = |id| installed.iter().any(|extension| extension.package.id == id);
-    if routines.iter().all(|old| is_kept(old))
-        && extensions.iter().all(|old| is_installed(old.package.id))
-    {
-        return Ok(());
+    // A routine that another transaction has created during the attempt is not locked.
+    let has_new = ddl.has_catalog_changed() && {
+        let (used, own) = (uses.routines(&now), &uses.own);
+        let is_new =
+            |new: &&Routine| !own.contains(&new.id) && before.routine_by_id(new.id).is_none();
+        used.iter().any(is_new)
+    };
+    let is_current = routines.iter().all(|old| is_kept(old))
+        && extensions.iter().all(|old| is_installed(old.package.id));
+    match is_current && !has_new {
+        true => Ok(()),
+        false => Err(ddl.outdated()),
     }
-    let message = "a function or an extension that the statement uses was changed by a concurrent transaction";
-    Err(Failure::new(SqlState::SerializationFailure, message))
+}
+
+/// Fails with 0A000 if a permanent definition of the statement needs a temporary object. It would outlive the object in
+/// a crash, and `pg_temp` means another schema in each session.
+///
+/// Two uses are allowed, because a start removes them: the function of a synchronous trigger, and a sequence in a default.
+pub fn refuse_temporary(ddl: &DdlContext) -> Result<()> {
+    let catalog = ddl.catalog();
+    let routines = catalog.all_routines().filter(|own| own.name.is_temporary());
+    let routines: Vec<_> = routines.collect();
+    let is_temporary = |id: &CollectionId| routines.iter().any(|own| own.id == *id);
+    let (mut uses, mut is_found) = (Uses::default(), false);
+    for change in ddl.command.open.schema.since(ddl.command.within.command) {
+        match &change {
+            Change::MakeCollection(table) | Change::ChangeCollection(table)
+                if !table.name.is_temporary() =>
+            {
+                let policies = table.policies.all.iter();
+                let conditions = policies.flat_map(|own| own.using.iter().chain(&own.check));
+                is_found |= conditions
+                    .flat_map(|own| &own.reads)
+                    .any(|(read, _)| read.is_temporary());
+                is_found |= table
+                    .triggers
+                    .iter()
+                    .any(|own| own.is_async && is_temporary(&own.routine));
+            }
+            Change::PutObject(Object::Routine(_, routine)) if !routine.name.is_temporary() => {
+                is_found |= routine.required_relations().any(|name| name.is_temporary());
+                is_found |= routine.requires.routines.iter().any(is_temporary);
+            }
+            Change::PutObject(object) if !object.header().name.is_temporary() => {}
+            Change::MakeIndex(index) if !index.name.is_temporary() => {}
+            _ => continue,
+        }
+        if !routines.is_empty() {
+            uses.add(&change);
+        }
+    }
+    is_found |= routines.iter().any(|own| {
+        let schemas = [OWN_TEMPORARY, own.name.schema()];
+        schemas
+            .iter()
+            .any(|schema| uses.calls(&format!("{schema}.{}", &*own.name)))
+    });
+    match is_found {
+        true => Err(Failure::unsupported(
+            "a permanent definition that needs a temporary object",
+        )),
+        false => Ok(()),
+    }
 }

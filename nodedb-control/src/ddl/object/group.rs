@@ -14,10 +14,10 @@ use crate::catalog::stream;
 use crate::catalog::system::GROUP_POSITIONS;
 use crate::catalog::topic::Topic;
 use crate::ddl::change::{DdlContext, Outcome, dropped, exists};
+use crate::ddl::locks;
 use crate::ddl::stop::Stop;
 use crate::execute::topic;
 use crate::persist::store;
-use crate::transaction::locks::table;
 
 pub async fn run(ddl: &DdlContext, statement: GroupStatement, stop: &mut Stop) -> Result<Outcome> {
     let name = Group::key(&fold(&statement.name)?);
@@ -54,7 +54,7 @@ pub async fn run(ddl: &DdlContext, statement: GroupStatement, stop: &mut Stop) -
     Ok(Outcome::Done)
 }
 
-/// Finds a topic or a stream that the role may read, and keeps its table from being dropped.
+/// Finds a topic or a stream that the role may read, and keeps it from being dropped.
 pub(super) async fn lock_source(
     ddl: &DdlContext,
     source: &GroupSource,
@@ -70,12 +70,16 @@ pub(super) async fn lock_source(
         }
         GroupSource::Stream(written) => {
             let first = stream::readable(&catalog, &who, &fold(written)?)?.remove(0);
+            ddl.share(locks::stream_name(&fold(written)?), stop).await?;
             (Source::Stream(first.stream.id), first.table.id)
         }
     };
-    stop.unless(table::share(&ddl.reader(), table)).await??;
-    ddl.catalog().collection_by_id(table).ok_or_else(dropped)?;
-    Ok(source)
+    ddl.share(table, stop).await?;
+    let now = ddl.catalog();
+    match now.collection_by_id(table).is_some() && source.is_of(&now, table) {
+        true => Ok(source),
+        false => Err(ddl.outdated()),
+    }
 }
 
 async fn create(

@@ -14,8 +14,8 @@ pub mod webhook;
 
 use nodedb_types::{CollectionId, RelationName, Result, RoleId};
 
+use super::attempt::Definition;
 use super::change::DdlContext;
-use super::locks;
 use super::stop::Stop;
 use crate::catalog::dependency::Address;
 use crate::catalog::object::{Kind, Object};
@@ -24,8 +24,9 @@ use crate::catalog::{Snapshot, system};
 use crate::persist::{boot, store};
 
 /// Locks the types, routines and extensions that the new definitions of a statement use. `before`: the catalog at its
-/// start. Fails with 40001 if one of them has changed since.
+/// start. Ends the attempt if one of them has changed since.
 pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
+    called::refuse_temporary(ddl)?;
     user_type::hold_used(ddl, before, stop).await?;
     called::hold(ddl, before, stop).await
 }
@@ -37,12 +38,10 @@ async fn reserve(ddl: &DdlContext, name: &RelationName, stop: &mut Stop) -> Resu
     new_id(ddl, stop).await
 }
 
+/// An id that no collection, object or trigger has had.
 pub(super) async fn new_id(ddl: &DdlContext, stop: &mut Stop) -> Result<CollectionId> {
-    let _lock = stop.unless(ddl.worker().node.changes.lock()).await?;
-    let first = CollectionId::FIRST_USER.0;
-    Ok(CollectionId(
-        boot::next_id(ddl.worker(), "collection", first).await?,
-    ))
+    let drawn = boot::next_id(ddl.worker(), "collection", CollectionId::FIRST_USER.0);
+    stop.unless(drawn).await?.map(CollectionId)
 }
 
 /// Stores a new object, whose name and id are reserved.
@@ -60,20 +59,9 @@ pub(super) async fn lock(
     name: &RelationName,
     stop: &mut Stop,
 ) -> Result<Option<Object>> {
-    let mut locked = None;
-    loop {
-        let Some(object) = ddl.catalog().object(kind, name).cloned() else {
-            return Ok(None);
-        };
-        // During the wait, another object may have taken its name.
-        let id = object.header().id;
-        if locked.replace(id) == Some(id) {
-            return Ok(Some(object));
-        }
-        let row = store::row_touch(&ddl.row_key(id.0))?;
-        stop.unless(ddl.write(system::OBJECTS, vec![row])).await??;
-        ddl.take(locks::relation(id), stop).await?;
-    }
+    stop.unless(ddl.lock(Definition::Object(kind, name.clone())))
+        .await??;
+    Ok(ddl.catalog().object(kind, name).cloned())
 }
 
 /// Stores another definition of a locked object.

@@ -29,12 +29,8 @@ pub async fn run(
     body_path: Option<Arc<SearchPath>>,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let before = ddl.catalog();
     match statement {
-        RoutineStatement::Create(new) => {
-            create(ddl, &new, body_path, stop).await?;
-            super::hold_used(ddl, &before, stop).await?;
-        }
+        RoutineStatement::Create(new) => create(ddl, &new, body_path, stop).await?,
         RoutineStatement::Alter(signature, alteration) => {
             alter(ddl, &signature, &alteration, stop).await?
         }

@@ -19,7 +19,7 @@ use nodedb_types::datatype::{Enum, Field, Label, oid};
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::ObjectName;
 
-use crate::catalog::dependency::Part;
+use crate::catalog::dependency::{Address, Part};
 use crate::catalog::object::{Kind, Object};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, type_use};
@@ -27,7 +27,6 @@ use crate::ddl::change::{DdlContext, Outcome, duplicate, exists, missing};
 use crate::ddl::stop::Stop;
 use crate::ddl::table::create::check_width;
 use crate::ddl::{grant, locks, owner};
-use crate::transaction::locks::table;
 
 pub async fn run(ddl: &DdlContext, statement: TypeStatement, stop: &mut Stop) -> Result<Outcome> {
     if let Action::Create(definition) = &statement.action {
@@ -107,8 +106,8 @@ pub async fn replace(ddl: &DdlContext, changed: UserType) -> Result<()> {
     super::replace(ddl, Object::Type(Arc::new(changed))).await
 }
 
-/// Keeps the types that a statement's new definitions use from being changed or dropped before the commit. Fails with
-/// 40001 if one has been since `before`, the catalog at the start of the statement.
+/// Keeps the types that a statement's new definitions use from being changed or dropped before the commit. Ends the
+/// attempt if one has been since `before`, the catalog at the start of the statement.
 pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
     if before.all_types().next().is_none() {
         return Ok(());
@@ -151,24 +150,21 @@ pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> 
             own.insert(object.header().id);
         }
     }
-    let mut caller = ddl.caller.clone();
-    caller.command = Some(ddl.command.clone());
+
     let ids: BTreeSet<_> = uses
         .into_iter()
         .map(|(_, id)| id)
         .filter(|id| !own.contains(id))
         .collect();
     for id in ids {
-        stop.unless(table::share(&caller, locks::relation(id)))
-            .await??;
+        ddl.share(locks::relation(id), stop).await?;
         let (old, catalog) = (before.type_by_id(id), ddl.catalog());
         let is_same = match (old, catalog.type_by_id(id)) {
             (Some(old), Some(new)) => old.name == new.name && keeps_meaning(&old.body, &new.body),
-            (_, new) => new.is_some(),
+            _ => false,
         };
         if !is_same {
-            let message = "a type that the statement uses was changed by a concurrent transaction";
-            return Err(Failure::new(SqlState::SerializationFailure, message));
+            return Err(ddl.outdated());
         }
     }
     Ok(())
@@ -330,7 +326,9 @@ async fn change_label(
     };
     match change {
         LabelChange::Add { .. } => replace(ddl, new).await?,
-        LabelChange::Rename(..) => definitions::replace_with_literals(ddl, new, stop).await?,
+        LabelChange::Rename(..) => {
+            definitions::replace_with_literals(ddl, new, None, stop).await?;
+        }
     }
     Ok(Outcome::Done)
 }
@@ -388,7 +386,7 @@ async fn change_attributes(
         body: Body::Composite(Composite::new(old.id, relation, fields, slots)?),
         ..old.clone()
     };
-    definitions::replace_with_literals(ddl, new, stop).await?;
+    definitions::replace_with_literals(ddl, new, None, stop).await?;
     Ok(Outcome::noted(notices))
 }
 
@@ -419,24 +417,26 @@ fn check_nesting(catalog: &Snapshot, own: &UserType, added: DataType) -> Result<
 }
 
 /// Deletes an attribute of a locked composite type or a constraint of a locked domain, because a type that it needs is
-/// dropped.
+/// dropped. Returns notices about the views that go with the attribute.
 pub async fn delete_part(
     ddl: &DdlContext,
     of: &RelationName,
-    part: Part,
-    name: &str,
-) -> Result<()> {
+    (part, name): (Part, &str),
+    stop: &mut Stop,
+) -> Result<Vec<Failure>> {
     let Some(mut changed) = ddl.catalog().user_type(of).map(|own| UserType::clone(own)) else {
-        return Ok(());
+        return Ok(Vec::new());
     };
     match (&mut changed.body, part) {
         (Body::Composite(own), Part::Column) => {
             let mut fields = own.fields().to_vec();
             fields.retain(|field| field.name != name);
             *own = Composite::new(changed.id, of, fields, own.slots)?;
+            let dropped = Address::OfType(of.clone(), part, name.to_owned());
+            return definitions::replace_with_literals(ddl, changed, Some(&dropped), stop).await;
         }
         (Body::Domain(own), Part::Constraint) => own.checks.retain(|check| check.name != name),
         _ => {}
     }
-    replace(ddl, changed).await
+    replace(ddl, changed).await.map(|()| Vec::new())
 }

@@ -325,7 +325,7 @@ fn all_reads(catalog: &Snapshot, view: &View) -> Vec<RelationName> {
 }
 
 /// The node of a view, a materialized view or a property graph in the dependency graph.
-fn address(ddl: &DdlContext, view: &View) -> Address {
+pub(super) fn address(ddl: &DdlContext, view: &View) -> Address {
     let catalog = ddl.catalog();
     match catalog.collection(&view.name) {
         Some(_) => Address::Table(view.name.clone()),

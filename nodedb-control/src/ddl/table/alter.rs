@@ -33,6 +33,7 @@ use crate::catalog::dependency::{self, Address};
 use crate::catalog::pending::Change;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::catalog::{Snapshot, key_value, system};
+use crate::ddl::attempt::Definition;
 use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::object::routine;
 use crate::ddl::object::view::{self, Altering};
@@ -50,6 +51,18 @@ pub async fn alter(
     operation: Operation,
     stop: &mut Stop,
 ) -> Result<Outcome> {
+    let owns = |found: &Collection| ddl.owns(&found.access, found.kind_name(), table);
+    alter_if(ddl, table, operation, &owns, stop).await
+}
+
+/// The same with another check of the role's rights. A cascade needs no right to the table.
+pub(in crate::ddl) async fn alter_if(
+    ddl: &DdlContext,
+    table: &RelationName,
+    operation: Operation,
+    may: &dyn Fn(&Collection) -> Result<()>,
+    stop: &mut Stop,
+) -> Result<Outcome> {
     let altering = match &operation {
         Operation::DropColumn { name, cascade, .. } => Altering::Drop {
             what: Address::part(table, dependency::Part::Column, &name::fold(name)?),
@@ -63,13 +76,13 @@ pub async fn alter(
         _ => Altering::Other,
     };
     let cascade = matches!(altering, Altering::Drop { cascade: true, .. });
-    let owns = |found: &Collection| {
-        ddl.owns(&found.access, found.kind_name(), table)?;
+    let is_allowed = |found: &Collection| {
+        may(found)?;
         super::topic::check_operation(found, &operation)?;
         super::array::check_operation(found, &operation)?;
         super::materialized::check_operation(found, &operation)
     };
-    let mut collection = ddl.table(table, owns, stop).await?;
+    let mut collection = ddl.table(table, is_allowed, stop).await?;
     let operation = match super::array::repeated_key(&collection, &operation) {
         Some(to) if name::fold(to)? == collection.key_name() => return Ok(Outcome::Done),
         Some(to) => Operation::RenameConstraint {
@@ -82,7 +95,7 @@ pub async fn alter(
     {
         return super::topic::change_options(ddl, &collection, operation).await;
     }
-    // A deferred check finds its table and columns by their ids, and its constraint by the name.
+    // A deferred check finds its table, columns and index by their ids. A foreign key has only its name.
     if !matches!(
         operation,
         Operation::RenameColumn { .. } | Operation::Rename(_)
@@ -126,7 +139,7 @@ pub async fn alter(
 
 /// Fails if a change of a table has made an unquoted function body invalid, or drops that function with `CASCADE`.
 /// `before`: those that were invalid already.
-async fn revalidate_bodies(
+pub(in crate::ddl) async fn revalidate_bodies(
     ddl: &DdlContext,
     table: &RelationName,
     before: &[Address],
@@ -447,6 +460,7 @@ impl DdlContext {
 
     /// Another definition of a collection.
     pub(crate) async fn replace(&self, mut changed: Collection) -> Result<()> {
+        self.lock(Definition::Table(changed.id)).await?;
         self.fit_to_engine(&mut changed)?;
         comment::prune(&mut changed);
         let row = store::row_replace(
@@ -679,7 +693,7 @@ pub(super) async fn enforce(
     let mut changed = Collection::clone(&collection);
     for reference in references {
         let to = ddl.lock_exclusive(reference.to, stop).await?;
-        let to = to.ok_or_else(change::dropped)?;
+
         key_value::check_referred(&to)?;
         ddl.may_refer(&to, &reference.to_columns)?;
         if reference.is_valid {

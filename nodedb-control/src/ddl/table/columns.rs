@@ -287,7 +287,7 @@ pub async fn drop(
         computed.map(|(generated, _)| *generated).collect()
     };
     let generated = computed(&reads(collection)?);
-    let sequences = sequence::lock_owned(ddl, collection.id, at).await?;
+    let sequences = sequence::lock_owned(ddl, collection.id, at, stop).await?;
     let dependents = || dependents_of(ddl, collection, at, &generated, &sequences);
     let column = Address::part(table, Part::Column, name);
     let notices = cascade::drop_dependents(ddl, &column, dependents, cascade, stop).await?;
@@ -618,6 +618,9 @@ async fn set_type(
         .chain(others)
         .map(|(of, r)| (of.id, r.clone()));
     let both: Vec<_> = both.collect();
+    for (of, _) in &both {
+        ddl.lock_exclusive(*of, stop).await?;
+    }
     if using.is_none()
         && definition::is_wider(from, to)
         && !is_computed

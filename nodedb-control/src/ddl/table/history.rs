@@ -14,8 +14,8 @@ use nodedb_types::history::{
     self, COLUMNS, OPEN, PENDING_COMMIT, PENDING_US, VERSION, Versioning, column_named,
 };
 use nodedb_types::{
-    Collection, CollectionId, CommitTs, DataType, Engine, Failure, Index, RelationName, Result,
-    SqlState, Value, text,
+    Collection, CommitTs, DataType, Engine, Failure, Index, RelationName, Result, SqlState, Value,
+    text,
 };
 use sqlparser::ast::ObjectName;
 
@@ -23,8 +23,8 @@ use super::rewrite::{self, Values};
 use super::{columns, create, options};
 use crate::catalog::pending::Change;
 use crate::ddl::change::{self, DdlContext};
+use crate::ddl::object;
 use crate::ddl::stop::Stop;
-use crate::persist::boot;
 use crate::persist::cores::everywhere;
 use crate::transaction::StatementContext;
 use crate::write::put_hidden;
@@ -254,7 +254,7 @@ async fn with_history(
             .map(|(at, (_, of))| columns::dropped(at, of)),
     );
     changed.properties.versioning = Some(Versioning {
-        history: new_id(ddl, stop).await?,
+        history: object::new_id(ddl, stop).await?,
         first,
         since_us,
         retention: None,
@@ -266,7 +266,6 @@ async fn with_history(
 
 /// Stores a definition from [`with_history`], and gives the history the table's indexes.
 async fn publish(ddl: &DdlContext, table: Collection, stop: &mut Stop) -> Result<()> {
-    let lock = stop.unless(ddl.worker().node.changes.lock()).await?;
     for index in ddl.catalog().indexes_by_age(table.id) {
         let (mut index, job) = (Index::clone(index), change::index_job(&ddl.caller, index));
         let built = change::build_on_history(ddl, &table, &index, &job, stop).await;
@@ -274,15 +273,8 @@ async fn publish(ddl: &DdlContext, table: Collection, stop: &mut Stop) -> Result
         index.properties.history = built?;
         ddl.replace_index(index).await?;
     }
-    drop(lock);
-    ddl.replace(table).await
-}
 
-pub(in crate::ddl) async fn new_id(ddl: &DdlContext, stop: &mut Stop) -> Result<CollectionId> {
-    let _lock = stop.unless(ddl.worker().node.changes.lock()).await?;
-    boot::next_id(ddl.worker(), "collection", CollectionId::FIRST_USER.0)
-        .await
-        .map(CollectionId)
+    ddl.replace(table).await
 }
 
 /// Creates an empty history on the cores.

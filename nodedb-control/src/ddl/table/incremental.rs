@@ -21,9 +21,10 @@ use crate::catalog::consumer::Position;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::ddl::change::DdlContext;
 use crate::ddl::consumer::{self, Start};
+use crate::ddl::object;
 use crate::ddl::stop::Stop;
 use crate::node::Worker;
-use crate::persist::{self, boot};
+use crate::persist;
 
 const OPTION: &str = "incremental";
 /// Buckets freeze this much before retention may delete from them. It covers the time until a refresh has its snapshot.
@@ -218,9 +219,7 @@ pub(super) async fn create_consumer(
             return Err(nodedb_query::denied("table", &source.name).with_hint(hint));
         }
     }
-    let lock = stop.unless(worker.node.changes.lock()).await?;
-    let id = CollectionId(boot::next_id(worker, "collection", CollectionId::FIRST_USER.0).await?);
-    drop(lock);
+    let id = object::new_id(ddl, stop).await?;
     let tables: Vec<CollectionId> = sources.iter().map(|source| source.id).collect();
     consumer::create(ddl, id, &tables, Start::Now, stop).await?;
     Ok(id)

@@ -130,8 +130,8 @@ pub async fn others_renamed(
             .flatten()
             .flat_map(|c| &c.reads)
             .any(|(read, _)| *read == rename.table)
-            && let Some(other) = ddl.lock_exclusive(other.id, stop).await?
         {
+            let other = ddl.lock_exclusive(other.id, stop).await?;
             let policies = renamed_policies(ddl, &other, rename)?;
             others.push(Collection {
                 policies,

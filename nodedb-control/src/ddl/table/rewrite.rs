@@ -28,16 +28,17 @@ use sqlparser::ast;
 use super::{history, materialized};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, system};
+use crate::ddl::attempt::Definition;
 use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::index::entries::{autocommit, not_unique};
 use crate::ddl::stop::Stop;
-use crate::ddl::{comment, sequence, stream_history};
+use crate::ddl::{comment, object, sequence, stream_history};
 use crate::execute::compute::{is_large, offload};
 use crate::execute::nested::RunAs;
 use crate::execute::read;
 use crate::node::job::Job;
 use crate::persist::cores::everywhere;
-use crate::persist::{boot, store};
+use crate::persist::store;
 
 /// The old collection's name in the private catalog of the copy. No name of a user has a NUL.
 const SOURCE: &str = "\0the table before the rewrite";
@@ -81,6 +82,8 @@ pub(super) async fn rebuild(
     rows: Rows<'_>,
     stop: &mut Stop,
 ) -> Result<()> {
+    // A deferred check would not find the collection that replaces this one.
+    ddl.command.open.check_settled(old.id)?;
     super::sync::rewrite(old, &mut new, !matches!(rows, Rows::None))?;
     ddl.fit_to_engine(&mut new)?;
     let catalog = ddl.catalog();
@@ -98,6 +101,7 @@ pub(super) async fn rebuild(
         return Err(Failure::unsupported(what).with_hint("Commit the writes to the table first."));
     }
     // A write after the copy would be lost, so this does not rely on the caller's lock.
+    stop.unless(ddl.lock(Definition::Table(old.id))).await??;
     ddl.take(old.id, stop).await?;
     // What refers to its rows has locked them in the old collection. Such a table may be replaced during the wait.
     let mut locked = BTreeSet::from([old.id]);
@@ -117,7 +121,7 @@ pub(super) async fn rebuild(
         if !has_rows {
             return Err(history::cannot_truncate(old));
         }
-        versioning.history = history::new_id(ddl, stop).await?;
+        versioning.history = object::new_id(ddl, stop).await?;
     }
     let new = create_hidden(ddl, Collection { id: old.id, ..new }, stop).await?;
     if has_rows {
@@ -162,10 +166,7 @@ pub(in crate::ddl) async fn create_hidden(
     stop: &mut Stop,
 ) -> Result<Arc<Collection>> {
     let (worker, old) = (ddl.worker(), new.id);
-    let lock = stop.unless(worker.node.changes.lock()).await?;
-    let first = CollectionId::FIRST_USER.0;
-    new.id = CollectionId(boot::next_id(worker, "collection", first).await?);
-    drop(lock);
+    new.id = object::new_id(ddl, stop).await?;
     new.added = None;
     comment::prune(&mut new);
     let to_itself = new.references.iter_mut().filter(|r| r.to == old);
@@ -321,9 +322,18 @@ pub async fn create_as(
         ..collection
     };
     let before = ddl.catalog();
+    // The session has bound the query before this attempt began.
+    let mut types = collection
+        .columns
+        .iter()
+        .filter_map(|own| own.data_type.user_oid());
+    if types.any(|oid| before.type_of_oid(oid).is_none()) {
+        let message = "a type that the statement uses was dropped meanwhile";
+        return Err(Failure::new(SqlState::UndefinedObject, message));
+    }
     let made = change::create_collection(ddl, collection, Vec::new(), if_not_exists, stop);
     let made = made.await?;
-    crate::ddl::object::hold_used(ddl, &before, stop).await?;
+    object::hold_used(ddl, &before, stop).await?;
     let Some(query) = query.filter(|_| made == Outcome::Done) else {
         return Ok((made, 0));
     };
@@ -505,7 +515,7 @@ pub async fn lock_to_truncate(
             .flat_map(|table| catalog.descendants(table));
         if let Some(partition) = partitions.map(|own| own.id).find(|id| !tables.contains(id)) {
             // They need no privilege of their own.
-            tables.extend(ddl.lock_exclusive(partition, stop).await?.map(|own| own.id));
+            tables.push(ddl.lock_exclusive(partition, stop).await?.id);
         } else if let Some((of, _)) = catalog
             .references_to(tables[at])
             .find(|(of, _)| !tables.contains(&of.id))
@@ -524,16 +534,9 @@ pub async fn lock_to_truncate(
                 )));
             }
             may(of)?;
-            // Another table may take its place during the wait, so the foreign keys are looked up again.
-            let now = ddl.lock_exclusive(of.id, stop).await?;
-            if let Some(now) =
-                now.filter(|now| now.references.iter().any(|key| key.to == tables[at]))
-            {
-                may(&now)?;
-                let notice = format!("truncate cascades to table \"{}\"", now.name);
-                notices.push(Failure::new(SqlState::SuccessfulCompletion, notice));
-                tables.push(now.id);
-            }
+            tables.push(ddl.lock_exclusive(of.id, stop).await?.id);
+            let notice = format!("truncate cascades to table \"{}\"", of.name);
+            notices.push(Failure::new(SqlState::SuccessfulCompletion, notice));
         } else {
             at += 1;
         }

@@ -79,17 +79,21 @@ pub(in crate::node) fn rows(node: &Node, reader: &Authority, catalog: &Snapshot)
         let mut modes = ["ShareLock", "ExclusiveLock"];
         let mut row: Fields = match request.target {
             Target::Table(id) => {
-                // The locks of definitions, and of tables that are not committed, have no table here.
                 let published = node.catalogs.get(database)?.load();
-                let table = catalog
-                    .collection_by_id(id)
-                    .or(published.collection_by_id(id))?;
                 modes = ["RowExclusiveLock", "AccessExclusiveLock"];
-                vec![
-                    ("locktype", "relation".into()),
-                    of_database,
-                    ("relation", table_oid(table).into()),
-                ]
+                match catalog
+                    .collection_by_id(id)
+                    .or(published.collection_by_id(id))
+                {
+                    Some(table) => vec![
+                        ("locktype", "relation".into()),
+                        of_database,
+                        ("relation", table_oid(table).into()),
+                    ],
+                    // The locks of definitions, and of tables that are not committed, are shown only while awaited.
+                    None if request.is_granted => return None,
+                    None => vec![("locktype", "object".into()), of_database],
+                }
             }
             Target::Transaction(id) => {
                 vec![

@@ -14,14 +14,13 @@ use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result};
 
 use crate::catalog::dependency::{Address, Part};
 use crate::catalog::object::{Kind, Object};
-use crate::catalog::pending::Change;
+
+use crate::catalog::Snapshot;
 use crate::catalog::type_use::{needed_by, stored_name, with_type_names};
-use crate::catalog::{Snapshot, system};
 use crate::ddl::change::DdlContext;
 use crate::ddl::object::{routine, view};
 use crate::ddl::stop::Stop;
 use crate::ddl::{cascade, stream, stream_history};
-use crate::persist::store;
 
 /// Gives the new text of a definition.
 type Reword<'a> = &'a dyn Fn(Place<'_>, &str) -> Result<String>;
@@ -54,11 +53,14 @@ pub(super) async fn rename_type(
 
 /// Stores a version of a type whose values have another text, and rewrites the literals of the type. Fails with 0A000
 /// if a definition would no longer bind, or would give other types.
+///
+/// `dropped`: the attribute that a cascade removes. Views that need it are dropped too, and the returned notices name them.
 pub(super) async fn replace_with_literals(
     ddl: &DdlContext,
     new: UserType,
+    dropped: Option<&Address>,
     stop: &mut Stop,
-) -> Result<()> {
+) -> Result<Vec<Failure>> {
     let (name, after) = (
         new.name.clone(),
         Snapshot::clone(&ddl.catalog()).with_object(Object::Type(Arc::new(new.clone()))),
@@ -71,8 +73,12 @@ pub(super) async fn replace_with_literals(
     let types = || -> Result<Vec<_>> {
         let all = std::cell::RefCell::new(Vec::new());
         Reworded::of(&ddl.catalog(), &|place, text| {
-            all.borrow_mut()
-                .push((text.to_owned(), bind(place, text).map(|(types, _)| types)));
+            let view = match &place {
+                Place::View(own) => Some(view::address(ddl, own)),
+                _ => None,
+            };
+            let types = bind(place, text).map(|(types, _)| types);
+            all.borrow_mut().push((text.to_owned(), view, types));
             Ok(text.to_owned())
         })?;
         Ok(all.into_inner())
@@ -100,16 +106,22 @@ pub(super) async fn replace_with_literals(
     let before = types()?;
     super::replace(ddl, new).await?;
     reworded.store(ddl).await?;
-    for ((text, before), (_, now)) in before.into_iter().zip(types()?) {
+    let mut broken = Vec::new();
+    for ((text, view, before), (_, _, now)) in before.into_iter().zip(types()?) {
         if before.is_ok_and(|before| now.ok() != Some(before)) {
-            return Err(
+            broken.push(view.filter(|_| dropped.is_some()).ok_or_else(|| {
                 Failure::unsupported(format!("changing type {name} in this way"))
                     .with_detail(format!("The definition {text} depends on it."))
-                    .with_hint("Drop what has the definition, and create it again afterwards."),
-            );
+                    .with_hint("Drop what has the definition, and create it again afterwards.")
+            })?);
         }
     }
-    Ok(())
+    match dropped {
+        Some(dropped) => {
+            cascade::drop_dependents(ddl, dropped, || broken.clone(), true, stop).await
+        }
+        None => Ok(Vec::new()),
+    }
 }
 
 /// Tells the change streams of the tables that have a type that their rows read differently from now on.
@@ -217,9 +229,7 @@ impl Reworded {
             ddl.replace(table).await?;
         }
         for (_, index) in self.indexes {
-            let row = store::row_replace(system::INDEXES, &system::index_row(&index)?)?;
-            ddl.write(system::INDEXES, vec![row]).await?;
-            ddl.note(Change::ChangeIndex(Arc::new(index)));
+            ddl.replace_index(index).await?;
         }
         for (_, changed) in self.streams {
             stream::replace_options(ddl, changed).await?;

@@ -432,6 +432,43 @@ pub async fn alter(
     Ok(outcome)
 }
 
+/// Drops a column that a cascade has reached, with what depends on it, unless it is gone already. All tables of a partition
+/// tree lose it, each before its partitions. Returns notices about the dependents.
+pub(in crate::ddl) async fn drop_column(
+    ddl: &DdlContext,
+    table: &Collection,
+    name: &str,
+    stop: &mut Stop,
+) -> Result<Vec<Failure>> {
+    let (catalog, mut notices) = (ddl.catalog(), Vec::new());
+    let Some(column) = table.column(name).map(|at| &table.columns[at]) else {
+        return Ok(notices);
+    };
+    let operation = Operation::DropColumn {
+        name: ident(name),
+        if_exists: true,
+        cascade: true,
+    };
+    let mut root = table;
+    while let Some(parent) = catalog.parent(root)
+        && let Some(at) = parent.column(name)
+    {
+        if parent.columns[at].is_generated != column.is_generated {
+            // Only this partition needs what is dropped.
+            check_operation(root, &operation, false)?;
+        }
+        root = parent;
+    }
+    for own in lock_tree(ddl, &root.name, stop).await? {
+        let outcome =
+            super::alter::alter_if(ddl, &own, operation.clone(), &|_| Ok(()), stop).await?;
+        if let Outcome::Noted(own) = outcome {
+            notices.extend(own);
+        }
+    }
+    Ok(notices)
+}
+
 /// Refuses what would make a partition differ from its parent. `leaves_partitions`: the statement says `ONLY`.
 fn check_operation(
     table: &Collection,
