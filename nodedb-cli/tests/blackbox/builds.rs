@@ -166,7 +166,7 @@ fn a_build_that_is_stopped_leaves_nothing() {
         assert!(reply.starts_with("HTTP/1.1 400") && reply.contains("57014"), "{reply}");
         nothing_is_left(&server, &watcher, bytes).await;
 
-        // The SDK cancels what nobody waits for any more. Another change that waits its turn
+        // The SDK cancels what nobody waits for any more. A change of the same table that waits
         // behind a build is late by its own deadline.
         let url = format!("ndb://{}", server.native);
         let native = nodedb_client::Client::connect(&url).await.expect("connects");
@@ -177,7 +177,7 @@ fn a_build_that_is_stopped_leaves_nothing() {
             };
             let watch = async {
                 until(&watcher, 4, "running").await;
-                let table = "SET statement_timeout = '100ms'; CREATE TABLE other (id int)";
+                let table = "SET statement_timeout = '100ms'; COMMENT ON TABLE v IS 'waits'";
                 let (set, create) = table.split_once("; ").expect("two statements");
                 builder.batch_execute(set).await.expect("is set");
                 let late = builder.batch_execute(create).await.expect_err("is late");

@@ -233,3 +233,29 @@ async fn a_full_disk_leaves_no_row_without_its_audit_row() {
     let server = start(disk.path(), 4);
     assert_eq!(audited(&server.connect().await).await, acknowledged);
 }
+
+#[test]
+fn a_trigger_goes_with_its_temporary_function_after_a_kill() {
+    let folder = Folder::new("temporary-trigger");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime");
+    let server = start(folder.path(), 1);
+    let schema = "CREATE TABLE t (a int); CREATE VIEW v AS TABLE t;
+        CREATE FUNCTION pg_temp.skip() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RETURN NULL; END $$;
+        CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION pg_temp.skip();
+        CREATE TRIGGER g INSTEAD OF INSERT ON v FOR EACH ROW EXECUTE FUNCTION pg_temp.skip()";
+    let session = runtime.block_on(server.connect());
+    runtime.block_on(run(&session, schema));
+    server.kill();
+    let server = start(folder.path(), 1);
+    runtime.block_on(async {
+        let inserted = server
+            .connect()
+            .await
+            .execute("INSERT INTO v VALUES (1)", &[])
+            .await;
+        assert_eq!(inserted.expect("inserts"), 1);
+    });
+}

@@ -22,6 +22,7 @@ mod ordered;
 mod partitions;
 mod protocol;
 mod queues;
+mod races;
 mod reference;
 mod routines;
 mod scan;
