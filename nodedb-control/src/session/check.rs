@@ -1,7 +1,8 @@
 //! `CHECK COLLECTION`, `CHECK AUDIT` and `CHECK CLUSTER`.
 //!
 //! Each core compares its indexes with its rows. This module checks what spans cores: every value of a unique index has
-//! one entry, and every foreign key refers to a row. `CHECK AUDIT` recomputes the hashes of the audit log.
+//! one entry, and the rows satisfy their constraints. It uses the code that validates a new constraint (C1). `CHECK AUDIT`
+//! recomputes the hashes of the audit log.
 
 use std::sync::Arc;
 
@@ -11,8 +12,7 @@ use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_query::catalog::ResultColumn;
 use nodedb_sql::statement::transaction::Isolation;
-use nodedb_types::arrow_map::value_at;
-use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, Result, Value, key};
+use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, Result, Value};
 use sqlparser::ast;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -20,10 +20,12 @@ use super::execution::{Execution, Tag};
 use super::{Session, utility};
 use crate::ddl::table::alter;
 use crate::dispatch::collect::{broken_off, unexpected};
+use crate::execute::nested::RunAs;
 use crate::execute::read;
 use crate::node::cancel::Deadline;
 use crate::persist::audit;
 use crate::transaction::{StatementContext, Transaction};
+use crate::write::{Entries, exclusion};
 
 /// Values with the keys of their rows, in any order.
 #[derive(Default, PartialEq, Eq)]
@@ -34,31 +36,20 @@ struct Sum {
 }
 
 impl Sum {
-    /// `batch`: values and, last, the key of their row. Rows with a NULL are in no unique index.
-    fn add(&mut self, batch: &RecordBatch, types: &[DataType]) -> Result<()> {
-        for at in 0..batch.num_rows() {
-            let values = types.iter().enumerate();
-            let values = values.map(|(column, data_type)| {
-                value_at(RecordBatch::column(batch, column), at, data_type)
-            });
-            let values = values.collect::<Result<Vec<_>>>()?;
-            if values.iter().any(Value::is_null) {
-                continue;
-            }
-            let mut bytes = key::of_all(&values)?;
-            bytes.extend(batch.column(types.len()).as_binary::<i32>().value(at));
-            self.count += 1;
-            self.sum = self.sum.wrapping_add(xxh3_64(&bytes));
-        }
-        Ok(())
+    fn add(&mut self, entry_key: &[u8], row_key: &[u8]) {
+        self.count += 1;
+        self.sum = self
+            .sum
+            .wrapping_add(xxh3_64(&[entry_key, row_key].concat()));
     }
 
+    /// `add` is called with each batch of a collection's rows.
     async fn of(
         caller: &StatementContext,
         statement: &Arc<Statement>,
         collection: CollectionId,
-        output: impl Iterator<Item = OutputColumn>,
-        types: &[DataType],
+        output: Vec<OutputColumn>,
+        add: impl Fn(&mut Sum, &RecordBatch) -> Result<()>,
     ) -> Result<Sum> {
         let query = Arc::new(SetQuery {
             collection,
@@ -67,7 +58,7 @@ impl Sum {
             set: SetExpr::All,
             order: Order::Any,
             limit: None,
-            output: Output::Rows(output.collect()),
+            output: Output::Rows(output.into_iter().collect()),
             explain: false,
             hints: Default::default(),
         });
@@ -75,7 +66,7 @@ impl Sum {
         for mut reader in read::ask(caller, statement, &query).await {
             loop {
                 match reader.next().await {
-                    Some(Frame::Batch(batch)) => sum.add(&batch, types)?,
+                    Some(Frame::Batch(batch)) => add(&mut sum, &batch)?,
                     Some(Frame::End(_)) => break,
                     Some(Frame::Failed(failure)) => return Err(failure),
                     Some(other) => return Err(unexpected(&other)),
@@ -160,20 +151,12 @@ impl Session {
             let compared = check_entries(&caller, &statement, collection, index);
             problems.extend(limits.guard(compared).await??);
         }
-        for reference in &collection.references {
-            let to = catalog.collection_by_id(reference.to);
-            let to = to.ok_or_else(|| Failure::internal("a foreign key to no collection"))?;
-            let mut reader = self.caller([].into(), limits);
-            let alone = || {
-                Transaction::new(&self.worker, Isolation::ReadCommitted).command(caller.patience)
-            };
-            reader.command.get_or_insert_with(alone);
-            let orphan = alter::first_orphan(&reader, collection, to, reference);
-            if limits.guard(orphan).await??.is_some() {
-                let what = format!("a row refers to no row of {}", to.name);
-                problems.push(problem(&reference.name, what));
-            }
-        }
+        let mut reader = self.caller([].into(), limits);
+        let alone =
+            || Transaction::new(&self.worker, Isolation::ReadCommitted).command(caller.patience);
+        reader.command.get_or_insert_with(alone);
+        let violated = Box::pin(violated_constraints(&reader, catalog, collection));
+        problems.extend(limits.guard(violated).await??);
         batches.extend(utility::rows(&columns(), problems)?);
         Ok(batches)
     }
@@ -234,6 +217,49 @@ impl Session {
     }
 }
 
+/// A problem for each foreign key, valid check and exclusion constraint that a row violates.
+async fn violated_constraints(
+    reader: &StatementContext,
+    catalog: &crate::catalog::Snapshot,
+    table: &Collection,
+) -> Result<Vec<Vec<Value>>> {
+    let mut problems = Vec::new();
+    for reference in &table.references {
+        let to = catalog.collection_by_id(reference.to);
+        let to = to.ok_or_else(|| Failure::internal("a foreign key to no collection"))?;
+        if alter::first_orphan(reader, table, to, reference)
+            .await?
+            .is_some()
+        {
+            let what = format!("a row refers to no row of {}", to.name);
+            problems.push(problem(&reference.name, what));
+        }
+    }
+    // Each partition has these constraints itself.
+    if table.is_partitioned() {
+        return Ok(problems);
+    }
+    for check in table.checks.iter().filter(|check| check.is_valid) {
+        let query = alter::first_violation(table, check)?;
+        if RunAs::owner_of(table)
+            .first_row(reader, &query)
+            .await?
+            .is_some()
+        {
+            problems.push(problem(&check.name, "a row violates it".to_owned()));
+        }
+    }
+    for index in catalog.indexes_of(table.id) {
+        if exclusion::first_conflict(reader, table, index)
+            .await?
+            .is_some()
+        {
+            problems.push(problem(&index.name, "two rows conflict".to_owned()));
+        }
+    }
+    Ok(problems)
+}
+
 /// Compares the rows with the entries of a unique index.
 async fn check_entries(
     caller: &StatementContext,
@@ -241,16 +267,24 @@ async fn check_entries(
     collection: &Collection,
     index: &Index,
 ) -> Result<Option<Vec<Value>>> {
-    let Some(entries) = index.entries(collection) else {
+    let Some(entries) = Entries::of(collection, index) else {
         return Ok(None);
     };
-    let types: Vec<DataType> = entries.columns.iter().map(|c| c.data_type).collect();
-    let types = &types[..entries.key.len()];
-    let values = index.entry_columns().into_iter().map(OutputColumn::Column);
-    let values = values.chain([OutputColumn::Key]);
-    let rows = Sum::of(caller, statement, collection.id, values, types).await?;
-    let kept = (0..entries.columns.len()).map(OutputColumn::Column);
-    let kept = Sum::of(caller, statement, entries.id, kept, types).await?;
+    let of_rows = |sum: &mut Sum, batch: &RecordBatch| {
+        for (entry, row_key) in entries.of_batch(batch)? {
+            sum.add(&entry.key, row_key);
+        }
+        Ok(())
+    };
+    let rows = Sum::of(caller, statement, collection.id, entries.output(), of_rows).await?;
+    let of_entries = |sum: &mut Sum, batch: &RecordBatch| {
+        let [keys, row_keys] = [0, 1].map(|at| batch.column(at).as_binary::<i32>());
+        (0..batch.num_rows()).for_each(|at| sum.add(keys.value(at), row_keys.value(at)));
+        Ok(())
+    };
+    let hidden = &entries.collection;
+    let output = vec![OutputColumn::Key, OutputColumn::Column(hidden.key.len())];
+    let kept = Sum::of(caller, statement, hidden.id, output, of_entries).await?;
     Ok((rows != kept).then(|| {
         let (rows, kept) = (rows.count, kept.count);
         problem(

@@ -27,7 +27,7 @@ use nodedb_types::budget;
 use nodedb_types::limits::{MERGED_POINTS_BYTES_MAX, ROW_BYTES_MAX};
 use nodedb_types::schema::AtCommit;
 use nodedb_types::trigger::Event;
-use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Value};
+use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Value, threshold};
 use sqlparser::ast;
 
 use super::Session;
@@ -263,10 +263,6 @@ impl Session {
         let mut caller = self.caller(bound.schema_versions().clone(), &limits);
         caller.sequences = self.sequence_calls(&bound, false);
         environment.sequences = caller.sequences.clone().map(|calls| calls as _);
-        let has_exclusion = self
-            .catalog()
-            .indexes_of(collection.id)
-            .any(|index| index.properties.exclusion.is_some());
         Ok(CopyIn {
             bounds: self.catalog().deciding_bounds(&collection),
             running: self.activity().run(text, &Arc::default()),
@@ -286,8 +282,7 @@ impl Session {
             },
             held: Held::new(&self.worker),
             load: None,
-            // A load has no exclusion stage.
-            is_held: bound.holds_rows() || has_exclusion,
+            is_held: bound.holds_rows(),
             triggering: bound.holds_rows().then_some(bound),
             expects_duplicates: false,
             _span: span,
@@ -482,7 +477,7 @@ impl CopyIn {
     async fn send_full(&mut self) -> Result<()> {
         let load_bytes_min = self.caller.worker.node.facts.load_bytes_min;
         let held_max = match self.expects_duplicates {
-            true => MERGED_POINTS_BYTES_MAX,
+            true => threshold(MERGED_POINTS_BYTES_MAX, 128),
             false => load_bytes_min,
         };
         if self.load.is_none() && !self.is_held && self.held.bytes > held_max {
@@ -495,7 +490,7 @@ impl CopyIn {
         }
     }
 
-    /// Rows go to the cores from now on. Those of a table that refers to itself are held until all are there.
+    /// Rows go to the cores from now on. If the constraints of the table need all rows at once, they are held instead.
     async fn begin_load(&mut self) -> Result<()> {
         let table = self.columns.collection.clone();
         let begun = loop {
@@ -719,7 +714,7 @@ impl CopyIn {
         Err(Failure::new(
             SqlState::ProgramLimitExceeded,
             format!(
-                "COPY into a table with triggers, partitions, a history or a foreign key to itself takes at most {max} bytes"
+                "COPY into a table with triggers, partitions, a history, an exclusion constraint or a foreign key to itself takes at most {max} bytes"
             ),
         )
         .with_hint("Load the rows in several statements."))

@@ -4,6 +4,7 @@ use arrow::array::RecordBatch;
 use nodedb_bridge::plan::{Expected, RowAction, RowWrite, StagedRow};
 use nodedb_query::plan::{CheckQueries, Checked, CheckedRows, Command};
 use nodedb_types::Result;
+use nodedb_types::threshold;
 
 use crate::execute::read;
 use crate::transaction::StatementContext;
@@ -65,7 +66,7 @@ async fn encoded(
     let mut rows = rows.peekable();
     while checks.covers(kind) && rows.peek().is_some() {
         let (mut chunk, mut bytes) = (Vec::new(), 0);
-        while let Some(row) = rows.next_if(|_| bytes < CHUNK_BYTES) {
+        while let Some(row) = rows.next_if(|_| bytes < threshold(CHUNK_BYTES, 64)) {
             bytes += row.len();
             chunk.push(row.into());
         }

@@ -16,7 +16,9 @@ use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::failure::Object;
 use nodedb_types::properties::Exclusion;
-use nodedb_types::{Collection, CollectionId, Failure, Index, Result, SqlState, Value, key, text};
+use nodedb_types::{
+    Collection, CollectionId, Failure, Index, Result, SqlState, Value, key, text, threshold,
+};
 
 use super::staged::write_system;
 use super::tracked::Written;
@@ -117,7 +119,7 @@ impl DeferredCheck for Check {
                 lock(caller, command, (index, exclusion), &self.rows).await?;
                 let mut caller = caller.clone();
                 caller.command = Some(command.again().at_newest());
-                for rows in self.rows.chunks(ROWS_AT_A_TIME) {
+                for rows in self.rows.chunks(threshold(ROWS_AT_A_TIME, 2)) {
                     if let Some(keys) =
                         conflict(&caller, table, (index, exclusion), Some(rows)).await?
                     {
@@ -136,14 +138,22 @@ pub(crate) async fn check_all(
     table: &Collection,
     index: &Index,
 ) -> Result<()> {
-    match &index.properties.exclusion {
-        Some(exclusion)
-            if let Some(keys) = conflict(caller, table, (index, exclusion), None).await? =>
-        {
-            Err(violation(table, (index, exclusion), &keys, true))
-        }
-        _ => Ok(()),
-    }
+    first_conflict(caller, table, index)
+        .await?
+        .map_or(Ok(()), Err)
+}
+
+/// The failure for two rows of a table that violate the constraint of an index, if there are any.
+pub(crate) async fn first_conflict(
+    caller: &StatementContext,
+    table: &Collection,
+    index: &Index,
+) -> Result<Option<Failure>> {
+    let Some(exclusion) = &index.properties.exclusion else {
+        return Ok(None);
+    };
+    let keys = conflict(caller, table, (index, exclusion), None).await?;
+    Ok(keys.map(|keys| violation(table, (index, exclusion), &keys, true)))
 }
 
 async fn lock(

@@ -15,7 +15,7 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::history::{
     COLUMNS, OPEN, PENDING_COMMIT, PENDING_US, START, START_COMMIT, START_ROLE,
 };
-use nodedb_types::{Collection, Failure, Result, SqlState, Value, key, row};
+use nodedb_types::{Collection, Failure, Result, SqlState, Value, key, row, threshold};
 
 use super::unique::{put, put_returning, shard_of};
 use crate::persist::store;
@@ -38,6 +38,7 @@ pub(super) async fn record(
         return Ok(());
     };
     let (history, first, types) = (versioning.history, versioning.first, table.types());
+    let at_a_time = threshold(CHANGES_AT_A_TIME, 2);
     let role = caller.info.acts_for.as_ref().unwrap_or(&caller.info.user);
     let now: Edge = [
         Value::TimestampTz(PENDING_US),
@@ -67,7 +68,7 @@ pub(super) async fn record(
         changes.iter().filter_map(|change| change.before.as_ref()),
         HashMap::new(),
     );
-    for rows in old.collect::<Vec<_>>().chunks(CHANGES_AT_A_TIME) {
+    for rows in old.collect::<Vec<_>>().chunks(at_a_time) {
         let current = rows.iter().map(|row| {
             Ok(store::deletion(
                 shard_of(caller, &row.key),
@@ -102,7 +103,7 @@ pub(super) async fn record(
             }
         }
     }
-    for changes in changes.chunks(CHANGES_AT_A_TIME) {
+    for changes in changes.chunks(at_a_time) {
         let mut versions = Vec::new();
         for Change { before, after } in changes {
             if let Some(row) = before {
@@ -111,13 +112,7 @@ pub(super) async fn record(
                     Some(start @ [_, Value::Int8(commit), _]) => {
                         versions.push(insert(row, start, &now, *commit)?)
                     }
-                    _ => {
-                        let message = format!(
-                            "a row of table \"{}\" has no current version in its history",
-                            table.name
-                        );
-                        return Err(Failure::new(SqlState::DataCorrupted, message));
-                    }
+                    _ => return Err(no_current_version(table)),
                 }
             }
             if let Some(row) = after {
@@ -127,6 +122,12 @@ pub(super) async fn record(
         put(caller, command, history, versions).await?;
     }
     Ok(())
+}
+
+fn no_current_version(table: &Collection) -> Failure {
+    let name = &table.name;
+    let message = format!("a row of table \"{name}\" has no current version in its history");
+    Failure::new(SqlState::DataCorrupted, message)
 }
 
 /// The key of a version. Fails with 54000 if the key of its row leaves no room for it.

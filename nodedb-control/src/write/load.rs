@@ -12,12 +12,11 @@ use nodedb_bridge::reply::ReplyReader;
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_query::NewRow;
 use nodedb_types::row::RowView;
-use nodedb_types::{
-    Collection, CollectionId, CoreId, DataType, Failure, Result, ShardId, SqlState, key,
-};
+use nodedb_types::{Collection, CollectionId, CoreId, DataType, Failure, Result, ShardId};
 
 use super::new_rows::NewRows;
 use super::pipeline::Pipeline;
+use super::unique::shard_of;
 use crate::node::locks::advisory::WithinTxn;
 use crate::transaction::counting::CountedWrite;
 use crate::transaction::deadlock::unless_deadlocked;
@@ -67,7 +66,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Begins to write rows; `None` for a table whose rows may refer to one another, or must enter an outbox. Fails with 40001 (retry)
+    /// Begins to write rows; `None` for a table whose constraints need all rows at once. Fails with 40001 (retry)
     /// when the catalog is another one than `caller` says.
     pub async fn begin(caller: &StatementContext, table: &Arc<Collection>) -> Result<Option<Load>> {
         let mut caller = caller.clone();
@@ -82,13 +81,14 @@ impl Load {
         };
         caller.command = Some(command.clone());
         table::enter_planned(&caller, table.id).await?;
-        let constraints = NewRows::new(&command.open.catalog(), table)?;
-        let Some(constraints) = constraints.filter(|_| table.properties.subscribed.is_none())
-        else {
+        let Some(constraints) = NewRows::new(&command.open.catalog(), table) else {
             return Ok(None);
         };
         let facts = &caller.worker.node.facts;
-        let entries = constraints.entries.iter().map(|entries| entries.collection);
+        let entries = constraints
+            .entries
+            .iter()
+            .map(|entries| entries.collection.id);
         let target = |collection| Target {
             collection,
             shards: vec![RowList::default(); usize::from(facts.shards)],
@@ -151,12 +151,13 @@ impl Load {
         };
         self.constraints.note(values)?;
         for at in 0..self.constraints.entries.len() {
-            let Some((key, entry)) = self.constraints.entries[at].of(values, row.key)? else {
+            let entries = &self.constraints.entries[at];
+            let own = entries.columns.iter().map(|at| values[*at].clone());
+            let Some(entry) = entries.entry(own.collect(), row.key)? else {
                 continue;
             };
-            let facts = &self.caller.worker.node.facts;
-            let shard = key::shard_of(&key, facts.key_seed, facts.shards);
-            let (key, row) = (&key[..], &entry[..]);
+            let shard = shard_of(&self.caller, &entry.key);
+            let (key, row) = (&entry.key[..], &entry.row[..]);
             self.put(at + 1, shard, LoadRow { key, row, line });
         }
         Ok(())
@@ -235,11 +236,9 @@ impl Load {
         };
         let done = self.caller.worker.dispatcher.done(reader);
         let done = unless_deadlocked(&self.caller, &self.command, done).await;
-        done.map_err(|failure| match failure.code() {
-            SqlState::UniqueViolation if target > 0 => {
-                self.constraints.entries[target - 1].failure(&self.table, failure)
-            }
-            _ => failure,
+        done.map_err(|failure| match target.checked_sub(1) {
+            Some(index) => self.constraints.entries[index].failure(&self.table, failure),
+            None => failure,
         })
     }
 

@@ -44,7 +44,7 @@ use nodedb_query::plan::{
 };
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::limits::{SCOPE_FREE_BYTES, STATEMENT_RETRIES_MAX, WAL_FRAME_BYTES_MAX};
-use nodedb_types::{CoreId, Failure, Result, ShardId, SqlState};
+use nodedb_types::{CoreId, Failure, Result, ShardId, SqlState, threshold};
 
 use crate::execute::compute::{cost_if, is_large, offload};
 use crate::execute::nested::Writer;
@@ -55,9 +55,9 @@ use crate::transaction::counting::CountedWrite;
 use crate::transaction::locks::table;
 use crate::transaction::{StatementContext, two_phase};
 
-pub(crate) use foreign_key::{mixes_nulls, not_present};
+pub(crate) use foreign_key::{compared, mixes_nulls, not_present};
 pub use staged::write_system;
-pub(crate) use unique::put as put_hidden;
+pub(crate) use unique::{Entries, put as put_hidden};
 
 /// Rows of one turn's write: they fit one frame of the log, with their before images beside them.
 const ONE_TURN_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX / 2 - 4096;
@@ -339,7 +339,7 @@ async fn keyed(caller: &StatementContext, target: Target, rows: Vec<RowWrite>) -
     let returning = target.returning.as_ref();
     let is_plain =
         returning.is_none_or(|r| r.projection.is_plain() && !r.projection.repeats_columns());
-    if let Some(core) = core.filter(|_| is_plain && bytes <= ONE_TURN_BYTES_MAX) {
+    if let Some(core) = core.filter(|_| is_plain && bytes <= threshold(ONE_TURN_BYTES_MAX, 64)) {
         return one_turn(caller, core, target, rows).await;
     }
     Box::pin(over_cores(caller, target, rows)).await
@@ -492,7 +492,7 @@ pub(crate) fn cut_writes(rows: Vec<RowWrite>) -> Vec<Vec<RowWrite>> {
     let mut bytes = 0;
     for row in rows {
         let more = write_bytes(&row);
-        if bytes + more > ONE_TURN_BYTES_MAX && bytes > 0 {
+        if bytes + more > threshold(ONE_TURN_BYTES_MAX, 64) && bytes > 0 {
             parts.push(Vec::new());
             bytes = 0;
         }

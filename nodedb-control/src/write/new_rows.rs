@@ -1,106 +1,56 @@
 //! The unique entries and foreign key checks of a load.
 //!
-//! All rows are new, so entries are only added, and references are checked while more rows arrive. A table whose
-//! foreign key refers to itself cannot be loaded like this, because a row may refer to a later one.
+//! All rows are new, so entries are only added, and references are checked while more rows arrive. The rules are those of
+//! the write pipeline: [`Entries`] and [`Keys`] (C1). A table with a constraint that needs all rows at once is not loaded
+//! like this.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use nodedb_types::schema::Reference;
-use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, Result, Value, key, row};
+use nodedb_types::{Collection, Result, Value, threshold};
 
-use super::foreign_key::{Check, check_or_defer, not_present, referred, target};
+use super::foreign_key::{Check, Keys, check_or_defer};
+use super::unique::Entries;
 use crate::catalog::Snapshot;
 use crate::transaction::{Command, StatementContext};
 
 /// Keys that are remembered, so that each is looked for once. When there are more it begins again.
 const KNOWN_MAX: usize = 1 << 16;
 
-/// The entries of one unique index.
-pub struct Entries {
-    index: Arc<Index>,
-    pub collection: CollectionId,
-    columns: Vec<usize>,
-    types: Vec<DataType>,
-}
-
-/// A foreign key of the table.
+/// The keys of one foreign key of the table.
+#[derive(Default)]
 struct Referring {
-    reference: Reference,
-    to: Arc<Collection>,
-    /// The columns of the key that it refers to, in that key's order.
-    order: Vec<usize>,
-    /// Keys to be looked for.
-    new: BTreeSet<Box<[u8]>>,
-    known: BTreeSet<Box<[u8]>>,
+    /// To be looked for.
+    new: Keys,
+    known: Keys,
 }
 
 /// See the module.
-pub struct NewRows {
+pub(super) struct NewRows {
     collection: Arc<Collection>,
     pub entries: Vec<Entries>,
+    /// In the order of the table's foreign keys.
     references: Vec<Referring>,
 }
 
-impl Entries {
-    /// The key and the content of a new row's entry; `None` when a value is NULL.
-    pub fn of(&self, values: &[Value], row_key: &[u8]) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
-        if self.columns.iter().any(|column| values[*column].is_null()) {
-            return Ok(None);
-        }
-        let own = self.columns.iter().map(|column| &values[*column]);
-        let key = key::of_all(own.clone())?;
-        key::check_length(&key)?;
-        let all = own.cloned().chain([Value::Bytea(row_key.to_vec())]);
-        let content = row::encode(&all.collect::<Vec<_>>(), &self.types)?;
-        Ok(Some((key, content)))
-    }
-
-    /// What a duplicate entry means for the table.
-    pub fn failure(&self, of: &Collection, failure: Failure) -> Failure {
-        let duplicate = of.duplicate(self.index.name.to_string());
-        match failure.detail() {
-            Some(detail) => duplicate.with_detail(detail),
-            None => duplicate,
-        }
-    }
-}
-
 impl NewRows {
-    /// What depends on new rows of the table; `None` when they may refer to one another.
-    pub fn new(catalog: &Snapshot, collection: &Arc<Collection>) -> Result<Option<NewRows>> {
-        if collection.references.iter().any(|r| r.to == collection.id) {
-            return Ok(None);
+    /// What depends on new rows of a locked table. `None` if the rows may refer to one another, must enter an outbox, or
+    /// have an exclusion or a deferrable unique constraint.
+    pub fn new(catalog: &Snapshot, collection: &Arc<Collection>) -> Option<NewRows> {
+        let indexes = || catalog.indexes_of(collection.id);
+        if collection.references.iter().any(|r| r.to == collection.id)
+            || collection.properties.subscribed.is_some()
+            || indexes().any(|index| index.properties.exclusion.is_some())
+        {
+            return None;
         }
-        let entries = catalog.indexes_of(collection.id).filter_map(|index| {
-            let entries = index.entries(collection)?;
-            Some(Entries {
-                index: index.clone(),
-                collection: entries.id,
-                columns: index.entry_columns(),
-                types: entries.columns.iter().map(|c| c.data_type).collect(),
-            })
-        });
-        let referring = |reference: &Reference| {
-            let to = target(catalog, reference)?;
-            let (_, order) = referred(catalog, &to, reference)?;
-            Ok(Referring {
-                reference: reference.clone(),
-                to,
-                order,
-                new: BTreeSet::new(),
-                known: BTreeSet::new(),
-            })
-        };
-        Ok(Some(NewRows {
-            entries: entries.collect(),
-            references: collection
-                .references
-                .iter()
-                .map(referring)
-                .collect::<Result<_>>()?,
+        let references = collection.references.iter();
+        Some(NewRows {
+            entries: indexes()
+                .filter_map(|index| Entries::of(collection, index))
+                .collect(),
+            references: references.map(|_| Referring::default()).collect(),
             collection: collection.clone(),
-        }))
+        })
     }
 
     /// Whether nothing depends on the rows.
@@ -110,30 +60,10 @@ impl NewRows {
 
     /// Notes what the row refers to.
     pub fn note(&mut self, values: &[Value]) -> Result<()> {
-        for referring in &mut self.references {
-            let Referring {
-                reference,
-                to,
-                order,
-                ..
-            } = &*referring;
-            if reference.columns.iter().any(|at| values[*at].is_null()) {
-                continue;
-            }
-            let mut key = Vec::new();
-            for at in order {
-                let data_type = &to.columns[reference.to_columns[*at]].data_type;
-                let value = values[reference.columns[*at]].clone();
-                let Ok(value) = value.coerce(data_type) else {
-                    let all = reference.columns.iter().map(|at| values[*at].clone());
-                    let all: Vec<Value> = all.collect();
-                    return Err(not_present(&self.collection, reference, to, &all));
-                };
-                key::encode(&value, &mut key)?;
-            }
-            if !referring.known.contains(&key[..]) {
-                referring.new.insert(key.into());
-            }
+        let table = &self.collection;
+        for (reference, keys) in table.references.iter().zip(&mut self.references) {
+            let own = reference.columns.iter().map(|at| &values[*at]);
+            keys.new.add(table, reference, own)?;
         }
         Ok(())
     }
@@ -144,18 +74,17 @@ impl NewRows {
         caller: &StatementContext,
         command: &Command,
     ) -> Result<()> {
-        for referring in &mut self.references {
-            if referring.new.is_empty() {
+        for (reference, own) in self.collection.references.iter().zip(&mut self.references) {
+            if own.known.len() > threshold(KNOWN_MAX, 1) {
+                own.known = Keys::default();
+            }
+            let keys = std::mem::take(&mut own.new).unless_in(&mut own.known);
+            if keys.is_empty() {
                 continue;
             }
-            let keys = std::mem::take(&mut referring.new);
-            if referring.known.len() + keys.len() > KNOWN_MAX {
-                referring.known.clear();
-            }
-            referring.known.extend(keys.iter().cloned());
             let present = Check::Present {
                 of: self.collection.clone(),
-                reference: referring.reference.clone(),
+                reference: reference.clone(),
                 keys,
             };
             check_or_defer(caller, command, present, false).await?;

@@ -13,7 +13,7 @@ use nodedb_bridge::plan::{
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_query::plan::{WritePlan, WriteSource};
 use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
-use nodedb_types::{CollectionId, Failure, Result, ShardId, SqlState};
+use nodedb_types::{CollectionId, Failure, Result, ShardId, SqlState, threshold};
 
 use super::{Done, Drained, Target, autocommit, check_size, drain, pause, pipeline, write_bytes};
 use crate::dispatch::route::{Pace, into_requests};
@@ -172,7 +172,8 @@ async fn keyed(
     rows.iter().for_each(|row| command.open.write(row.shard));
     let is_plain = target.returning.is_none() && !command.open.sorts_locks.get();
     let core = dispatcher.single_core(&rows);
-    let Some(core) = core.filter(|_| is_plain && bytes <= STAGE_CHUNK_BYTES_MAX) else {
+    let Some(core) = core.filter(|_| is_plain && bytes <= threshold(STAGE_CHUNK_BYTES_MAX, 128))
+    else {
         // Boxed, so that the future of the usual write stays small.
         return Box::pin(in_parts(caller, command, &statement, target, rows)).await;
     };

@@ -2,14 +2,19 @@
 //!
 //! A unique index has a hidden collection that maps the indexed values to the key of the row. A duplicate value fails as a
 //! duplicate key of that collection.
+//!
+//! [`Entries`] says which entry a row has. Writes, loads, index builds and `CHECK COLLECTION` all use it (C1).
 
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{AsArray, RecordBatch};
 use nodedb_bridge::plan::{OnConflict, OutputColumn, RowAction, RowWrite, WriteBatch};
 use nodedb_bridge::request::Op;
 use nodedb_query::plan::{Change, Watched};
-use nodedb_types::{Collection, CollectionId, Index, Result, ShardId, SqlState, Value, key, row};
+use nodedb_types::arrow_map::value_at;
+use nodedb_types::{
+    Collection, CollectionId, DataType, Failure, Index, Result, ShardId, SqlState, Value, key, row,
+};
 
 use super::write_bytes;
 use crate::dispatch::route::{Pace, into_requests};
@@ -20,6 +25,102 @@ use crate::transaction::{Command, StatementContext};
 pub(super) fn shard_of(caller: &StatementContext, key: &[u8]) -> ShardId {
     let facts = &caller.worker.node.facts;
     key::shard_of(key, facts.key_seed, facts.shards)
+}
+
+/// The entries of one unique index.
+pub(crate) struct Entries {
+    index: Index,
+    /// The hidden collection that holds them.
+    pub collection: Collection,
+    types: Vec<DataType>,
+    /// The columns of the table that an entry is made from, and their types.
+    pub columns: Vec<usize>,
+    column_types: Vec<DataType>,
+}
+
+/// The entry of one row.
+pub(crate) struct Entry {
+    pub key: Vec<u8>,
+    pub row: Vec<u8>,
+}
+
+impl Entries {
+    /// `None` if the index is not unique.
+    pub fn of(table: &Collection, index: &Index) -> Option<Entries> {
+        let (collection, columns) = (index.entries(table)?, index.entry_columns());
+        Some(Entries {
+            index: index.clone(),
+            types: collection.types(),
+            collection,
+            column_types: columns
+                .iter()
+                .map(|at| table.columns[*at].data_type)
+                .collect(),
+            columns,
+        })
+    }
+
+    /// The entry of a row with these values in [`Entries::columns`]. `None` if it has none. Fails with 54000 if the values
+    /// are too long.
+    pub fn entry(&self, values: Vec<Value>, row_key: &[u8]) -> Result<Option<Entry>> {
+        let Some(mut values) = self.index.entry(values)? else {
+            return Ok(None);
+        };
+        let key = key::of_all(&values)?;
+        key::check_length(&key)?;
+        values.push(Value::Bytea(row_key.to_vec()));
+        let row = row::encode(&values, &self.types)?;
+        Ok(Some(Entry { key, row }))
+    }
+
+    /// What [`Entries::of_batch`] needs of the table's rows.
+    pub fn output(&self) -> Vec<OutputColumn> {
+        let columns = self.columns.iter().copied().map(OutputColumn::Column);
+        columns.chain([OutputColumn::Key]).collect()
+    }
+
+    /// The entries of rows that were read with [`Entries::output`], each with the key of its row.
+    pub fn of_batch<'b>(&self, batch: &'b RecordBatch) -> Result<Vec<(Entry, &'b [u8])>> {
+        let keys = batch.column(self.columns.len()).as_binary::<i32>();
+        let mut all = Vec::with_capacity(batch.num_rows());
+        for at in 0..batch.num_rows() {
+            let columns = batch.columns().iter().zip(&self.column_types);
+            let values = columns.map(|(column, data_type)| value_at(column, at, data_type));
+            let entry = self.entry(values.collect::<Result<_>>()?, keys.value(at))?;
+            all.extend(entry.map(|entry| (entry, keys.value(at))));
+        }
+        Ok(all)
+    }
+
+    /// Turns a duplicate key of the hidden collection into the 23505 of the index. Other failures stay as they are.
+    pub fn failure(&self, table: &Collection, failure: Failure) -> Failure {
+        if failure.code() != SqlState::UniqueViolation {
+            return failure;
+        }
+        let mut duplicate = table.duplicate(self.index.name.to_string());
+        if failure.retry() {
+            duplicate = duplicate.retryable();
+        }
+        // The key of an entry with NULLs is not that of the columns.
+        let is_readable = self.index.unique.is_some_and(|own| !own.nulls_are_equal);
+        match failure.detail().filter(|_| is_readable) {
+            Some(detail) => duplicate.with_detail(detail),
+            None => duplicate,
+        }
+    }
+}
+
+impl Entry {
+    pub fn insertion(self, caller: &StatementContext) -> RowWrite {
+        RowWrite {
+            shard: shard_of(caller, &self.key),
+            key: self.key.into(),
+            action: RowAction::Insert {
+                row: self.row.into(),
+                on_conflict: OnConflict::Fail,
+            },
+        }
+    }
 }
 
 /// Writes the entries of all unique indexes of a table. `watched`: the columns that `changes` have.
@@ -49,64 +150,30 @@ async fn update(
     changes: &[Change],
     index: &Index,
 ) -> Result<()> {
-    let Some(entries) = index.entries(table) else {
+    let Some(entries) = Entries::of(table, index) else {
         return Ok(());
     };
-    let columns = index.entry_columns();
-    let types: Vec<_> = entries.columns.iter().map(|c| c.data_type).collect();
     let (mut old, mut new) = (Vec::new(), Vec::new());
-    let entry = |row: &Option<Watched>| -> Result<Option<(Box<[u8]>, _)>> {
-        let values = row
-            .as_ref()
-            .map(|row| index.entry(row.of(watched, &columns)))
-            .transpose()?;
-        values
-            .flatten()
-            .map(|values| Ok((key::of_all(&values)?.into(), values)))
-            .transpose()
+    let entry = |row: &Option<Watched>| match row {
+        Some(row) => entries.entry(row.of(watched, &entries.columns), &row.key),
+        None => Ok(None),
     };
     for change in changes {
         let (before, after) = (entry(&change.before)?, entry(&change.after)?);
-        let key = |row: &Option<Watched>| row.as_ref().map(|row| row.key.clone());
-        if before.as_ref().map(|(key, _)| key) == after.as_ref().map(|(key, _)| key)
-            && key(&change.before) == key(&change.after)
+        let is_same_row =
+            change.before.as_ref().map(|row| &row.key) == change.after.as_ref().map(|row| &row.key);
+        if is_same_row && before.as_ref().map(|own| &own.key) == after.as_ref().map(|own| &own.key)
         {
             continue;
         }
-        if let Some((before, _)) = before {
-            old.push(store::deletion(shard_of(caller, &before), before));
+        if let Some(Entry { key, .. }) = before {
+            old.push(store::deletion(shard_of(caller, &key), key.into()));
         }
-        if let (Some((after, mut values)), Some(row)) = (after, &change.after) {
-            key::check_length(&after)?;
-            values.push(Value::Bytea(row.key.to_vec()));
-            new.push(RowWrite {
-                shard: shard_of(caller, &after),
-                key: after,
-                action: RowAction::Insert {
-                    row: row::encode(&values, &types)?.into(),
-                    on_conflict: OnConflict::Fail,
-                },
-            });
-        }
+        new.extend(after.map(|entry| entry.insertion(caller)));
     }
     for writes in [old, new] {
-        let written = put(caller, command, entries.id, writes).await;
-        written.map_err(|failure| match failure.code() {
-            SqlState::UniqueViolation => {
-                let mut duplicate = table.duplicate(index.name.to_string());
-                if failure.retry() {
-                    duplicate = duplicate.retryable();
-                }
-                // The key of an entry with NULLs is not that of the columns.
-                match failure.detail().filter(|_| {
-                    entries.key.len() == columns.len() && !entries.columns[0].name.is_empty()
-                }) {
-                    Some(detail) => duplicate.with_detail(detail),
-                    None => duplicate,
-                }
-            }
-            _ => failure,
-        })?;
+        let written = put(caller, command, entries.collection.id, writes).await;
+        written.map_err(|failure| entries.failure(table, failure))?;
     }
     Ok(())
 }

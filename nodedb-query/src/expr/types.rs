@@ -12,7 +12,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState};
 use crate::function::vector::is_vector;
 
 /// A type without length, precision, dimension or subtype.
-pub(crate) fn plain(data_type: DataType) -> DataType {
+pub fn plain(data_type: DataType) -> DataType {
     match data_type {
         DataType::Numeric(_) => DataType::Numeric(None),
         DataType::Text(_) | DataType::Char(_) => DataType::Text(None),

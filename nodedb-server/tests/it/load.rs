@@ -303,3 +303,66 @@ fn unique_indexes_and_foreign_keys_hold_for_loaded_rows() {
     });
     running.stop().expect("stops");
 }
+
+/// Each case runs as a small `COPY` and as a load, and both must give its outcome (C1).
+#[test]
+fn constraints_do_not_depend_on_the_size_of_a_copy() {
+    const EQUAL_NULLS: &str = "UNIQUE NULLS NOT DISTINCT (a, b)";
+    const FULL: &str = "FOREIGN KEY (a, b) REFERENCES parent MATCH FULL";
+    const SIMPLE: &str = "FOREIGN KEY (a, b) REFERENCES parent";
+    const DEFERRED: &str = "FOREIGN KEY (a, b) REFERENCES parent DEFERRABLE INITIALLY DEFERRED";
+    // The constraint, the rows after (1, 1) to (200, 1), and the SQLSTATE.
+    let cases: [(&str, &[&str], Option<&str>); 9] = [
+        (EQUAL_NULLS, &["1\t\\N", "1\t\\N"], Some("23505")),
+        (EQUAL_NULLS, &["1\t\\N", "\\N\t1"], None),
+        ("UNIQUE (a, b)", &["1\t\\N", "1\t\\N"], None),
+        ("UNIQUE (a, b) DEFERRABLE", &["1.0\t1"], Some("23505")),
+        (FULL, &["7\t\\N"], Some("23503")),
+        (FULL, &["\\N\t\\N"], None),
+        (SIMPLE, &["777\t\\N", "1.000\t1"], None),
+        (SIMPLE, &["1.004\t1"], Some("23503")),
+        (DEFERRED, &["1.004\t1"], Some("23503")),
+    ];
+    let folder = Folder::new();
+    let running = open_with(&folder, 2, Config::default());
+    block_on(async {
+        let client = connect(&running).await;
+        let parent = "CREATE TABLE parent (a numeric(5,2), b int, PRIMARY KEY (a, b)); \
+                      INSERT INTO parent SELECT generate_series(1, 200), 1";
+        client.batch_execute(parent).await.expect("creates");
+        for (constraint, last, expected) in cases {
+            for pad in ["x".to_owned(), "x".repeat(3000)] {
+                let create = format!("CREATE TABLE t (a numeric, b int, pad text, {constraint})");
+                client.batch_execute(&create).await.expect("creates");
+                let sink = client.copy_in(COPY).await.expect("begins");
+                pin_mut!(sink);
+                let rows = (1..=200).map(|a| format!("{a}\t1"));
+                let rows = rows.chain(last.iter().map(|row| (*row).to_owned()));
+                let lines: String = rows.map(|row| format!("{row}\t{pad}\n")).collect();
+                sink.send(Bytes::from(lines)).await.expect("is sent");
+                let failure = sink.finish().await.err();
+                let found = failure.as_ref().and_then(Error::code).map(|own| own.code());
+                assert_eq!(found, expected, "{constraint} {last:?} {}", pad.len());
+                let problems = client.query("CHECK COLLECTION t", &[]).await;
+                assert!(problems.expect("checks").is_empty(), "{constraint}");
+                client.batch_execute("DROP TABLE t").await.expect("drops");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_load_sees_an_exclusion_constraint_that_is_added_after_its_copy_began() {
+    let folder = Folder::new();
+    let running = open_with(&folder, 2, Config::default());
+    block_on(async {
+        let (client, other) = (connect(&running).await, connect(&running).await);
+        client.batch_execute(TABLE).await.expect("creates");
+        let sink = client.copy_in(COPY).await.expect("begins");
+        pin_mut!(sink);
+        let add = "ALTER TABLE t ADD EXCLUDE (n WITH =)";
+        other.batch_execute(add).await.expect("adds");
+        sink.send(lines(0..600)).await.expect("is sent");
+        assert_eq!(code(sink.finish().await), "23P01");
+    });
+}

@@ -2,51 +2,42 @@
 
 use std::sync::Arc;
 
-use arrow::array::{AsArray, RecordBatch};
+use arrow::array::RecordBatch;
 use nodedb_bridge::plan::{
     Expected, OnConflict, Order, Output, OutputColumn, RowAction, RowWrite, SetExpr, SetQuery,
     StagedRow, WriteBatch,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
-use nodedb_types::arrow_map::value_at;
-use nodedb_types::limits::ROW_BYTES_MAX;
-use nodedb_types::{
-    ActorId, Collection, CollectionId, Failure, Index, Result, SqlState, Value, key, row,
-};
+use nodedb_types::limits::{ROW_BYTES_MAX, VERSION_END_BYTES};
+use nodedb_types::{ActorId, Collection, CollectionId, Failure, Index, Result, SqlState};
 
 use crate::ddl::change::DdlContext;
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::dispatch::route::Pace;
 use crate::execute::read;
-use crate::node::Worker;
 use crate::transaction::{StatementContext, two_phase};
-use crate::write::{cut_writes, put_hidden};
+use crate::write::{Entries, cut_writes, put_hidden};
 
 /// Writes an entry for each row, as the change's transaction sees them; nobody else writes the collection
 /// meanwhile. Fails with 23505 when two rows have the same values.
 pub async fn fill(ddl: &DdlContext, collection: &Collection, index: &Index) -> Result<()> {
-    let Some(entries) = index.entries(collection) else {
+    let Some(entries) = Entries::of(collection, index) else {
         return Ok(());
     };
-    let columns = index.entry_columns().into_iter().map(OutputColumn::Column);
-    let (worker, command) = (ddl.worker(), &ddl.command);
+    let (command, hidden) = (&ddl.command, entries.collection.id);
     let mut own = ddl.caller.clone();
     own.command = Some(command.clone());
-    for_each_batch(
-        ddl,
-        collection.id,
-        columns.chain([OutputColumn::Key]).collect(),
-        async |batch| {
-            let writes = writes(worker, (collection, index), &entries, &batch)?;
-            // A transaction with one snapshot would not see entries that are committed beside it.
-            let written = match command.within.keeps_snapshot {
-                true => put_hidden(&own, command, entries.id, writes).await,
-                false => autocommit(&own, entries.id, writes).await,
-            };
-            written.map_err(|failure| not_unique(&index.name, failure))
-        },
-    )
+    for_each_batch(ddl, collection.id, entries.output(), async |batch| {
+        let rows = entries.of_batch(&batch)?.into_iter();
+        let writes: Vec<_> = rows.map(|(entry, _)| entry.insertion(&own)).collect();
+        // A transaction with one snapshot would not see entries that are committed beside it.
+        let written = match command.within.keeps_snapshot {
+            true => put_hidden(&own, command, hidden, writes).await,
+            false => autocommit(&own, hidden, writes).await,
+        };
+        written.map_err(|failure| not_unique(&index.name, entries.failure(collection, failure)))
+    })
     .await
 }
 
@@ -84,41 +75,6 @@ pub(in crate::ddl) async fn for_each_batch(
     Ok(())
 }
 
-fn writes(
-    worker: &Worker,
-    (table, index): (&Collection, &Index),
-    entries: &Collection,
-    batch: &RecordBatch,
-) -> Result<Vec<RowWrite>> {
-    let facts = &worker.node.facts;
-    let types: Vec<_> = entries.columns.iter().map(|c| c.data_type).collect();
-    let columns = index.entry_columns();
-    let indexed = columns.len();
-    let mut writes = Vec::with_capacity(batch.num_rows());
-    for at in 0..batch.num_rows() {
-        let values = columns
-            .iter()
-            .enumerate()
-            .map(|(c, of)| value_at(batch.column(c), at, &table.columns[*of].data_type));
-        let Some(mut values) = index.entry(values.collect::<Result<_>>()?)? else {
-            continue;
-        };
-        let key = key::of_all(&values)?;
-        key::check_length(&key)?;
-        let of = batch.column(indexed).as_binary::<i32>().value(at);
-        values.push(Value::Bytea(of.to_vec()));
-        writes.push(RowWrite {
-            shard: key::shard_of(&key, facts.key_seed, facts.shards),
-            key: key.into(),
-            action: RowAction::Insert {
-                row: row::encode(&values, &types)?.into(),
-                on_conflict: OnConflict::Fail,
-            },
-        });
-    }
-    Ok(writes)
-}
-
 /// What a constraint says of rows that were there before it.
 pub fn not_unique(constraint: &str, failure: Failure) -> Failure {
     if failure.code() != SqlState::UniqueViolation {
@@ -140,7 +96,9 @@ pub async fn autocommit(
     collection: CollectionId,
     mut writes: Vec<RowWrite>,
 ) -> Result<()> {
-    let is_large = |write: &mut RowWrite| matches!(&write.action, RowAction::Insert { row, .. } if row.len() > ROW_BYTES_MAX);
+    // Only two-phase commit stores values out of line.
+    let inline_max = ROW_BYTES_MAX - VERSION_END_BYTES;
+    let is_large = |write: &mut RowWrite| matches!(&write.action, RowAction::Insert { row, .. } if row.len() > inline_max);
     let large: Vec<RowWrite> = writes.extract_if(.., is_large).collect();
     for write in large {
         Box::pin(commit_large(caller, collection, write)).await?;

@@ -2,19 +2,17 @@
 //!
 //! A later statement may repair what an earlier one has broken. So a key is looked up only if a row still refers to it.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
 use futures::future::LocalBoxFuture;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::schema::Reference;
-use nodedb_types::{Collection, CollectionId, Result, SqlState, Value, key};
+use nodedb_types::{Collection, CollectionId, Result, SqlState, Value, threshold};
 
-use super::{Check, KEYS_AT_A_TIME, Referring, newest, present, referred, target, unused};
+use super::{Check, KEYS_AT_A_TIME, Referring, newest, present, target, unused};
 use crate::execute::nested::RunAs;
 use crate::transaction::deferred::DeferredCheck;
 use crate::transaction::{Command, StatementContext};
@@ -31,19 +29,15 @@ struct Queued {
 }
 
 /// Queues a check if its constraint is deferred, and returns it otherwise.
-pub(super) fn defer(command: &Command, check: Check) -> Result<Option<Check>> {
+pub(super) fn defer(command: &Command, check: Check) -> Option<Check> {
     let deferred = &command.open.deferred;
     let (Check::Present { reference, .. } | Check::Unused { reference, .. }) = &check;
     if !deferred.is_deferred(&reference.name, reference.timing) {
-        return Ok(Some(check));
+        return Some(check);
     }
     let constraint = reference.name.clone();
     let (table, keys, removed_from) = match check {
-        Check::Present {
-            of,
-            reference,
-            keys,
-        } => (of.id, values_of(command, &reference, &keys)?, None),
+        Check::Present { of, keys, .. } => (of.id, keys.into_values(), None),
         Check::Unused { to, of, keys, .. } => (of.id, keys, Some(to.id)),
     };
     let queued = Queued {
@@ -53,7 +47,7 @@ pub(super) fn defer(command: &Command, check: Check) -> Result<Option<Check>> {
         removed_from,
     };
     deferred.push(command.within.command, Rc::new(queued));
-    Ok(None)
+    None
 }
 
 impl DeferredCheck for Queued {
@@ -97,7 +91,7 @@ async fn run(
     queued: &Queued,
 ) -> Result<()> {
     let keys = still(caller, command, of, reference, &queued.keys).await?;
-    match present(caller, command, of, reference, keys).await {
+    match present(caller, command, of, reference, &keys).await {
         // The message names the statement's own side of the foreign key.
         Err(failure)
             if failure.code() == SqlState::ForeignKeyViolation && queued.removed_from.is_some() =>
@@ -116,39 +110,15 @@ pub(super) async fn present_if_used(
     command: &Command,
     of: &Arc<Collection>,
     reference: &Reference,
-    keys: BTreeSet<Box<[u8]>>,
+    keys: &[Vec<Value>],
 ) -> Result<()> {
-    match present(caller, command, of, reference, keys.clone()).await {
+    match present(caller, command, of, reference, keys).await {
         Err(failure) if failure.code() == SqlState::ForeignKeyViolation => {
-            let keys = values_of(command, reference, &keys)?;
-            let used = still(caller, command, of, reference, &keys).await?;
-            present(caller, command, of, reference, used).await
+            let used = still(caller, command, of, reference, keys).await?;
+            present(caller, command, of, reference, &used).await
         }
         present => present,
     }
-}
-
-/// Keys of the collection that a foreign key refers to, as values of the foreign key.
-fn values_of(
-    command: &Command,
-    reference: &Reference,
-    keys: &BTreeSet<Box<[u8]>>,
-) -> Result<Vec<Vec<Value>>> {
-    let catalog = command.open.catalog();
-    let to = target(&catalog, reference)?;
-    let (_, order) = referred(&catalog, &to, reference)?;
-    let decoded = keys.iter().map(|bytes| {
-        let mut values = vec![Value::Null; order.len()];
-        let mut rest = &bytes[..];
-        for at in &order {
-            let data_type = &to.columns[reference.to_columns[*at]].data_type;
-            let (value, used) = key::decode(rest, data_type)?;
-            values[*at] = value;
-            rest = &rest[used..];
-        }
-        Ok(values)
-    });
-    decoded.collect()
 }
 
 /// Those of some keys that rows refer to now.
@@ -158,14 +128,13 @@ async fn still(
     of: &Arc<Collection>,
     reference: &Reference,
     keys: &[Vec<Value>],
-) -> Result<BTreeSet<Box<[u8]>>> {
+) -> Result<Vec<Vec<Value>>> {
     let (caller, command) = newest(caller, command);
     let catalog = command.open.catalog();
-    let mut found = BTreeSet::new();
+    let mut found = Vec::new();
     let to = target(&catalog, reference)?;
-    let (_, order) = referred(&catalog, &to, reference)?;
-    for keys in keys.chunks(KEYS_AT_A_TIME) {
-        let mut rows = Referring::new(of, reference);
+    for keys in keys.chunks(threshold(KEYS_AT_A_TIME, 2)) {
+        let mut rows = Referring::new(of, reference, &to);
         let (table, condition) = (Sql::relation(&of.name), rows.is_one_of(keys.iter()));
         let query = sql!(
             "SELECT DISTINCT {} FROM {} WHERE {}",
@@ -178,14 +147,10 @@ async fn still(
             .await?
         {
             for row in 0..batch.num_rows() {
-                let mut bytes = Vec::new();
-                for at in &order {
-                    let data_type = &of.columns[reference.columns[*at]].data_type;
-                    let value = value_at(RecordBatch::column(&batch, *at), row, data_type)?;
-                    let to = &to.columns[reference.to_columns[*at]].data_type;
-                    key::encode(&value.coerce(to)?, &mut bytes)?;
-                }
-                found.insert(bytes.into());
+                let columns = batch.columns().iter().zip(&reference.columns);
+                let values =
+                    columns.map(|(column, at)| value_at(column, row, &of.columns[*at].data_type));
+                found.push(values.collect::<Result<_>>()?);
             }
         }
     }

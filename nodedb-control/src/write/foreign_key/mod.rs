@@ -8,8 +8,9 @@
 //! * `NO ACTION` is checked at the end of the statement, and a deferred constraint at the commit ([`deferred`]).
 
 mod deferred;
+mod keys;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{Lock, LockRow, LockRows, LockWaiting, Locked};
@@ -19,7 +20,7 @@ use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::failure::Object;
 use nodedb_types::schema::{Reference, ReferenceAction};
-use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value, key};
+use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value, key, threshold};
 
 use super::tracked::{Written, formatted, is_identical};
 use super::unique::shard_of;
@@ -29,6 +30,8 @@ use crate::execute::nested::{RunAs, Writer};
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext};
+pub(super) use keys::Keys;
+pub(crate) use keys::compared;
 
 /// Keys that one statement about the rows of a foreign key names.
 const KEYS_AT_A_TIME: usize = 256;
@@ -39,7 +42,7 @@ pub(super) enum Check {
     Present {
         of: Arc<Collection>,
         reference: Reference,
-        keys: BTreeSet<Box<[u8]>>,
+        keys: Keys,
     },
     /// No row of `of` refers to these keys.
     Unused {
@@ -59,9 +62,8 @@ pub(super) async fn enforce(
     checks: &mut Vec<Check>,
     writer: &mut impl Writer,
 ) -> Result<()> {
-    let catalog = command.open.catalog();
     for reference in &written.collection.references {
-        let keys = new_references(&catalog, written, reference)?;
+        let keys = new_references(written, reference)?;
         if !keys.is_empty() {
             checks.push(Check::Present {
                 of: written.collection.clone(),
@@ -88,15 +90,21 @@ pub(super) async fn enforce(
                     Box::pin(check(caller, command, unused(keys))).await?;
                 }
                 _ => {
-                    // The default may be the removed key itself.
-                    if action == ReferenceAction::SetDefault {
+                    // The default may be the removed key itself, and a new key may be rounded to it.
+                    let to = &written.collection;
+                    let mut columns = reference.columns.iter().zip(&reference.to_columns);
+                    let may_round = removed[0].after.is_some()
+                        && columns.any(|(own, other)| {
+                            of.columns[*own].data_type != to.columns[*other].data_type
+                        });
+                    if action == ReferenceAction::SetDefault || may_round {
                         let keys = removed.iter().filter(|removed| !removed.is_there);
                         checks.push(unused(keys.map(|removed| removed.before.clone()).collect()));
                     }
                     // One command number for all chunks, so that none sees the changes of another.
                     let (caller, _) = newest(caller, command);
-                    for keys in removed.chunks(KEYS_AT_A_TIME) {
-                        let mut rows = Referring::new(of, reference);
+                    for keys in removed.chunks(threshold(KEYS_AT_A_TIME, 2)) {
+                        let mut rows = Referring::new(of, reference, to);
                         let statement = rows.action(action, keys)?;
                         let owner = RunAs::owner_of(of);
                         Box::pin(owner.write(&caller, &statement, rows.parameters, writer)).await?;
@@ -116,14 +124,18 @@ pub(super) async fn check_or_defer(
     due: Check,
     has_nested: bool,
 ) -> Result<()> {
-    match deferred::defer(command, due)? {
+    match deferred::defer(command, due) {
         Some(Check::Present {
             of,
             reference,
             keys,
         }) if has_nested => {
             Box::pin(deferred::present_if_used(
-                caller, command, &of, &reference, keys,
+                caller,
+                command,
+                &of,
+                &reference,
+                &keys.into_values(),
             ))
             .await
         }
@@ -168,7 +180,7 @@ async fn referring(
 
 /// The collection whose keys a foreign key refers to, and the order of its columns in these keys: the
 /// collection itself, or the entries of a unique index.
-pub(super) fn referred(
+fn referred(
     catalog: &Snapshot,
     to: &Collection,
     reference: &Reference,
@@ -189,51 +201,21 @@ pub(super) fn referred(
     unique.ok_or_else(|| Failure::internal("a foreign key to columns that are not unique"))
 }
 
-/// Keys that a statement's rows refer to by now, as bytes of the collection that has them.
-fn new_references(
-    catalog: &Snapshot,
-    written: &Written,
-    reference: &Reference,
-) -> Result<BTreeSet<Box<[u8]>>> {
-    let to = target(catalog, reference)?;
-    let (_, order) = referred(catalog, &to, reference)?;
-    let mut keys = BTreeSet::new();
+/// The keys that the rows of a write refer to, and did not before.
+fn new_references(written: &Written, reference: &Reference) -> Result<Keys> {
+    let values = |row: &Watched| row.of(&written.watched, &reference.columns);
+    let mut keys = Keys::default();
     for change in &written.changes {
-        let values = |row: &Option<Watched>| {
-            let values = row.as_ref()?.known(&written.watched, &reference.columns)?;
-            Some(values.into_iter().cloned().collect::<Vec<_>>())
-        };
-        let Some(after) = values(&change.after) else {
-            let all = |row: &Option<Watched>| {
-                row.as_ref()
-                    .map(|row| row.of(&written.watched, &reference.columns))
-            };
-            if reference.is_match_full
-                && all(&change.after).is_some_and(|values| !values.iter().all(Value::is_null))
-                && all(&change.after) != all(&change.before)
-            {
-                return Err(mixes_nulls(&written.collection, reference));
-            }
-            continue;
-        };
-        if values(&change.before).as_ref() == Some(&after) {
-            continue;
+        if let Some(after) = change.after.as_ref().map(values)
+            && change.before.as_ref().map(values).as_ref() != Some(&after)
+        {
+            keys.add(&written.collection, reference, after.iter())?;
         }
-        let mut bytes = Vec::new();
-        for at in &order {
-            let column = &to.columns[reference.to_columns[*at]];
-            let value = after[*at].clone();
-            let Ok(value) = value.coerce(&column.data_type.unrounded()) else {
-                return Err(not_present(&written.collection, reference, &to, &after));
-            };
-            key::encode(&value, &mut bytes)?;
-        }
-        keys.insert(bytes.into());
     }
     Ok(keys)
 }
 
-pub(super) fn target(catalog: &Snapshot, reference: &Reference) -> Result<Arc<Collection>> {
+fn target(catalog: &Snapshot, reference: &Reference) -> Result<Arc<Collection>> {
     let to = catalog.collection_by_id(reference.to).cloned();
     to.ok_or_else(|| Failure::internal("a foreign key refers to no collection"))
 }
@@ -316,14 +298,16 @@ fn by_action(
 struct Referring<'a> {
     of: &'a Collection,
     reference: &'a Reference,
+    to: &'a Collection,
     parameters: Vec<Value>,
 }
 
 impl<'a> Referring<'a> {
-    fn new(of: &'a Collection, reference: &'a Reference) -> Referring<'a> {
+    fn new(of: &'a Collection, reference: &'a Reference, to: &'a Collection) -> Referring<'a> {
         Referring {
             of,
             reference,
+            to,
             parameters: Vec::new(),
         }
     }
@@ -337,6 +321,15 @@ impl<'a> Referring<'a> {
         Sql::name(&self.of.columns[self.reference.columns[at]].name)
     }
 
+    fn compared(&self, at: usize) -> Sql {
+        let own = &self.of.columns[self.reference.columns[at]];
+        compared(
+            self.column(at),
+            own,
+            &self.to.columns[self.reference.to_columns[at]],
+        )
+    }
+
     fn columns(&self) -> Sql {
         Sql::list((0..self.reference.columns.len()).map(|at| self.column(at)))
     }
@@ -344,14 +337,14 @@ impl<'a> Referring<'a> {
     fn is(&mut self, key: &[Value]) -> Sql {
         let values = key.iter().enumerate();
         let terms = values
-            .map(|(at, value)| sql!("{} = {}", self.column(at), self.parameter(value.clone())));
+            .map(|(at, value)| sql!("{} = {}", self.compared(at), self.parameter(value.clone())));
         Sql::join(" AND ", terms)
     }
 
     fn is_one_of<'k>(&mut self, keys: impl Iterator<Item = &'k Vec<Value>>) -> Sql {
         if self.reference.columns.len() == 1 {
             let values = Sql::list(keys.map(|key| self.parameter(key[0].clone())));
-            return sql!("{} IN ({})", self.column(0), values);
+            return sql!("{} IN ({})", self.compared(0), values);
         }
         Sql::join(" OR ", keys.map(|key| sql!("({})", self.is(key))))
     }
@@ -426,7 +419,7 @@ async fn check(caller: &StatementContext, command: &Command, check: Check) -> Re
             of,
             reference,
             keys,
-        } => present(caller, command, &of, &reference, keys).await,
+        } => present(caller, command, &of, &reference, &keys.into_values()).await,
         Check::Unused {
             to,
             of,
@@ -442,7 +435,7 @@ async fn present(
     command: &Command,
     of: &Arc<Collection>,
     reference: &Reference,
-    keys: BTreeSet<Box<[u8]>>,
+    keys: &[Vec<Value>],
 ) -> Result<()> {
     let catalog = command.open.catalog();
     let to = target(&catalog, reference)?;
@@ -450,7 +443,13 @@ async fn present(
     let dispatcher = &caller.worker.dispatcher;
     let statement = &caller.within_statement();
     let facts = &caller.worker.node.facts;
-    let rows = keys.into_iter().map(|key| {
+    let mut wanted = BTreeMap::new();
+    for values in keys {
+        let key = keys::referenced_key(&to, reference, &order, values)?;
+        let key = key.ok_or_else(|| not_present(of, reference, &to, values))?;
+        wanted.insert(key, values);
+    }
+    let rows = wanted.keys().cloned().map(|key| {
         let shard = match collection == to.id {
             true => to.shard_of(&key, facts.key_seed, facts.shards),
             false => shard_of(caller, &key),
@@ -480,18 +479,10 @@ async fn present(
             Ok(None)
         });
     let missing = unless_deadlocked(caller, command, all).await?;
-    let Some(missing) = missing.into_iter().flatten().next() else {
-        return Ok(());
-    };
-    let mut values = vec![Value::Null; order.len()];
-    let mut rest = &missing[..];
-    for at in order {
-        let column = &to.columns[reference.to_columns[at]];
-        let (value, used) = key::decode(rest, &column.data_type)?;
-        values[at] = value;
-        rest = &rest[used..];
+    match missing.into_iter().flatten().next() {
+        Some(key) => Err(not_present(of, reference, &to, wanted[&key])),
+        None => Ok(()),
     }
-    Err(not_present(of, reference, &to, &values))
 }
 
 fn violation(message: String, of: &Collection, reference: &Reference) -> Failure {
@@ -544,8 +535,8 @@ async fn unused(
     keys: Vec<Vec<Value>>,
 ) -> Result<()> {
     let (caller, _) = newest(caller, command);
-    for keys in keys.chunks(KEYS_AT_A_TIME) {
-        let mut rows = Referring::new(of, reference);
+    for keys in keys.chunks(threshold(KEYS_AT_A_TIME, 2)) {
+        let mut rows = Referring::new(of, reference, to);
         let (table, condition) = (Sql::relation(&of.name), rows.is_one_of(keys.iter()));
         let query = sql!(
             "SELECT {} FROM {} WHERE {} LIMIT 1",

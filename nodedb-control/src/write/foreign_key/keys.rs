@@ -1,0 +1,91 @@
+//! What a row refers to, and when its values equal a referenced key.
+//!
+//! Writes, loads and deferred checks all collect [`Keys`], so they agree about NULLs and `MATCH FULL`. Values keep the
+//! types of the referencing columns until they are looked up, and are never rounded or cut (C1).
+
+use std::collections::BTreeMap;
+
+use nodedb_query::without_modifiers;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
+use nodedb_types::schema::Reference;
+use nodedb_types::{Collection, Column, DataType, Result, Value, key};
+
+use super::mixes_nulls;
+
+/// Distinct values of a foreign key's columns, by their key bytes.
+#[derive(Clone, Default)]
+pub(in crate::write) struct Keys(BTreeMap<Vec<u8>, Vec<Value>>);
+
+impl Keys {
+    /// Adds what a row with these values in the foreign key's columns refers to. With a NULL it refers to nothing, or fails
+    /// with 23503 if `MATCH FULL` forbids that.
+    pub fn add<'v>(
+        &mut self,
+        of: &Collection,
+        reference: &Reference,
+        values: impl Iterator<Item = &'v Value> + Clone,
+    ) -> Result<()> {
+        if values.clone().any(Value::is_null) {
+            return match reference.is_match_full && !values.clone().all(Value::is_null) {
+                true => Err(mixes_nulls(of, reference)),
+                false => Ok(()),
+            };
+        }
+        let entry = self.0.entry(key::of_all(values.clone())?);
+        entry.or_insert_with(|| values.cloned().collect());
+        Ok(())
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Those that `known` lacks. They are added to it, without their values.
+    pub fn unless_in(mut self, known: &mut Keys) -> Keys {
+        self.0
+            .retain(|key, _| known.0.insert(key.clone(), Vec::new()).is_none());
+        self
+    }
+
+    pub(super) fn into_values(self) -> Vec<Vec<Value>> {
+        self.0.into_values().collect()
+    }
+}
+
+/// The bytes of the referenced key that equals these values. `None` if no key can. `order`: the positions of the values
+/// in the order of that key's columns.
+pub(super) fn referenced_key(
+    to: &Collection,
+    reference: &Reference,
+    order: &[usize],
+    values: &[Value],
+) -> Result<Option<Box<[u8]>>> {
+    let mut bytes = Vec::new();
+    for at in order {
+        let data_type = match to.columns[reference.to_columns[*at]].data_type {
+            DataType::Char(_) => DataType::BPCHAR,
+            other => without_modifiers(other),
+        };
+        let Ok(value) = values[*at].clone().coerce(&data_type) else {
+            return Ok(None);
+        };
+        key::encode(&value, &mut bytes)?;
+    }
+    Ok(key::check_length(&bytes).is_ok().then(|| bytes.into()))
+}
+
+/// The value of a referencing column as a query compares it with the referenced one. As in [`referenced_key`], trailing
+/// blanks do not count beside `char(n)`.
+pub(crate) fn compared(value: Sql, own: &Column, referenced: &Column) -> Sql {
+    match (own.data_type, referenced.data_type) {
+        (DataType::Text(_), DataType::Char(_)) => {
+            sql!("CAST({} AS {})", value, Sql::data_type(&DataType::BPCHAR))
+        }
+        _ => value,
+    }
+}
