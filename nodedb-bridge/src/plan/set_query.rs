@@ -332,6 +332,19 @@ pub struct TextStatistics {
 }
 
 impl TextStatistics {
+    /// Removes a part. Counts that were taken at different times may disagree, so none falls below 0.
+    pub fn subtract(&mut self, other: &TextStatistics) {
+        self.documents = self.documents.saturating_sub(other.documents);
+        self.tokens = self.tokens.saturating_sub(other.tokens);
+        for (mine, theirs) in self
+            .document_frequency
+            .iter_mut()
+            .zip(&other.document_frequency)
+        {
+            *mine = mine.saturating_sub(*theirs);
+        }
+    }
+
     /// Adds another core's part.
     pub fn merge(&mut self, other: &TextStatistics) {
         self.documents += other.documents;

@@ -115,6 +115,7 @@ pub trait DynIndexMethod {
         of: Option<&RowSet>,
         turn: &Turn<'_>,
     ) -> Poll<Result<TextStatistics>>;
+    fn row_statistics(&self, ranking: &Ranking, row: &RowView<'_>) -> Result<TextStatistics>;
     fn poll_walk(
         &self,
         direction: Direction,
@@ -275,6 +276,10 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
         turn: &Turn<'_>,
     ) -> Poll<Result<TextStatistics>> {
         self.0.poll_statistics(own_mut(&mut *ranking.0), of, turn)
+    }
+
+    fn row_statistics(&self, ranking: &Ranking, row: &RowView<'_>) -> Result<TextStatistics> {
+        self.0.row_statistics(own(&*ranking.0), row)
     }
 
     fn poll_walk(

@@ -307,6 +307,12 @@ pub trait IndexMethod: 'static {
         Poll::Ready(Err(Failure::internal("the index keeps no statistics")))
     }
 
+    /// One row's part of these statistics, from the row alone.
+    fn row_statistics(&self, ranking: &Self::Ranking, row: &RowView<'_>) -> Result<TextStatistics> {
+        let _ = (ranking, row);
+        Err(Failure::internal("the index keeps no statistics"))
+    }
+
     /// The next at most `max` entries in the index's order after `after`, for index methods that
     /// order. Equal order bytes come in ascending surrogates in both directions. None at the end.
     fn poll_walk(

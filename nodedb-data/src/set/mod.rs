@@ -27,6 +27,7 @@ mod scan;
 mod send;
 mod shared;
 mod sorter;
+mod statistics;
 #[cfg(test)]
 mod tests;
 mod walk;
@@ -37,4 +38,5 @@ pub use context::{Context, Host, Sink};
 pub use row_set::{RowSet, RowSetBuilder};
 pub(crate) use rows::poll_next;
 pub use rows::{KeyCursor, Rows, Version};
-pub use run::{has_changed, run, statistics};
+pub use run::{has_changed, run};
+pub use statistics::statistics;

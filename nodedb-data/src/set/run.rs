@@ -4,21 +4,19 @@ use std::rc::Rc;
 
 use nodedb_bridge::expression::Input;
 use nodedb_bridge::op::IndexRank;
-use nodedb_bridge::op::text::{Counted, Rank};
 use nodedb_bridge::op::vector::{RecallSample, Search};
 use nodedb_bridge::plan::{
     Grouping, Order, Output, OutputColumn, RankSpec, ScanReport, SetExpr, SetQuery, Source,
-    SourceReport, TextStatistics,
+    SourceReport,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_types::limits::EXPRESSION_ROWS_MAX;
-use nodedb_types::{Collection, Failure, IndexId, Result};
+use nodedb_types::{Collection, Failure, Result};
 
 use super::columns::ROWS_MAX;
 use super::context::Context;
 use super::group::{Conditions, GroupInputs, Groups};
-use super::part::{Part, index_of};
-use super::row_set::RowSet;
+use super::part::Part;
 use super::rows::Rows;
 use super::scan::Scan;
 use super::send::Sender;
@@ -425,45 +423,4 @@ pub async fn has_changed(
         }
     }
     Ok(false)
-}
-
-/// The rows of a set in one shard.
-async fn rows_of(query: &SetQuery, rows: Rc<dyn Rows>, cx: &Context) -> Result<RowSet> {
-    let part = Part::new(query, rows)?;
-    cx.spend(part.setup_units()).await?;
-    let (mut scan, mut found) = (Scan::new(&part, cx, false), RowSet::new());
-    while let Some(piece) = scan.next().await? {
-        let block = piece.block;
-        found.add_block(block, piece.into_rows());
-    }
-    Ok(found)
-}
-
-/// The first round of a ranking whose scores need statistics over all shards: the part of this
-/// core's shards, as of the applied state.
-pub async fn statistics(
-    index: IndexId,
-    rank: &IndexRank,
-    shards: &[Rc<dyn Rows>],
-    cx: &Context,
-) -> Result<TextStatistics> {
-    cx.check()?;
-    let mut total = TextStatistics::default();
-    for rows in shards {
-        let method = index_of(&**rows, index)?;
-        let of = match rank {
-            IndexRank::Text(Rank {
-                of: Some(Counted(of)),
-                ..
-            }) => Some(rows_of(of, rows.clone(), cx).await?),
-            _ => None,
-        };
-        let mut ranking = method.borrow().ranking(rank)?;
-        let of = of.as_ref();
-        let part = cx
-            .drive(|turn| method.borrow().poll_statistics(&mut ranking, of, turn))
-            .await?;
-        total.merge(&part);
-    }
-    Ok(total)
 }

@@ -56,7 +56,6 @@ impl Weights {
         });
         Ok(Weights {
             idf: idf.collect(),
-            // A transaction's own rows are not counted, and may be the only ones.
             mean_length: statistics.tokens.max(1) as f64 / documents.max(1.0),
             unit: f64::from(analyzer.frequency_unit),
         })

@@ -302,6 +302,13 @@ impl IndexMethod for FullText {
         self.poll(turn, |corpus| ranking.statistics(corpus, of, turn))
     }
 
+    fn row_statistics(&self, ranking: &TextRanking, row: &RowView<'_>) -> Result<TextStatistics> {
+        let texts = self.texts(row)?;
+        Ok(texts.map_or_else(TextStatistics::default, |texts| {
+            ranking.statistics_of(&texts)
+        }))
+    }
+
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64> {
         let texts = self.texts(row)?;
         Ok(hash_scan::row_hash(

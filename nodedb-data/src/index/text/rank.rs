@@ -95,6 +95,18 @@ impl TextRanking {
         Ok(self.weights()?.score(found.length, frequencies))
     }
 
+    /// The statistics of one document, from its columns.
+    pub(super) fn statistics_of(&self, columns: &[&str]) -> TextStatistics {
+        let query = &self.query.compiled;
+        let found = query.occurrences(columns, &self.query.analyzer);
+        let holds = |term: usize| u64::from(!found.positions[term].is_empty());
+        TextStatistics {
+            documents: 1,
+            tokens: u64::from(found.length),
+            document_frequency: query.scored.iter().map(|one| holds(one.term)).collect(),
+        }
+    }
+
     /// This shard's documents, tokens, and documents by scored term. `of`: the rows that count, if not all.
     pub(super) fn statistics(
         &mut self,
