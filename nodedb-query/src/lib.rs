@@ -51,6 +51,7 @@ pub use bind::{
     Conflict, Shape, Variable, VariableUse, Variables, bind_with, no_record_field,
     unassigned_record,
 };
+pub use bind::{Derived, seeks_in_document};
 pub use bind::{PartitionCheck, is_same_condition};
 pub use bind::{Place, check_column_type, check_domain, rebound, resolve_type};
 pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_view};
@@ -65,7 +66,7 @@ pub use executor::{
 };
 pub use explain::{Analyzed, Explained, explain};
 pub use expr::simple::{Inputs, SimpleExpression, assigned, is_same_type, value_bytes};
-pub use expr::types::casts_on_assignment;
+pub use expr::types::{casts_on_assignment, plain as without_modifiers};
 pub use function::subscript::{with_element, with_slice};
 pub use function::{Argument, Function, Returns, Volatility, add_in, reference};
 pub use text_search::TextSettings;

@@ -12,6 +12,7 @@
 
 use crate::failure::Result;
 use crate::id::{CollectionId, CommitTs};
+use crate::limits::VERSION_END_BYTES;
 use crate::properties::TableProperties;
 use crate::row::RowView;
 use crate::schema::{Collection, Column, Index};
@@ -132,6 +133,17 @@ impl Index {
         index.properties.exclusion = None;
         Some(index)
     }
+}
+
+/// The bytes by which a row of a collection may grow without a change of its values. Only a current version does, when it
+/// ends. Fails with XX001 for a malformed row.
+pub fn room_to_end(of: &Collection, row: &[u8]) -> Result<usize> {
+    let Some(first) = of.history_columns() else {
+        return Ok(0);
+    };
+    let end = RowView::new(row)?.column_bytes(first + END_COMMIT)?;
+    let is_current = end.is_some_and(|bytes| *bytes == OPEN.to_le_bytes());
+    Ok(if is_current { VERSION_END_BYTES } else { 0 })
 }
 
 /// An encoded version with its placeholders replaced. `None` if it has none. `first`: see

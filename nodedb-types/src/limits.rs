@@ -8,6 +8,9 @@ pub const SHARDS_MAX: u16 = 256;
 /// Largest row that is stored in one piece, bytes: it fits a frame of the WAL beside its before image. The longest
 /// values of a larger row are stored out of line.
 pub const ROW_BYTES_MAX: usize = 480 << 10;
+/// Room that the current version of a system-versioned row leaves below [`ROW_BYTES_MAX`], bytes. Ending the version adds
+/// the name of a role, and columns that were added since.
+pub const VERSION_END_BYTES: usize = 1 << 10;
 /// Largest stored value, bytes. A statement that reads or writes it holds a few copies in memory.
 pub const VALUE_BYTES_MAX: usize = 64 << 20;
 /// Largest row with its out-of-line values, bytes.

@@ -7,6 +7,7 @@ use crate::comment::Comments;
 use crate::datatype::CatalogType;
 use crate::failure::{Failure, Object, Result};
 use crate::id::{CollectionId, IndexId, NamespaceId, SchemaVersion, ShardId, StreamId};
+use crate::limits::COLUMNS_MAX;
 use crate::name::{PUBLIC, RelationName};
 use crate::properties::{IndexProperties, TableProperties};
 use crate::row::{RowView, ValueRef};
@@ -464,6 +465,17 @@ impl Collection {
     pub fn column(&self, name: &str) -> Option<usize> {
         let mut shown = self.shown();
         shown.find(|(_, c)| c.name == name).map(|(at, _)| at)
+    }
+}
+
+/// Fails with 54011 for more columns than a row can have. Dropped and hidden columns count.
+pub fn check_width(columns: usize) -> Result<()> {
+    match columns > COLUMNS_MAX {
+        false => Ok(()),
+        true => Err(Failure::new(
+            SqlState::TooManyColumns,
+            format!("tables can have at most {COLUMNS_MAX} columns"),
+        )),
     }
 }
 

@@ -5,14 +5,19 @@ use std::rc::Rc;
 
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::request::Op;
+use nodedb_types::schema::check_width;
 use nodedb_types::{CollectionId, Result, SqlState};
 
 use super::sequence;
 use crate::catalog::pending::Leftover;
 use crate::node::Worker;
 
-/// Applies a step on every core.
+/// Applies a step on every core. Each definition of a collection passes here before it is logged, with all its hidden
+/// columns, so this is where its width is checked (N1).
 pub(crate) async fn everywhere(worker: &Worker, step: &SchemaStep) -> Result<()> {
+    if let SchemaStep::CreateCollection(collection) = step {
+        check_width(collection.columns.len())?;
+    }
     let statement = worker.system_statement(worker.node.clock.now());
     let readers = worker
         .dispatcher

@@ -11,7 +11,8 @@ use nodedb_bridge::expression::Rewrite;
 use nodedb_bridge::plan::{LoadRow, RowList, at_line};
 use nodedb_bridge::request::Statement;
 use nodedb_types::datatype::Physical;
-use nodedb_types::limits::ROW_BYTES_MAX;
+use nodedb_types::history::room_to_end;
+use nodedb_types::limits::{ROW_BYTES_MAX, VERSION_END_BYTES};
 use nodedb_types::row::{RowView, stub};
 use nodedb_types::{Failure, Result, ShardId, SqlState};
 
@@ -75,7 +76,8 @@ impl State {
         table: &Table,
         row: &[u8],
     ) -> Result<Vec<u8>> {
-        let (stub, values) = stub::split(row, &candidates(table, &RowView::new(row)?)?)?;
+        let room = room_to_end(&table.collection(), row)?;
+        let (stub, values) = stub::split(row, &candidates(table, &RowView::new(row)?)?, room)?;
         check_row(table, &stub)?;
         let mut left: usize = values.iter().map(|value| value.len()).sum();
         let reservation = table.log.borrow_mut().reserve(left);
@@ -137,7 +139,9 @@ impl State {
         table: &Table,
         row: &mut Box<[u8]>,
     ) -> Result<()> {
-        if row.len() > ROW_BYTES_MAX {
+        if row.len() + VERSION_END_BYTES > ROW_BYTES_MAX
+            && row.len() + room_to_end(&table.collection(), row)? > ROW_BYTES_MAX
+        {
             let large = LargeBytes::uncharged(task, std::mem::take(row).into_vec());
             *row = Box::pin(self.store_large(task, transaction, table, large.as_ref()))
                 .await?

@@ -25,6 +25,12 @@ impl Binder<'_> {
         name: &str,
         arguments: &[&ast::Expr],
     ) -> Result<Option<Expr>> {
+        let call = self.looked_up(name, arguments)?;
+        self.definition.has_passing_constants |= call.is_some();
+        Ok(call)
+    }
+
+    fn looked_up(&mut self, name: &str, arguments: &[&ast::Expr]) -> Result<Option<Expr>> {
         match name {
             "pg_statistics_obj_is_visible"
             | "pg_opclass_is_visible"
@@ -226,7 +232,8 @@ impl Binder<'_> {
     }
 
     /// The first schema of the search path that exists.
-    pub(super) fn current_schema(&self) -> Expr {
+    pub(super) fn current_schema(&mut self) -> Expr {
+        self.definition.has_passing_constants = true;
         let first = self.schemas(false).into_iter().next();
         Expr::Constant(first.map_or(Value::Null, Value::Text), TEXT)
     }

@@ -12,15 +12,15 @@ use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::datatype::table::timetz::TIMETZ;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::text::{Style, parse_in};
-use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value};
+use nodedb_types::{Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
 
+use super::derived::is_fixed;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope};
 use super::{BindContext, Binder};
 use crate::catalog::SessionInfo;
 use crate::expr::Expr;
-use crate::function::Volatility;
 use crate::rel::{ColumnId, Rel, Scan};
 
 /// Checks the expressions of a new collection.
@@ -213,6 +213,8 @@ pub(super) struct Mode {
     pub is_existing: bool,
     /// Its value is stored, so it must not depend on the session's formats.
     pub has_default_formats: bool,
+    /// A constant in what was bound so far comes from the session or the catalog, such as a setting.
+    pub has_passing_constants: bool,
 }
 
 /// Refuses generated columns that are not a function of the row's own values.
@@ -239,7 +241,14 @@ pub(super) fn check_generated(
         let mut binder = Binder::new(&context, &[]);
         binder.defines = true;
         let (scan, relation) = binder.scan_of(collection)?;
-        Ok((binder.generated_of(collection, &relation)?, scan))
+        let generated = binder.generated_of(collection, &relation)?;
+        if let Some((at, _)) = generated
+            .last()
+            .filter(|_| binder.definition.has_passing_constants)
+        {
+            return Err(not_immutable(&collection.columns[*at]));
+        }
+        Ok((generated, scan))
     };
     let (here, scan) = bind(3600)?;
     // What another time zone gives is not written down.
@@ -251,28 +260,8 @@ pub(super) fn check_generated(
         if e.has_subquery() {
             return Err(Failure::unsupported("a subquery in a generated column"));
         }
-        let is_fixed = |e: &Expr| match e {
-            Expr::Volatile { .. } | Expr::Access { .. } => false,
-            Expr::Call {
-                function,
-                arguments,
-                ..
-            } => {
-                // These write their arguments out.
-                let writes = ["||", "concat", "concat_ws", "format"].contains(&function.name);
-                let text = DataType::Text(None);
-                let is_text_fixed = |e: &Expr| is_cast_fixed(e.data_type(), text);
-                function.volatility == Volatility::Immutable
-                    && (!writes || arguments.iter().all(is_text_fixed))
-            }
-            Expr::Cast { operand, to, .. } => is_cast_fixed(operand.data_type(), *to),
-            _ => true,
-        };
         if e != elsewhere || e.any(|part| !is_fixed(part)) {
-            return refused(match column.is_hidden {
-                true => "functions in index expression must be marked IMMUTABLE".to_owned(),
-                false => "generation expression is not immutable".to_owned(),
-            });
+            return Err(not_immutable(column));
         }
         let reads = read_by(e, &scan).into_iter();
         let mut generated = reads.filter(|read| collection.columns[*read].is_generated);
@@ -291,21 +280,12 @@ pub(super) fn check_generated(
     Ok(())
 }
 
-/// Whether a cast gives the same in every session. In PostgreSQL the text of a day or a moment depends on
-/// settings, and what such a text means, too.
-fn is_cast_fixed(from: DataType, to: DataType) -> bool {
-    let is_text = |t| matches!(t, DataType::Text(_) | DataType::Char(_));
-    let depends = |t| {
-        matches!(
-            t,
-            DataType::Date | DataType::Timestamp | DataType::TimestampTz | DataType::Interval
-        )
+fn not_immutable(column: &Column) -> Failure {
+    let message = match column.is_hidden {
+        true => "functions in index expression must be marked IMMUTABLE",
+        false => "generation expression is not immutable",
     };
-    match (is_text(from), is_text(to)) {
-        (true, false) => !depends(to),
-        (false, true) => !depends(from),
-        _ => true,
-    }
+    Failure::new(SqlState::InvalidObjectDefinition, message)
 }
 
 /// Whether the default of a column gives each row a value of its own.

@@ -10,7 +10,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_types::datatype::Pin;
+use nodedb_types::datatype::{Enum, Pin};
 use nodedb_types::schema::View;
 use nodedb_types::value::Element;
 use nodedb_types::{
@@ -42,7 +42,7 @@ pub struct Incremental {
     pub keys: Vec<(usize, Element)>,
     /// The keys that bucket a column of a source.
     pub buckets: Vec<Bucket>,
-    /// A hash of its operators and expressions. It changes with the policies and functions that it uses.
+    /// A hash of its operators and expressions. It changes with the policies, functions and types that it uses.
     pub digest: u64,
     pub schema_versions: Arc<[(CollectionId, SchemaVersion)]>,
     query: Query,
@@ -226,6 +226,7 @@ fn check<'r>(rel: &'r Rel, scans: &mut Vec<&'r Scan>, digest: &mut DefaultHasher
             });
         }
         format!("{e:?}").hash(digest);
+        e.visit(&mut |part| hash_names(part.data_type(), digest));
     }
     std::mem::discriminant(rel).hash(digest);
     match rel {
@@ -250,6 +251,21 @@ fn check<'r>(rel: &'r Rel, scans: &mut Vec<&'r Scan>, digest: &mut DefaultHasher
     }
     let mut inputs = rel.inputs().into_iter();
     inputs.try_for_each(|input| check(input, scans, digest))
+}
+
+/// Hashes the labels of an enum and the field names of a row. The text of a value has them, and `ALTER TYPE` changes them.
+fn hash_names(of: DataType, digest: &mut DefaultHasher) {
+    let of = of.element_or_self();
+    if let Some(own) = Enum::of(of).filter(|_| of.is_enum()) {
+        own.labels()
+            .iter()
+            .for_each(|label| label.text.hash(digest));
+    } else if let DataType::Record(row) = of {
+        for field in row.fields().unwrap_or_default().iter() {
+            field.name.hash(digest);
+            hash_names(field.data_type, digest);
+        }
+    }
 }
 
 /// Names a part of an expression whose value depends on more than the row.

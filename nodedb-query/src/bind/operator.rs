@@ -281,6 +281,7 @@ impl Binder<'_> {
             (None, Expr::Unknown(Unknown::Null | Unknown::Text(..))) => "unknown".into(),
             (None, e) => match self.resolve_unknown(e.clone())?.data_type() {
                 own if own.user_oid().is_some() => {
+                    self.definition.has_passing_constants = true;
                     let lookup = crate::catalog_tables::AccessLookup::new(
                         &self.context.catalog,
                         self.context.session,

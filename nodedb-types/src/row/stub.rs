@@ -61,13 +61,17 @@ pub fn is_stub(row: &[u8]) -> bool {
 /// Splits a row above [`ROW_BYTES_MAX`] into its stub, whose place is 0, and its out-of-line values.
 ///
 /// `candidates`: the columns that may move out of line, in the order of preference. As few as possible of the first
-/// ones do. Fails with 54000 if the rest of the row is still too large.
-pub fn split<'a>(row: &'a [u8], candidates: &[usize]) -> Result<(Vec<u8>, Vec<&'a [u8]>)> {
-    if row.len() > LARGE_ROW_BYTES_MAX {
-        return Err(too_big(row.len(), LARGE_ROW_BYTES_MAX));
+/// ones do. The row counts as `room` bytes longer than it is. Fails with 54000 if the rest of the row is still too large.
+pub fn split<'a>(
+    row: &'a [u8],
+    candidates: &[usize],
+    room: usize,
+) -> Result<(Vec<u8>, Vec<&'a [u8]>)> {
+    if row.len() + room > LARGE_ROW_BYTES_MAX {
+        return Err(too_big(row.len() + room, LARGE_ROW_BYTES_MAX));
     }
     let view = RowView::new(row)?;
-    let (mut moved, mut left) = (Vec::new(), row.len() + PLACE_BYTES);
+    let (mut moved, mut left) = (Vec::new(), row.len() + room + PLACE_BYTES);
     for column in candidates {
         let value = view.column_bytes(*column)?.unwrap_or_default();
         if left > ROW_BYTES_MAX && value.len() > ENTRY_BYTES {
@@ -245,8 +249,8 @@ mod tests {
         let (long, longer) = (vec![1; ROW_BYTES_MAX], vec![2; ROW_BYTES_MAX + 1]);
         let cells = [Some(&long[..]), None, Some(b"small value"), Some(&longer)];
         let row = encode_cells(&cells).unwrap();
-        assert!(split(&row, &[3, 2]).is_err());
-        let (stub, values) = split(&row, &[3, 1, 0, 2]).unwrap();
+        assert!(split(&row, &[3, 2], 0).is_err());
+        let (stub, values) = split(&row, &[3, 1, 0, 2], 0).unwrap();
         let (stub, values) = (with_place(&stub, 77).unwrap(), values.concat());
         let view = RowView::new(&stub).unwrap();
         assert_eq!(

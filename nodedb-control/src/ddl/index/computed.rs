@@ -7,13 +7,13 @@ use nodedb_sql::name::relation;
 use nodedb_sql::statement::index::CreateIndex;
 use nodedb_types::comment::Comments;
 use nodedb_types::properties::Exclusion;
-use nodedb_types::{Collection, Failure, Index, Result, SqlState};
+use nodedb_types::{Collection, Column, Failure, Index, Result, SqlState};
 
-use super::{index, is_ivfflat};
+use super::{VACANT, index, is_ivfflat};
 use crate::catalog::Snapshot;
 use crate::ddl::change::{self, DdlContext, Outcome, duplicate, exists};
 use crate::ddl::stop::Stop;
-use crate::ddl::table::{columns, rewrite};
+use crate::ddl::table::rewrite;
 
 /// `CREATE INDEX`. `comments`: those that it gets.
 pub async fn create_index(
@@ -118,7 +118,7 @@ pub fn uses(catalog: &Snapshot, index: &Index) -> bool {
     index.entry_columns().iter().any(is_hidden)
 }
 
-/// Drops the hidden columns that no other index is over, once an index is gone. The change holds the
+/// Vacates the hidden columns that no other index is over, once an index is gone. The change holds the
 /// collection.
 pub async fn forget(ddl: &DdlContext, index: &Index) -> Result<()> {
     let catalog = ddl.catalog();
@@ -136,7 +136,10 @@ pub async fn forget(ddl: &DdlContext, index: &Index) -> Result<()> {
             && !used.contains(&at)
             && !collection.partition_key().contains(&at)
         {
-            *column = columns::dropped(at, column.data_type);
+            *column = Column {
+                is_hidden: true,
+                ..Column::new(VACANT, column.data_type)
+            };
         }
     }
     match changed == **collection {

@@ -25,14 +25,8 @@ pub(super) fn contract_for(
     }
 }
 
-/// Fails with 42704 for an operator class whose extension is not installed, and with 22023 for a bad parameter of a
-/// class. The only parameter is `siglen`, which has no effect.
-pub(super) fn check(
-    create: &CreateIndex,
-    table: &Collection,
-    index: &Index,
-    catalog: &Snapshot,
-) -> Result<()> {
+/// Fails with 22023 for a bad parameter of an operator class. The only parameter is `siglen`, which has no effect.
+pub(super) fn check_class_options(create: &CreateIndex, index: &Index) -> Result<()> {
     for element in &create.elements {
         for (at, (name, value)) in element.class_options.iter().enumerate() {
             if name != "siglen" || at > 0 || index.method != GIST.method {
@@ -42,6 +36,15 @@ pub(super) fn check(
             vector::integer_option(name, value, 1..=2024)?;
         }
     }
+    Ok(())
+}
+
+/// Fails with 42704 for an operator class whose extension is not installed.
+pub(super) fn check_extensions(
+    table: &Collection,
+    index: &Index,
+    catalog: &Snapshot,
+) -> Result<()> {
     let method = &*index.method;
     if !is_its(index) {
         return Ok(());

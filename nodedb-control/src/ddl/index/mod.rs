@@ -10,7 +10,7 @@ pub mod entries;
 mod inverted;
 pub mod reindex;
 
-use super::table::create::{check_width, refuse};
+use super::table::create::refuse;
 use nodedb_bridge::op;
 use nodedb_sql::print::stored_expression;
 use nodedb_sql::statement::index::CreateIndex;
@@ -80,7 +80,7 @@ pub fn index(
     let mut guard = None;
     if let Some(condition) = predicate.filter(|_| create.is_unique || exclusion.is_some()) {
         let text = stored_expression(&where_true(condition, &Expr::value(Value::Boolean(true))))?;
-        guard = Some(computed(&mut changed, text.clone(), text, DataType::Bool)?);
+        guard = Some(computed(&mut changed, text.clone(), text, DataType::Bool));
     }
     properties.exclusion = exclusion.map(|own| Exclusion {
         guard,
@@ -117,7 +117,8 @@ pub fn index(
         properties,
     };
     index.options = (contract.check_index)(collection, &index)?;
-    inverted::check(create, collection, &index, catalog)?;
+    inverted::check_class_options(create, &index)?;
+    inverted::check_extensions(collection, &index, catalog)?;
     if create.is_unique {
         if index.method != "btree" {
             return Err(Failure::unsupported(format!(
@@ -132,11 +133,22 @@ pub fn index(
             nulls_are_equal: create.nulls_are_equal,
         });
     }
-    let is_changed = changed.columns.len() > old.columns.len();
+    let is_changed = changed.columns != old.columns;
     Ok(NewIndex {
         index,
         collection: is_changed.then_some(changed),
     })
+}
+
+/// Fails unless an existing index could be created on this definition of its table.
+pub(in crate::ddl) fn check_fits(
+    table: &Collection,
+    index: &Index,
+    catalog: &Snapshot,
+) -> Result<()> {
+    let contract = op::contract(&index.method).ok_or_else(|| Failure::internal("no such index"))?;
+    (contract.check_index)(table, index)?;
+    inverted::check_extensions(table, index, catalog)
 }
 
 /// Whether an index has a range or a network address among its elements. It becomes an ordered index then, which answers
@@ -188,25 +200,39 @@ fn named_column(collection: &Collection, name: &str) -> Result<usize> {
     })
 }
 
-/// The hidden column that holds an expression; it is added if there is none.
+/// The name of a hidden column whose indexes were dropped.
+const VACANT: &str = "........vacant........";
+
+/// The hidden column that holds an expression. If there is none, it takes a vacant position or a new one. The caller
+/// writes all rows again then.
 pub(in crate::ddl) fn computed(
     collection: &mut Collection,
     name: String,
     text: String,
     data_type: DataType,
-) -> Result<usize> {
+) -> usize {
+    let columns = &mut collection.columns;
     let holds = |c: &Column| c.is_hidden && c.is_generated && c.default.as_ref() == Some(&text);
-    if let Some(at) = collection.columns.iter().position(holds) {
-        return Ok(at);
+    if let Some(at) = columns.iter().position(holds) {
+        return at;
     }
-    check_width(collection.columns.len() + 1)?;
-    collection.columns.push(Column {
+    let column = Column {
         default: Some(text),
         is_generated: true,
         is_hidden: true,
         ..Column::new(name, data_type)
-    });
-    Ok(collection.columns.len() - 1)
+    };
+    let is_vacant = |c: &Column| c.is_hidden && !c.is_generated && c.name == VACANT;
+    match columns.iter().position(is_vacant) {
+        Some(at) => {
+            columns[at] = column;
+            at
+        }
+        None => {
+            columns.push(column);
+            columns.len() - 1
+        }
+    }
 }
 
 /// An expression that has a value only in the rows that satisfy a condition.
@@ -262,7 +288,7 @@ fn index_columns(
                     None => stored_expression(expression)?,
                 };
                 let data_type = typed(collection, &text)?;
-                computed(collection, name, text, data_type)?
+                computed(collection, name, text, data_type)
             }
         };
         if columns.contains(&position) {

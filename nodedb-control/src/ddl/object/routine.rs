@@ -20,6 +20,7 @@ use crate::catalog::pending::Change;
 use crate::catalog::routines::callers_of_routine;
 use crate::ddl::change::{DdlContext, Outcome};
 use crate::ddl::stop::Stop;
+use crate::ddl::table::derived;
 use crate::ddl::{cascade, locks, namespace};
 
 /// `body_path`: the search path with which the body of a new routine is checked. `None`: it is not checked.
@@ -79,7 +80,7 @@ async fn create(
             check_replacement(&old, &new)?;
             (new.id, new.access, new.comments) = (old.id, old.access.clone(), old.comments.clone());
             check_no_cycle(ddl, &new)?;
-            redefine(ddl, &old, new).await?;
+            redefine(ddl, &old, new, stop).await?;
         }
         None => {
             new.id = super::new_id(ddl, stop).await?;
@@ -227,8 +228,13 @@ fn check_replacement(old: &Routine, new: &Routine) -> Result<()> {
     Ok(())
 }
 
+/// Stores another definition under the same key, and computes the values again that tables store of it.
+async fn redefine(ddl: &DdlContext, old: &Routine, new: Routine, stop: &mut Stop) -> Result<()> {
+    derived::recomputing(ddl, old, replace_for_callers(ddl, old, new), stop).await
+}
+
 /// Stores another definition under the same key. Those that call it must go on doing so.
-async fn redefine(ddl: &DdlContext, old: &Routine, new: Routine) -> Result<()> {
+async fn replace_for_callers(ddl: &DdlContext, old: &Routine, new: Routine) -> Result<()> {
     let before = callers_of_routine(&ddl.catalog(), old);
     replace(ddl, new).await?;
     let after = callers_of_routine(&ddl.catalog(), old);
@@ -291,7 +297,7 @@ pub(in crate::ddl) async fn change(
         Alteration::Options(options) => {
             new.set_options(options)?;
             check_leakproof(ddl, &new, Some(&old))?;
-            return redefine(ddl, &old, new).await;
+            return redefine(ddl, &old, new, stop).await;
         }
         Alteration::Rename(to) => old.name.beside(name::fold(to)?),
         Alteration::SetSchema(schema) => {

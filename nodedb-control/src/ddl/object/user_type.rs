@@ -16,6 +16,7 @@ use nodedb_sql::statement::user_type::{
 };
 use nodedb_types::access::Access;
 use nodedb_types::datatype::{Enum, Field, Label, oid};
+use nodedb_types::schema::check_width;
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::ObjectName;
 
@@ -25,7 +26,7 @@ use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, type_use};
 use crate::ddl::change::{DdlContext, Outcome, duplicate, exists, missing};
 use crate::ddl::stop::Stop;
-use crate::ddl::table::create::check_width;
+use crate::ddl::table::derived;
 use crate::ddl::{grant, locks, owner};
 use crate::transaction::locks::table;
 
@@ -383,6 +384,9 @@ async fn change_attributes(
                 None => return missing(SqlState::UndefinedColumn, "column", &fold(from)?, false),
             },
         }
+    }
+    if (fields.len(), slots) != (own.fields().len(), own.slots) {
+        derived::refuse_other_fields(ddl, old)?;
     }
     let new = UserType {
         body: Body::Composite(Composite::new(old.id, relation, fields, slots)?),

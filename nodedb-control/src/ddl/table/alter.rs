@@ -23,7 +23,7 @@ use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::failure::Object;
 use nodedb_types::schema::{Check, EXPIRES_AT, Reference};
-use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState};
+use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState, Value};
 
 use super::readers::{NewName, Readers};
 use super::{
@@ -437,6 +437,9 @@ impl DdlContext {
             super::sync::refuse_new_columns(old, changed)?;
         }
         crate::catalog::type_use::qualify_table(&catalog, changed);
+        if let Some(old) = catalog.collection_by_id(changed.id) {
+            super::derived::check(self, old, changed)?;
+        }
         let indexes = catalog.indexes_of(changed.id);
         key_value::check_constraints(changed, indexes.map(|index| &**index))?;
         if catalog.references_to(changed.id).next().is_some() {
@@ -620,11 +623,20 @@ async fn validate(ddl: &DdlContext, table: &Collection, name: &str) -> Result<Ou
     ddl.replace(changed).await.map(|()| Outcome::Done)
 }
 
+/// The query for a row that violates a check constraint.
+pub fn first_violation(of: &Collection, check: &Check) -> Result<Sql> {
+    let (from, condition) = (Sql::relation(&of.name), Sql::stored(&check.condition)?);
+    Ok(sql!(
+        "SELECT 1 FROM {} WHERE NOT {} LIMIT 1",
+        from,
+        condition
+    ))
+}
+
 /// 23514 when a row breaks a condition.
 pub(super) async fn holds(ddl: &DdlContext, of: &Collection, check: &Check) -> Result<()> {
     let (table, name) = (&of.name, &check.name);
-    let (from, condition) = (Sql::relation(table), Sql::stored(&check.condition)?);
-    let broken = sql!("SELECT 1 FROM {} WHERE NOT {} LIMIT 1", from, condition);
+    let broken = first_violation(of, check)?;
     if ddl.first_row(table, &broken).await?.is_none() {
         return Ok(());
     }
@@ -716,13 +728,18 @@ pub(super) fn orphans(of: &Collection, from: &Sql, reference: &Reference, to: &C
             "{}.{} = {}",
             parent,
             Sql::name(&to.columns[*other].name),
-            own(at)
+            crate::write::compared(own(at), &of.columns[*at], &to.columns[*other])
         )
     });
+    // Under `MATCH FULL`, a key that is partly NULL needs a row too, and cannot have one.
+    let known = match reference.is_match_full {
+        true => Sql::join(" OR ", known),
+        false => Sql::join(" AND ", known),
+    };
     sql!(
-        "FROM {} WHERE {} AND NOT EXISTS (SELECT 1 FROM {} AS {} WHERE {})",
+        "FROM {} WHERE ({}) AND NOT EXISTS (SELECT 1 FROM {} AS {} WHERE {})",
         from,
-        Sql::join(" AND ", known),
+        known,
         Sql::relation(&to.name),
         parent,
         Sql::join(" AND ", same),
@@ -734,23 +751,6 @@ pub(super) async fn refers(ddl: &DdlContext, of: &Collection, reference: &Refere
     let catalog = ddl.catalog();
     let to = catalog.collection_by_id(reference.to);
     let to = to.ok_or_else(|| Failure::internal("a foreign key refers to no collection"))?;
-    if reference.is_match_full {
-        let columns = Sql::list(
-            reference
-                .columns
-                .iter()
-                .map(|at| Sql::name(&of.columns[*at].name)),
-        );
-        let mixed = sql!(
-            "SELECT 1 FROM {} WHERE num_nulls({}) > 0 AND num_nonnulls({}) > 0 LIMIT 1",
-            Sql::relation(&of.name),
-            columns,
-            columns
-        );
-        if ddl.first_row(&of.name, &mixed).await?.is_some() {
-            return Err(crate::write::mixes_nulls(of, reference));
-        }
-    }
     let Some(row) = first_orphan(&ddl.reader(), of, to, reference).await? else {
         return Ok(());
     };
@@ -760,6 +760,9 @@ pub(super) async fn refers(ddl: &DdlContext, of: &Collection, reference: &Refere
     };
     let values = reference.columns.iter().enumerate().map(value);
     let values = values.collect::<Result<Vec<_>>>()?;
+    if values.iter().any(Value::is_null) {
+        return Err(crate::write::mixes_nulls(of, reference));
+    }
     Err(crate::write::not_present(of, reference, to, &values))
 }
 

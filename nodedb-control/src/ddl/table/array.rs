@@ -20,7 +20,6 @@ use nodedb_types::{
 };
 use sqlparser::ast::Ident;
 
-use super::create::check_width;
 use crate::catalog::Snapshot;
 
 pub(super) const OPTIONS: &[&str] = &[BOUNDS, DENSE, DIMENSIONS, TILE_EXTENTS, TILE_INDEX];
@@ -54,7 +53,6 @@ pub(super) fn complete(array: &mut Collection) -> Result<()> {
         Sql::list(arguments)
     );
     let call = stored_expression(&call.expr()?)?;
-    check_width(array.columns.len() + 1)?;
     array.columns.push(Column {
         default: Some(call.clone()),
         is_generated: true,

@@ -21,7 +21,7 @@ use nodedb_types::limits::ADDED_DEFAULT_BYTES_MAX;
 use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::schema::{Check, DOCUMENT};
 use nodedb_types::{
-    Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value, row,
+    Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value, row, threshold,
 };
 use sqlparser::ast::{DataType as SqlType, Expr, ObjectName, Value as SqlValue};
 
@@ -236,7 +236,7 @@ async fn default_value(ddl: &DdlContext, collection: &Collection, at: usize) -> 
 async fn is_default_large(ddl: &DdlContext, collection: &Collection, at: usize) -> Result<bool> {
     let value = default_value(ddl, collection, at).await?;
     let encoded = row::encode(&[value], &[collection.columns[at].data_type])?;
-    Ok(encoded.len() > ADDED_DEFAULT_BYTES_MAX)
+    Ok(encoded.len() > threshold(ADDED_DEFAULT_BYTES_MAX, 16))
 }
 
 /// What rows from before columns were added have in them, with one more.
@@ -606,9 +606,6 @@ async fn set_type(
     check_index_conditions(ddl, &changed)?;
     check_literals_keep_meaning(ddl, collection, &changed, &name)?;
     let catalog = ddl.catalog();
-    for index in catalog.indexes_of(collection.id) {
-        constraint::check_index(&changed, index)?;
-    }
     let own = collection.references.iter();
     let own = own.filter(|r| r.columns.contains(&at));
     let others = catalog.references_to(collection.id);

@@ -135,12 +135,6 @@ pub fn unique_index(
     Ok(index)
 }
 
-/// Whether a collection can have an index that another definition of it had.
-pub fn check_index(collection: &Collection, index: &Index) -> Result<()> {
-    let contract = op::contract(&index.method).ok_or_else(|| Failure::internal("no such index"))?;
-    (contract.check_index)(collection, index).map(drop)
-}
-
 fn positions(collection: &Collection, columns: &[Ident], what: &str) -> Result<Vec<usize>> {
     let mut positions = Vec::new();
     for ident in columns {

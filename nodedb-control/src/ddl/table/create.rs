@@ -10,8 +10,8 @@ use nodedb_sql::query::names_in;
 use nodedb_sql::statement::table::{
     ColumnClause, ColumnDefinition, Constraint, ConstraintKind, CreateTable,
 };
-use nodedb_types::limits::COLUMNS_MAX;
 use nodedb_types::properties::TableProperties;
+use nodedb_types::schema::check_width;
 use nodedb_types::schema::{AtCommit, Check, DOCUMENT};
 use nodedb_types::{
     Collection, CollectionId, Column, DataType, Engine, Failure, Result, SchemaVersion, SqlState,
@@ -87,6 +87,7 @@ fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
     if engine == Engine::Document {
         documents(&mut columns, &mut key)?;
     }
+    // This only bounds the work that follows. Hidden columns are counted when the cores get the definition.
     check_width(columns.len())?;
     for column in &key {
         columns[*column].not_null = true;
@@ -155,16 +156,6 @@ fn documents(columns: &mut Vec<Column>, key: &mut Vec<usize>) -> Result<()> {
     column.not_null = true;
     column.default = Some("'{}'".to_owned());
     Ok(())
-}
-
-pub fn check_width(columns: usize) -> Result<()> {
-    match columns > COLUMNS_MAX {
-        false => Ok(()),
-        true => Err(Failure::new(
-            SqlState::TooManyColumns,
-            format!("tables can have at most {COLUMNS_MAX} columns"),
-        )),
-    }
 }
 
 /// A table with the columns of a query.

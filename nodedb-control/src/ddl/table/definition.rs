@@ -8,7 +8,7 @@ use nodedb_types::sequence::Sequence;
 use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result};
 use sqlparser::ast::Ident;
 
-use super::create::{self, check_key_types, check_of, check_width, key_columns, set_key};
+use super::create::{self, check_key_types, check_of, key_columns, set_key};
 use super::{constraint, options, serial, timeseries};
 use crate::catalog::Snapshot;
 use crate::catalog::key_value;
@@ -27,7 +27,6 @@ pub fn with_column(
     if is_document || collection.column(&name).is_some() {
         return Ok(None);
     }
-    check_width(collection.columns.len() + 1)?;
     let table = CreateTable {
         columns: vec![definition.clone()],
         ..CreateTable::new(Ident::new(&*collection.name).into())

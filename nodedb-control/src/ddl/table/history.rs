@@ -27,6 +27,7 @@ use crate::ddl::stop::Stop;
 use crate::persist::boot;
 use crate::persist::cores::everywhere;
 use crate::transaction::StatementContext;
+use crate::transaction::locks::table;
 use crate::write::put_hidden;
 
 pub const RETENTION: &str = "history_retention";
@@ -247,7 +248,6 @@ async fn with_history(
     stop: &mut Stop,
 ) -> Result<Collection> {
     let (mut changed, first) = (table.clone(), table.columns.len());
-    create::check_width(first + COLUMNS.len())?;
     changed.columns.extend(
         (first..)
             .zip(COLUMNS)
@@ -414,6 +414,10 @@ pub(super) async fn write_pending(
     let (pending, committed): (Vec<_>, Vec<_>) = rows.into_iter().partition(|write| {
         matches!(&write.action, RowAction::Insert { row, .. } if history::stamped(row, first, CommitTs(0)).is_ok_and(|own| own.is_some()))
     });
+    if !pending.is_empty() {
+        // The shared lock tells later schema changes that the transaction has rows in the table.
+        table::share(caller, to.table_id()).await?;
+    }
     put_hidden(caller, caller.require_command()?, to.id, pending).await?;
     Ok(committed)
 }

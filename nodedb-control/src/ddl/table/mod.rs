@@ -6,6 +6,7 @@ pub mod columns;
 pub mod constraint;
 pub mod create;
 pub mod definition;
+pub mod derived;
 pub mod embedding;
 pub mod exclusion;
 pub mod history;

@@ -6,7 +6,6 @@ use nodedb_types::schema::POINT_ID;
 use nodedb_types::{Collection, Column, DataType, Engine, Failure, Result, SqlState, Value, text};
 
 use super::columns::dropped;
-use super::create::check_width;
 
 /// The column with the time of a row.
 pub const TIME_COLUMN: &str = "time_column";
@@ -112,7 +111,6 @@ pub fn apply(collection: &mut Collection) -> Result<()> {
     }
     let point_id = collection.point_id().unwrap_or(collection.columns.len());
     if point_id == collection.columns.len() {
-        check_width(point_id + 1)?;
         collection.columns.push(Column {
             not_null: true,
             // A row that SQL inserts equals no point.

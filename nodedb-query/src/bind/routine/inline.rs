@@ -124,6 +124,7 @@ impl Binder<'_> {
         self.calls.sequences |= binder.calls.sequences;
         self.calls.locks |= binder.calls.locks;
         self.reads_catalog |= binder.reads_catalog;
+        self.definition.has_passing_constants |= binder.definition.has_passing_constants;
         self.effects.shows_row_counts |= binder.effects.shows_row_counts;
         self.routines.called.extend(binder.routines.called);
         Some(body)

@@ -119,7 +119,12 @@ fn key_column(ddl: &DdlContext, table: &mut Collection, part: &Expr) -> Result<u
         return Err(invalid("cannot use constant expression as partition key"));
     }
     let data_type = ddl.bind(|context| nodedb_query::type_over(&of, &text, context))?;
-    index::computed(table, index::shown_in_index(&part)?, text, data_type)
+    Ok(index::computed(
+        table,
+        index::shown_in_index(&part)?,
+        text,
+        data_type,
+    ))
 }
 
 /// Locks a table that the role owns, which must be partitioned.

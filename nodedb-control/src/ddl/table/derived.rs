@@ -1,0 +1,178 @@
+//! Keeps right what is derived from the rows of a table: indexes, generated columns and partition keys (C1).
+//!
+//! * [`check`] sees each changed definition of a table before it is stored, whatever the statement.
+//! * [`recomputing`] surrounds a change of a function. It computes the stored values again, or fails.
+//! * [`refuse_other_fields`] guards the attributes of a composite type.
+//!
+//! The binder refuses expressions that depend on anything else.
+
+use std::sync::Arc;
+
+use nodedb_query::Derived;
+use nodedb_query::routine::Routine;
+use nodedb_query::user_type::UserType;
+use nodedb_types::{Collection, Failure, Result, SqlState};
+
+use super::rewrite;
+use crate::catalog::dependency::Address;
+use crate::catalog::routines::callers_of_routine;
+use crate::ddl::change::DdlContext;
+use crate::ddl::index;
+use crate::ddl::stop::Stop;
+use crate::write::exclusion;
+
+/// Fails unless the indexes and constraints of a table work with its changed columns.
+pub(super) fn check(ddl: &DdlContext, old: &Collection, changed: &Collection) -> Result<()> {
+    if old.columns == changed.columns {
+        return Ok(());
+    }
+    let catalog = ddl.catalog();
+    for index in catalog.indexes_of(old.id) {
+        let is_retyped = |at: &usize| old.columns[*at].data_type != changed.columns[*at].data_type;
+        if index.columns.iter().any(is_retyped) {
+            let name = &index.name;
+            index::check_fits(changed, index, &catalog).map_err(|failure| {
+                failure.with_detail(format!("Index \"{name}\" does not fit the new type."))
+            })?;
+        }
+    }
+    if changed.document().is_some() {
+        let names = changed.shown().map(|(_, column)| &column.name);
+        for name in names.filter(|name| old.column(name).is_none()) {
+            check_field_is_unsought(ddl, changed, name)?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails with 2BP01 if a constraint or a generated column looks in the documents for a field that becomes a column. It would
+/// find NULL from now on.
+fn check_field_is_unsought(ddl: &DdlContext, changed: &Collection, field: &str) -> Result<()> {
+    let (catalog, table) = (ddl.catalog(), Arc::new(changed.clone()));
+    let checks = table.checks.iter();
+    let mut all = Vec::from_iter(checks.map(|own| ("constraint", &*own.name, &own.condition)));
+    for (at, column) in table.columns.iter().enumerate() {
+        let Some(text) = column.default.as_ref().filter(|_| column.is_generated) else {
+            continue;
+        };
+        if !column.is_hidden && column.name != field {
+            all.push(("generated column", &*column.name, text));
+        }
+        let indexes = catalog.indexes_of(table.id);
+        let over = indexes.filter(|own| own.is_enforcing() && own.entry_columns().contains(&at));
+        all.extend(over.map(|own| ("unique index", &*own.name, text)));
+    }
+    for (kind, name, text) in all {
+        if ddl.bind(|context| nodedb_query::seeks_in_document(&table, text, field, context))? {
+            let message =
+                format!("{kind} \"{name}\" reads field \"{field}\" from the column document");
+            return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+                .with_hint("Drop it first, and create it again over the new column."));
+        }
+    }
+    Ok(())
+}
+
+fn derived(ddl: &DdlContext, table: &Arc<Collection>) -> Result<Derived> {
+    ddl.bind(|context| Derived::of(table, context))
+}
+
+fn has_derived(table: &Collection) -> bool {
+    table.columns.iter().any(|column| column.is_generated)
+}
+
+/// Runs `change`, which gives a locked routine another definition. Then it writes the tables again whose stored values the
+/// routine computes differently now. The role must own these tables, because an error can show their rows.
+pub(in crate::ddl) async fn recomputing(
+    ddl: &DdlContext,
+    routine: &Routine,
+    change: impl Future<Output = Result<()>>,
+    stop: &mut Stop,
+) -> Result<()> {
+    let catalog = ddl.catalog();
+    let mut before: Vec<(Arc<Collection>, Derived)> = Vec::new();
+    for caller in callers_of_routine(&catalog, routine) {
+        if let Address::Table(name) | Address::Part(name, ..) = &caller
+            && let Some(table) = catalog.collection(name).filter(|table| has_derived(table))
+            && before.iter().all(|(known, _)| known.id != table.id)
+        {
+            before.push((table.clone(), derived(ddl, table)?));
+        }
+    }
+    change.await?;
+    for (old, values) in before {
+        if derived(ddl, &old)?.changed_since(&values).is_empty() {
+            continue;
+        }
+        let owns = |table: &Collection| ddl.owns(&table.access, "table", &table.name);
+        let table = ddl.table(&old.name, owns, stop).await?;
+        if table.first_id() != old.first_id() || table.columns != old.columns {
+            let message = format!(
+                "table \"{}\" was changed by a concurrent transaction",
+                old.name
+            );
+            return Err(Failure::new(SqlState::SerializationFailure, message));
+        }
+        let columns = derived(ddl, &table)?.changed_since(&values);
+        Box::pin(recompute(ddl, &table, &columns, stop)).await?;
+    }
+    Ok(())
+}
+
+/// Writes a locked table again, because these columns get other values.
+async fn recompute(
+    ddl: &DdlContext,
+    table: &Arc<Collection>,
+    columns: &[usize],
+    stop: &mut Stop,
+) -> Result<()> {
+    let catalog = ddl.catalog();
+    let referring = table.references.iter().flat_map(|own| &own.columns);
+    let referenced = catalog
+        .references_to(table.id)
+        .flat_map(|(_, own)| &own.to_columns);
+    let mut keys = table
+        .key
+        .iter()
+        .chain(table.partition_key())
+        .chain(referring)
+        .chain(referenced);
+    if keys.any(|at| columns.contains(at)) {
+        let what = format!(
+            "changing a function that computes a key of table \"{}\"",
+            table.name
+        );
+        return Err(Failure::unsupported(what)
+            .with_detail("Primary keys, foreign keys and partition keys are not computed again."));
+    }
+    ddl.command.open.check_settled(table.id)?;
+    ddl.check_definitions(table)?;
+    let all = rewrite::same(table, table.kept());
+    rewrite::replace(ddl, table, Collection::clone(table), Some(&all), stop).await?;
+    let catalog = ddl.catalog();
+    let now = catalog.require(&table.name)?;
+    for index in catalog.indexes_of(now.id).filter(|_| !now.is_partitioned()) {
+        exclusion::check_all(&ddl.reader(), now, index).await?;
+    }
+    Ok(())
+}
+
+/// Fails with 0A000 if a stored value would change when a composite type gains or loses an attribute.
+pub(in crate::ddl) fn refuse_other_fields(ddl: &DdlContext, of: &UserType) -> Result<()> {
+    let catalog = ddl.catalog();
+    for table in catalog.all_collections().filter(|table| has_derived(table)) {
+        if let Some(at) = derived(ddl, table)?.testing_all_fields(of.oid()).first() {
+            let text = table.columns[*at].default.as_deref().unwrap_or_default();
+            let what = format!("changing type {} in this way", of.name);
+            return Err(Failure::unsupported(what)
+                .with_detail(format!(
+                    "Table \"{}\" stores the value of {text}.",
+                    table.name
+                ))
+                .with_hint(
+                    "Drop the index or the generated column, and create it again afterwards.",
+                ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! What a value that is computed from a row and stored may depend on (C1).
+//!
+//! Generated columns hold such values, and so do the hidden columns of indexes and partition keys. A value must not depend
+//! on the session, or on names that `ALTER TYPE` can change. It may depend on the body of a function: [`Derived`] shows when
+//! a schema change has given it another meaning.
+
+use std::sync::Arc;
+
+use nodedb_types::{Collection, DataType, Result, text};
+
+use super::{BindContext, Binder};
+use crate::expr::{ColumnId, Expr};
+use crate::function::Volatility;
+use crate::function::record::{FIELD_AT, FIELDS_ARE_NULL};
+
+/// The bound expressions of a table's generated columns, the hidden ones included.
+pub struct Derived(Vec<(usize, Expr)>);
+
+impl Derived {
+    pub fn of(table: &Arc<Collection>, context: &BindContext<'_>) -> Result<Derived> {
+        let mut binder = Binder::new(context, &[]);
+        let (_, relation) = binder.scan_of(table)?;
+        binder.generated_of(table, &relation).map(Derived)
+    }
+
+    /// The positions of the columns that are computed in another way than `before`.
+    pub fn changed_since(&self, before: &Derived) -> Vec<usize> {
+        let changed = self.0.iter().filter(|own| !before.0.contains(own));
+        changed.map(|(at, _)| *at).collect()
+    }
+
+    /// The positions of the columns that test all fields of a composite type for NULL.
+    pub fn testing_all_fields(&self, type_oid: u32) -> Vec<usize> {
+        let tests = |e: &Expr| {
+            matches!(e, Expr::Call { function, arguments, .. }
+                if function.name == FIELDS_ARE_NULL.name && arguments[0].data_type().user_oid() == Some(type_oid))
+        };
+        let testing = self.0.iter().filter(|(_, e)| e.any(tests));
+        testing.map(|(at, _)| *at).collect()
+    }
+}
+
+/// Whether one node of an expression gives the same for equal operands, in every session and after every `ALTER TYPE`.
+pub(super) fn is_fixed(e: &Expr) -> bool {
+    match e {
+        Expr::Volatile { .. } | Expr::Access { .. } => false,
+        Expr::Call {
+            function,
+            arguments,
+            returns,
+        } => {
+            let name = function.name;
+            // These write their arguments out.
+            let writes = ["||", "concat", "concat_ws", "format"].contains(&name);
+            let is_text_fixed = |e: &Expr| is_cast_fixed(e.data_type(), DataType::Text(None));
+            let takes_names = arguments.iter().any(|e| e.data_type().needs_definition());
+            let shows_names = takes_names && is_written(*returns) && name != FIELD_AT.name;
+            let reads_names = returns.needs_definition()
+                && (name.starts_with("enum_")
+                    || name.contains("populate_record")
+                    || name == "session_row");
+            function.volatility == Volatility::Immutable
+                && !shows_names
+                && !reads_names
+                && (!writes || !is_written(*returns) || arguments.iter().all(is_text_fixed))
+        }
+        Expr::Cast { operand, to, .. } => is_cast_fixed(operand.data_type(), *to),
+        _ => true,
+    }
+}
+
+/// Whether values of a type can hold the text of other values.
+fn is_written(of: DataType) -> bool {
+    let of = of.element_or_self();
+    matches!(of, DataType::Text(_) | DataType::Char(_) | DataType::Jsonb) || of.is_json()
+}
+
+/// Whether a cast always gives the same. In PostgreSQL the text of a day or a moment depends on settings, and what such a
+/// text means, too. The text of an enum or a row depends on the definition of its type.
+fn is_cast_fixed(from: DataType, to: DataType) -> bool {
+    let is_text = |t| matches!(t, DataType::Text(_) | DataType::Char(_));
+    let depends = |t| {
+        matches!(
+            t,
+            DataType::Date | DataType::Timestamp | DataType::TimestampTz | DataType::Interval
+        )
+    };
+    let (from, to) = (from.element_or_self(), to.element_or_self());
+    if let (DataType::Record(from), DataType::Record(to)) = (from, to) {
+        let [from, to] = [from, to].map(|of| of.fields().unwrap_or_default());
+        let mut pairs = from.iter().zip(to.iter());
+        return pairs.all(|(from, to)| is_cast_fixed(from.data_type, to.data_type));
+    }
+    match (is_text(from), is_text(to)) {
+        _ if from.needs_definition() != to.needs_definition() => false,
+        (true, false) => !depends(to),
+        (false, true) => !depends(from),
+        _ => true,
+    }
+}
+
+/// Whether an expression over a collection of documents looks for a field in the column `document`. It no longer finds the
+/// field once that is a column.
+pub fn seeks_in_document(
+    table: &Arc<Collection>,
+    expression: &str,
+    field: &str,
+    context: &BindContext<'_>,
+) -> Result<bool> {
+    let mut binder = Binder::new(context, &[]);
+    let (_, relation) = binder.scan_of(table)?;
+    let bound = binder.over(table, &relation, expression)?;
+    let seeks = |document: ColumnId| bound.any(|e| seeks(e, document, field));
+    Ok(relation.document.is_some_and(seeks))
+}
+
+/// Whether a node has the document as an operand, beside a key, a path or a pattern with the field's name.
+fn seeks(e: &Expr, document: ColumnId, field: &str) -> bool {
+    let mut operands = e.children();
+    let (Some(first), Some(second)) = (operands.next(), operands.next()) else {
+        return false;
+    };
+    let names_it = |e: &Expr| {
+        let mut written = String::new();
+        if let Some(value) = e.constant().filter(|value| !value.is_null()) {
+            text::format(value, &mut written);
+        }
+        let mut words =
+            written.split(|c: char| !c.is_alphanumeric() && !field.contains(c) && c != '_');
+        words.any(|word| word == field)
+    };
+    [(first, second), (second, first)]
+        .iter()
+        .any(|(own, other)| own.as_column() == Some(document) && other.any(names_it))
+}
