@@ -11,7 +11,7 @@ use std::rc::Rc;
 use futures::future::{Either, select};
 use nodedb_bridge::port::{EventPosition, FeedAnswer, FeedPage, FeedRequest, LogQuery};
 use nodedb_types::limits::{LOAD_BYTES_MIN, STREAM_LOG_PAGE_BYTES, STREAM_PAGE_BYTES};
-use nodedb_types::{CollectionId, CommitTs, Result};
+use nodedb_types::{CollectionId, CommitTs, Result, threshold};
 
 use crate::bus::{Next, batch_bytes};
 use crate::plane::{Counted, Shared};
@@ -84,7 +84,7 @@ async fn page(
                     .iter()
                     .map(|batch| batch_bytes(batch))
                     .sum::<usize>()
-                    >= LOAD_BYTES_MIN
+                    >= threshold(LOAD_BYTES_MIN, 256)
                 {
                     break next.commit_ts;
                 }

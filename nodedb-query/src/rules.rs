@@ -29,7 +29,7 @@ use nodedb_bridge::op::text::Counted;
 use nodedb_bridge::op::{Argument, CONTRACTS, Call, IndexRank, contract};
 use nodedb_bridge::plan::{Direction, Get, Order, OutputColumn, RankSpec, SetQuery};
 use nodedb_types::vector;
-use nodedb_types::{DataType, Failure, Result, Value, key};
+use nodedb_types::{DataType, Failure, Result, Value, key, threshold};
 
 use crate::bind::Query;
 use crate::expr::compiled::{Compiled, positioned};
@@ -521,7 +521,7 @@ pub(crate) fn keys_of(
             keys = values.iter().map(key::of).collect::<Result<_>>()?;
             continue;
         }
-        if keys.len() * values.len() > KEYS_MAX {
+        if keys.len() * values.len() > threshold(KEYS_MAX, 2) {
             return Ok(None);
         }
         let mut longer = Vec::with_capacity(keys.len() * values.len());

@@ -33,7 +33,7 @@ use nodedb_protocol::tls::Tls;
 use nodedb_protocol::{login, outbound};
 use nodedb_query::catalog::Files;
 use nodedb_query::{Executor, ExecutorConfig};
-use nodedb_types::{CoreId, Failure, Result, SqlState, limits};
+use nodedb_types::{CoreId, Failure, Result, SqlState, limits, threshold};
 
 use crate::backup::{self, NodeBackups};
 use crate::config::{Config, IoSetting};
@@ -375,7 +375,7 @@ fn facts(config: &Config, shards: u16, key_seed: u64, layout: &Layout) -> NodeCo
         statement_bytes_max: limits::STATEMENT_BYTES_MAX.min(memory),
         statement_memory_max: (4 * limits::STATEMENT_BYTES_MAX).min(memory),
         statements_memory_max: memory,
-        load_bytes_min: limits::LOAD_BYTES_MIN,
+        load_bytes_min: threshold(limits::LOAD_BYTES_MIN, 1),
         logging: config.logging,
     }
 }
@@ -416,6 +416,7 @@ fn open_log(config: EventLogConfig, io: IoChoice) -> OpenEventLog {
 
 /// The settings that all cores share.
 fn core_template(data_dir: &DataDir, layout: &Layout, settings: &Config) -> Result<CoreConfig> {
+    crate::planted::apply_thresholds();
     let manifest = &data_dir.manifest;
     let mut config = CoreConfig::new(
         CoreId(0),

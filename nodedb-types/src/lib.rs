@@ -36,6 +36,7 @@ pub mod sequence;
 pub mod simd;
 pub mod sqlstate;
 pub mod text;
+mod threshold;
 pub mod trigger;
 pub mod value;
 pub mod vector;
@@ -51,4 +52,5 @@ pub use id::{
 pub use name::RelationName;
 pub use schema::{Collection, Column, Engine, Index};
 pub use sqlstate::SqlState;
+pub use threshold::{lower_thresholds, threshold};
 pub use value::{DataType, Value};

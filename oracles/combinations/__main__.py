@@ -32,6 +32,8 @@ def parse_arguments():
     parser.add_argument("--statements", type=int, default=40, help="random statements in a round")
     parser.add_argument("--failures", type=int, default=5, help="stop after this many failed rounds")
     parser.add_argument("--cluster", action="store_true", help="ask through a follower of three nodes, and kill their leader")
+    parser.add_argument("--low-thresholds", action="store_true",
+                        help="make a debug build take its paths for large data with a few rows")
     parser.add_argument("--verbose", action="store_true", help="also count each kind of statement and each refusal")
     return parser.parse_args()
 
@@ -57,7 +59,8 @@ def reference_database(address):
 
 def report(arguments, number, round_, difference):
     replay = [sys.executable, "-m", "combinations", "--ndb", arguments.ndb, "--ref", arguments.ref, "--seed", arguments.seed,
-              "--statements", arguments.statements, "--first", number, "--rounds", 1, *["--cluster"][: arguments.cluster]]
+              "--statements", arguments.statements, "--first", number, "--rounds", 1, *["--cluster"][: arguments.cluster],
+              *["--low-thresholds"][: arguments.low_thresholds]]
     print(f"\nround {number} of seed {arguments.seed}:\n    " + "\n    ".join(round_.history))
     print(f"difference in round {number}: {difference}")
     print(f"replay: cd {shlex.quote(os.getcwd())} && {shlex.join(map(str, replay))}", flush=True)
@@ -65,6 +68,8 @@ def report(arguments, number, round_, difference):
 
 def main():
     arguments, started = parse_arguments(), time.monotonic()
+    if arguments.low_thresholds:
+        os.environ["NODEDB_TEST_THRESHOLDS"] = "low"
     # The servers and the reference database go with this process.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     done, failed, refusals = Counter(), Counter(), Counter()

@@ -223,7 +223,8 @@ def add_check(draw):
 def add_key(draw):
     table = draw.table()
     columns = draw.some(draw.columns(table, fields=False, ordered=True), 2)
-    return add_constraint(draw, table, f"{draw.choice(['UNIQUE', 'UNIQUE', 'PRIMARY KEY'])} ({listed(columns)})")
+    kind = draw.choice(["UNIQUE", "UNIQUE", "UNIQUE NULLS NOT DISTINCT", "PRIMARY KEY"])
+    return add_constraint(draw, table, f"{kind} ({listed(columns)})")
 
 
 def unforced_table(draw):
@@ -237,6 +238,7 @@ def add_foreign_key(draw):
     columns = [draw.matching(column, table) for column in key]
     timing = draw.choice(["", "", " DEFERRABLE", " DEFERRABLE INITIALLY DEFERRED"])
     return add_constraint(draw, table, f"FOREIGN KEY ({listed(columns)}) REFERENCES {parent.sql} ({listed(key)}) "
+                                       f"{draw.maybe('MATCH FULL ', 0.3)}"
                                        f"ON DELETE {draw.choice(ACTIONS)} ON UPDATE {draw.choice(ACTIONS)}{timing}")
 
 

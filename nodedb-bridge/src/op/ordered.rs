@@ -6,7 +6,7 @@ use nodedb_types::datatype::Physical;
 use nodedb_types::datatype::table::{citext, network, range};
 use nodedb_types::numeric::Numeric;
 use nodedb_types::schema::{Collection, Index};
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, key};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, key, threshold};
 
 use super::{Argument, Call, Contract, IndexOp, IndexOptions, IndexRank, shown};
 use crate::plan::SortedKeys;
@@ -292,7 +292,9 @@ fn predicate(collection: &Collection, index: &Index, call: &Call) -> Result<Opti
 /// The same condition, a long list made ready.
 fn listed(op: Op) -> Result<Op> {
     Ok(match op {
-        Op::In(values) if values.len() >= LISTED_MIN => Op::Listed(List::new(values)?),
+        Op::In(values) if values.len() >= threshold(LISTED_MIN, 2) => {
+            Op::Listed(List::new(values)?)
+        }
         op => op,
     })
 }
@@ -324,7 +326,8 @@ impl Leading {
             let Some((op, answered)) = narrowest(collection, *column, calls) else {
                 break;
             };
-            let is_long = matches!(&op, Op::In(values) if values.len() > LISTED_BEHIND_MAX);
+            let is_long =
+                matches!(&op, Op::In(values) if values.len() > threshold(LISTED_BEHIND_MAX, 2));
             if is_long && !leading.ops.is_empty() {
                 break;
             }

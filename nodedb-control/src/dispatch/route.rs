@@ -11,7 +11,7 @@ use nodedb_bridge::plan::{LockRow, RowWrite, StagedRow};
 use nodedb_bridge::reply::ReplyReader;
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
-use nodedb_types::{CoreId, Result, ShardId};
+use nodedb_types::{CoreId, Result, ShardId, threshold};
 
 use super::Dispatcher;
 
@@ -59,7 +59,7 @@ impl Pace {
 
     /// The pace of a statement that may wait for the locks of so many rows.
     pub fn for_locking(rows: usize) -> Pace {
-        match rows <= Pace::CORE_BY_CORE_ROWS_MAX {
+        match rows <= threshold(Pace::CORE_BY_CORE_ROWS_MAX, 1) {
             true => Pace::CoreByCore,
             false => Pace::Parallel,
         }
@@ -197,7 +197,7 @@ impl Positions {
 
 /// Splits the items for one core into chunks that each fit one request.
 pub fn into_requests<T>(rows: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
-    into_chunks(rows, STAGE_CHUNK_BYTES_MAX, bytes_of)
+    into_chunks(rows, threshold(STAGE_CHUNK_BYTES_MAX, 128), bytes_of)
 }
 
 /// Splits items into chunks of at most `bytes_max`, or of one larger item. No items give one empty chunk.

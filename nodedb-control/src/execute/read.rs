@@ -11,7 +11,7 @@ use nodedb_bridge::plan::{Get, GetRow, Order, Output, RankSpec, SetExpr, SetQuer
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_query::plan::{GetPlan, Plan, Projection, SetPlan};
-use nodedb_types::{Failure, Result};
+use nodedb_types::{Failure, Result, threshold};
 
 use super::ordered::Ordered;
 use super::{recall, scan};
@@ -259,7 +259,7 @@ async fn set_rows(caller: StatementContext, plan: SetPlan) -> Result<Rows> {
         return Ok(rows.boxed_local());
     };
     let wanted = plan.limit.map(|limit| limit.saturating_add(plan.offset));
-    let few = wanted.filter(|rows| *rows <= GATHERED_ROWS_MAX);
+    let few = wanted.filter(|rows| *rows <= threshold(GATHERED_ROWS_MAX, 1));
     let mut cut = Cut {
         skip: plan.offset,
         left: plan.limit.unwrap_or(u64::MAX),

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use nodedb_sync::digest::Sent;
 use nodedb_types::access::Authority;
 use nodedb_types::limits::{SYNC_KEYS_MAX, SYNC_LOG_BYTES_MAX, SYNC_REFRESH_MS};
-use nodedb_types::{Collection, CollectionId, Value};
+use nodedb_types::{Collection, CollectionId, Value, threshold};
 
 use super::Node;
 use super::topics::Wakeups;
@@ -88,7 +88,7 @@ impl Writes {
         {
             all.extend_from_slice(
                 keys.as_ref()
-                    .filter(|keys| all.len() + keys.len() <= SYNC_KEYS_MAX)?,
+                    .filter(|keys| all.len() + keys.len() <= threshold(SYNC_KEYS_MAX, 1))?,
             );
         }
         Some(all)
@@ -113,7 +113,9 @@ impl Writing {
         let mut log = locked(&self.node.sync.writes.log);
         let written = log.open.entry(self.id).or_default();
         match (written.keys.entry(table).or_insert(Some(Vec::new())), keys) {
-            (Some(known), Some(keys)) if known.len() + keys.len() <= SYNC_KEYS_MAX => {
+            (Some(known), Some(keys))
+                if known.len() + keys.len() <= threshold(SYNC_KEYS_MAX, 1) =>
+            {
                 let bytes = |value| 2 * size_of::<Value>() + nodedb_query::value_bytes(value);
                 written.bytes += keys.iter().flatten().map(bytes).sum::<usize>();
                 known.extend(keys);

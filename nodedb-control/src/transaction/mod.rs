@@ -32,6 +32,7 @@ use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::role::Right;
 use nodedb_types::{
     CollectionId, CommitTs, CoreId, Failure, Result, SchemaVersion, ShardId, SqlState, TxnId,
+    threshold,
 };
 
 use crate::catalog::pending::{Leftover, Pending};
@@ -506,7 +507,7 @@ impl Transaction {
         let (open, by) = (self.clone(), caller.clone());
         let check = self.validate();
         let task = async move {
-            let is_small = open.written.get() <= SMALL_ROWS_MAX;
+            let is_small = open.written.get() <= threshold(SMALL_ROWS_MAX, 1);
             let node = &open.worker.node;
             let announced =
                 stream_history::announce(&node.stream_commits, &node.clock, &open.schema);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{KeyList, SetExpr, SetQuery, Source};
-use nodedb_types::{CollectionId, IndexId, ShardId};
+use nodedb_types::{CollectionId, IndexId, ShardId, threshold};
 
 /// A row's shard and key.
 type RowKey = (ShardId, Box<[u8]>);
@@ -34,7 +34,7 @@ impl All {
             return false;
         }
         self.count += 1;
-        if self.count > READS_MAX {
+        if self.count > threshold(READS_MAX, 2) {
             let keys = std::mem::take(&mut self.keys).into_keys();
             self.whole.extend(keys);
             let sets = std::mem::take(&mut self.sets);

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use nodedb_bridge::offload::Offload;
-use nodedb_types::{CoreId, ShardId};
+use nodedb_types::{CoreId, ShardId, threshold};
 
 use crate::store::ids::IdSpace;
 
@@ -101,8 +101,8 @@ impl CoreConfig {
             space: IdSpace::default(),
             fixed_bytes_max: usize::MAX,
             data_bytes_max: usize::MAX,
-            load_chunk_bytes_min: nodedb_types::limits::LOAD_CHUNK_BYTES_MIN,
-            columnar_interval_ns: COLUMNAR_INTERVAL_NS,
+            load_chunk_bytes_min: threshold(nodedb_types::limits::LOAD_CHUNK_BYTES_MIN, 64),
+            columnar_interval_ns: threshold(COLUMNAR_INTERVAL_NS, 20_000_000),
             page_faults: false,
             small_segments: false,
             offload: None,

@@ -14,7 +14,7 @@ use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::reply::Frame;
 use nodedb_types::row::RowView;
 use nodedb_types::schema::IndexState;
-use nodedb_types::{Failure, Index, IndexId, Result, ShardId, SqlState, Surrogate};
+use nodedb_types::{Failure, Index, IndexId, Result, ShardId, SqlState, Surrogate, threshold};
 
 use super::commit::{Draft, RECORDS_BYTES_MAX, WorkKind};
 use super::executor::first_of;
@@ -62,7 +62,7 @@ impl State {
                 }
                 // A start loads it from the checkpoint, and builds it only when that takes no time.
                 let rows: u64 = parts.iter().map(|(t, _)| t.rows()).sum();
-                if rows >= PUBLISH_ROWS {
+                if rows >= threshold(PUBLISH_ROWS, 3) {
                     self.await_checkpoint(reply).await?;
                 }
                 self.log_schema(SchemaRecord::PublishIndex(id)).await?;

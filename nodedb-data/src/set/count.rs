@@ -8,7 +8,7 @@ use std::task::{Poll, ready};
 
 use nodedb_bridge::plan::SetExpr;
 use nodedb_types::row::RowView;
-use nodedb_types::{Failure, Result, Surrogate};
+use nodedb_types::{Failure, Result, Surrogate, threshold};
 
 use super::context::Context;
 use super::part::{Form, Part};
@@ -77,7 +77,7 @@ fn changed(part: &Part, cx: &Context) -> Result<Option<Vec<Surrogate>>> {
         && let Some(block) = part.rows.next_changed_block(cx.snapshot(), first)?
     {
         let of_block = part.rows.changed_since(cx.snapshot(), block)?;
-        if rows.len() + of_block.len() > CHANGED_MAX {
+        if rows.len() + of_block.len() > threshold(CHANGED_MAX, 1) {
             return Ok(None);
         }
         rows.extend(of_block.surrogates(block).filter_map(Surrogate::new));

@@ -12,6 +12,7 @@ use std::rc::Rc;
 
 use nodedb_bridge::plan::{Direction, SetExpr};
 use nodedb_types::Result;
+use nodedb_types::threshold;
 
 use super::block::BlockSet;
 use super::changes::Mark;
@@ -41,7 +42,7 @@ pub(super) async fn best<'a>(
     direction: Direction,
     limit: Option<u64>,
 ) -> Result<Option<Gather<'a>>> {
-    let Some(limit) = limit.filter(|limit| *limit <= LIMIT_MAX) else {
+    let Some(limit) = limit.filter(|limit| *limit <= threshold(LIMIT_MAX, 2)) else {
         return Ok(None);
     };
     let mut gather = Gather::new(cx, by, direction, Some(limit));

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::row::stub::is_stub;
-use nodedb_types::{Collection, CommitTs, Result, Surrogate};
+use nodedb_types::{Collection, CommitTs, Result, Surrogate, threshold};
 use smallvec::SmallVec;
 
 use super::table::{LoadedVersion, Table};
@@ -152,7 +152,7 @@ impl Table {
         let fill = columns.borrow().fill(id_range);
         let locations = self.locations.borrow();
         let logged = locations.used_in(first..end);
-        let rows_min = (ids_per_range / ROWS_MIN_PART).max(1);
+        let rows_min = threshold((ids_per_range / ROWS_MIN_PART).max(1), 1);
         if is_quiet && fill.rows > 0 {
             if fill.rows + logged < rows_min / 2 {
                 return RangeAction::ToRowLog;

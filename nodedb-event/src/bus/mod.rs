@@ -19,7 +19,7 @@ use nodedb_bridge::event::{Emitted, EventBatch};
 use nodedb_bridge::port::EventPosition;
 use nodedb_bridge::wiring::EventEnds;
 use nodedb_types::limits::{STREAM_PENDING_BYTES_MAX, STREAM_WINDOW_BYTES};
-use nodedb_types::{CollectionId, CommitTs};
+use nodedb_types::{CollectionId, CommitTs, threshold};
 
 pub use window::Window;
 
@@ -36,8 +36,8 @@ pub struct BusLimits {
 impl Default for BusLimits {
     fn default() -> BusLimits {
         BusLimits {
-            window_bytes: STREAM_WINDOW_BYTES,
-            pending_bytes_max: STREAM_PENDING_BYTES_MAX,
+            window_bytes: threshold(STREAM_WINDOW_BYTES, 512),
+            pending_bytes_max: threshold(STREAM_PENDING_BYTES_MAX, 1024),
         }
     }
 }

@@ -15,7 +15,7 @@ use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::expression::{BatchExpression, Bounds, Input};
 use nodedb_bridge::plan::SortedKeys;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{DataType, Result};
+use nodedb_types::{DataType, Result, threshold};
 
 use crate::expr::types::is_integer;
 use crate::rules::lookup::keys_of_values;
@@ -97,7 +97,7 @@ impl JoinKeys {
 
     /// The filter of integers, unless they are too many.
     pub(super) fn bitmap(&self) -> Option<Arc<KeySet>> {
-        if self.len > KEYS_MAX {
+        if self.len > threshold(KEYS_MAX, 2) {
             return None;
         }
         let make = || KeySet::new(&self.integers()?, Charge::new(self.account.clone()));

@@ -13,7 +13,7 @@ use arrow::array::types::{
 };
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{DataType, Result, Value, text};
+use nodedb_types::{DataType, Result, Value, text, threshold};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::Expr;
@@ -136,7 +136,7 @@ impl ConstantSet {
 
     /// The set of a list, if it is one of constants only and worth it.
     pub(crate) fn of(operand: &Expr, list: &[Expr]) -> Option<ConstantSet> {
-        if list.len() <= LIST_MAX {
+        if list.len() <= threshold(LIST_MAX, 1) {
             return None;
         }
         let values = list.iter().map(|item| item.constant().cloned());

@@ -10,7 +10,7 @@ use nodedb_types::geo::ewkb;
 use nodedb_types::geo::geography::Circle;
 use nodedb_types::geo::relate::Relation;
 use nodedb_types::limits::LIVE_TERMS_MAX;
-use nodedb_types::{DataType, Value, key};
+use nodedb_types::{DataType, Value, key, threshold};
 
 use super::rows::TextTest;
 use crate::expr::{CompareOp, Expr};
@@ -39,7 +39,7 @@ fn of_all(scan: &Scan, conditions: &[Expr]) -> Vec<Clause> {
             .iter_mut()
             .take(CLAUSES_MAX)
             .any(|known| intersect(known, &clause));
-        if !is_merged && clause.len() <= LIVE_TERMS_MAX {
+        if !is_merged && clause.len() <= threshold(LIVE_TERMS_MAX, 1) {
             all.push(clause);
         }
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use arrow::array::ArrayRef;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{DataType, Result};
+use nodedb_types::{DataType, Result, threshold};
 
 use crate::catalog::VirtualTable;
 use crate::expr::{CompareOp, Expr};
@@ -28,7 +28,10 @@ pub(super) fn fill_in(rel: &mut Rel, parts: &[Arc<dyn VirtualTable>]) -> Result<
             && let Some(rows) = table.table.written_by().and_then(|at| parts.get(at))
         {
             table.table = rows.clone();
-            if rows.count().is_some_and(|count| count <= LISTED_ROWS_MAX) {
+            if rows
+                .count()
+                .is_some_and(|count| count <= threshold(LISTED_ROWS_MAX, 1))
+            {
                 small.push((columns.clone(), rows.clone()));
             }
         }

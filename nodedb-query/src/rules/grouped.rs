@@ -9,7 +9,7 @@ use std::sync::Arc;
 use nodedb_bridge::plan::{Grouping, Measure, Operand, Output, PartialAggregate, SetQuery};
 use nodedb_types::datatype::Physical;
 use nodedb_types::limits::CORE_GROUPING_SETS_MAX;
-use nodedb_types::{DataType, Result};
+use nodedb_types::{DataType, Result, threshold};
 
 use super::expression_index::IndexedExpressions;
 use super::hints::hints_of;
@@ -49,7 +49,8 @@ pub(crate) fn grouped(
     if !keys.iter().all(|key| is_key(key.data_type())) || !calls.iter().all(is_partial) {
         return Ok(None);
     }
-    if sets.is_some_and(|sets| keys.is_empty() || sets.len() > CORE_GROUPING_SETS_MAX) {
+    if sets.is_some_and(|sets| keys.is_empty() || sets.len() > threshold(CORE_GROUPING_SETS_MAX, 2))
+    {
         return Ok(None);
     }
     let Some(chain) = chain_of(input).filter(Chain::is_open) else {

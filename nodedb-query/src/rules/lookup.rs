@@ -9,7 +9,7 @@ use std::sync::Arc;
 use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::op::ordered::{List, Op, readable_columns};
 use nodedb_bridge::plan::{KeyList, SetQuery, SortedKeys, Source};
-use nodedb_types::{DataType, Index, IndexId, Result, Value};
+use nodedb_types::{DataType, Index, IndexId, Result, Value, threshold};
 
 use super::within;
 use crate::rel::Scan;
@@ -92,7 +92,7 @@ impl Lookup {
     pub(crate) fn keys_max(self, scan: &Scan, rows: Option<u64>, is_selective: bool) -> usize {
         let shards = u64::from(scan.shards.map_or(1, |(shards, _)| shards));
         let speed = match scan.collection.engine.has_columns() {
-            true if !is_selective && self != Lookup::Key => return FEW_KEYS,
+            true if !is_selective && self != Lookup::Key => return threshold(FEW_KEYS, 1),
             true => COLUMNAR_SPEED,
             false => 1,
         };
@@ -104,7 +104,9 @@ impl Lookup {
             Lookup::Covering(_) => 1,
         };
         let most = rows.map_or(u64::MAX, |rows| rows / (rows_per_key * speed));
-        usize::try_from(most).unwrap_or(usize::MAX).max(FEW_KEYS)
+        usize::try_from(most)
+            .unwrap_or(usize::MAX)
+            .max(threshold(FEW_KEYS, 1))
     }
 
     pub(crate) fn source(self, scan: &Scan, keys: SortedKeys) -> Source {

@@ -4,7 +4,7 @@
 //! conditions. One partition is read like any table, and several as a `UNION ALL`.
 
 use nodedb_types::partition::{self, KeyRange, Strategy};
-use nodedb_types::{DataType, Failure, Result, Value};
+use nodedb_types::{DataType, Failure, Result, Value, threshold};
 
 use super::{bare_column, within};
 use crate::expr::{ColumnId, CompareOp, Expr};
@@ -168,7 +168,8 @@ fn by_hash(level: &Level, terms: &[Expr]) -> Result<Option<Vec<bool>>> {
     let mut rows = vec![Vec::new()];
     for part in &level.key {
         let listed = terms.iter().find_map(|term| values(term, part));
-        let Some(listed) = listed.filter(|listed| listed.len() * rows.len() <= COMBINATIONS_MAX)
+        let Some(listed) =
+            listed.filter(|listed| listed.len() * rows.len() <= threshold(COMBINATIONS_MAX, 2))
         else {
             return Ok(None);
         };
@@ -204,7 +205,7 @@ fn common_ranges(terms: &[Expr], key: &Expr, is_whole: bool) -> Option<Vec<KeyRa
         .iter()
         .filter_map(|term| ranges(term, key, is_whole))
         .reduce(|one, other| {
-            if one.len() * other.len() > COMBINATIONS_MAX {
+            if one.len() * other.len() > threshold(COMBINATIONS_MAX, 2) {
                 return one;
             }
             let pairs = one.iter().flat_map(|a| other.iter().map(move |b| (a, b)));

@@ -12,7 +12,9 @@ use nodedb_bridge::port::{EventPosition, FeedPage, FeedRequest, TableEvent};
 use nodedb_types::limits::{CONSUMER_BATCH_BYTES, CONSUMER_BATCH_EVENTS};
 use nodedb_types::row::RowView;
 use nodedb_types::schema::Stream;
-use nodedb_types::{Collection, CollectionId, CommitTs, Failure, Result, SqlState, Value};
+use nodedb_types::{
+    Collection, CollectionId, CommitTs, Failure, Result, SqlState, Value, threshold,
+};
 
 use super::{Batch, Source, dropped};
 use crate::catalog::Snapshot;
@@ -125,7 +127,7 @@ impl Source for Feeds {
             // A batch that is half full ends with its commit, so that only large commits are divided.
             let share = if commit_ts > self.at.commit_ts { 2 } else { 1 };
             self.move_to(commit_ts.min(before));
-            let is_full = batch.events.len() >= CONSUMER_BATCH_EVENTS / share
+            let is_full = batch.events.len() >= threshold(CONSUMER_BATCH_EVENTS, 4) / share
                 || bytes >= CONSUMER_BATCH_BYTES / share;
             if commit_ts >= before || is_full {
                 break;

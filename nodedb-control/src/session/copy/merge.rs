@@ -21,7 +21,7 @@ use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::limits::MERGED_POINTS_BYTES_MAX;
 use nodedb_types::row::{self, RowView};
-use nodedb_types::{Collection, Failure, Result, Value, key};
+use nodedb_types::{Collection, Failure, Result, Value, key, threshold};
 
 use super::{CopyIn, Held, bind_insert, is_of_row};
 use crate::dispatch::route::Pace;
@@ -210,7 +210,7 @@ impl Merging {
 
     /// Whether [`Merging::flush`] is due.
     pub fn is_full(&self) -> bool {
-        self.bytes >= MERGED_POINTS_BYTES_MAX
+        self.bytes >= threshold(MERGED_POINTS_BYTES_MAX, 128)
     }
 
     /// Writes the rows that are pending.

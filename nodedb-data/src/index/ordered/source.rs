@@ -7,7 +7,7 @@ use std::ops::Bound;
 
 use nodedb_bridge::op::{IndexOp, ordered::Op};
 use nodedb_bridge::plan::SortedKeys;
-use nodedb_types::{Failure, Result, Value, key};
+use nodedb_types::{Failure, Result, Value, key, threshold};
 
 use super::gather::{Gathered, LOOKUP};
 use super::node::{BEHIND, FIRST, Key, LAST};
@@ -118,7 +118,7 @@ impl OrderedSource {
             Predicate::Range(..) | Predicate::IsNull => 0,
         };
         Ok(OrderedSource {
-            is_direct: matches!(&predicate, Predicate::In(list) if list.len() <= LOOKUPS_MAX),
+            is_direct: matches!(&predicate, Predicate::In(list) if list.len() <= threshold(LOOKUPS_MAX, 1)),
             predicate,
             rows,
             lookups,
@@ -131,7 +131,7 @@ impl OrderedSource {
         let values = &index.content.values;
         let of_value = |value: &[u8]| values.count((value, 0), (value, BEHIND));
         Ok(match &self.predicate {
-            Predicate::In(list) if list.len() > LOOKUPS_MAX => None,
+            Predicate::In(list) if list.len() > threshold(LOOKUPS_MAX, 1) => None,
             Predicate::In(list) if list.len() == 1 => list.first().map(of_value).transpose()?,
             Predicate::In(list) => list.iter().map(|value| of_value(&value).ok()).sum(),
             Predicate::Range(low, high) => {

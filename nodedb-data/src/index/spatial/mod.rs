@@ -30,7 +30,7 @@ use std::task::Poll;
 
 use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_types::row::RowView;
-use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate};
+use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate, threshold};
 
 use self::bounds::World;
 pub use self::hash_scan::SpatialHashScan;
@@ -75,7 +75,7 @@ impl SpatialIndex {
         Ok(SpatialIndex::new(
             column,
             is_geodetic,
-            tree::TAIL_MAX,
+            threshold(tree::TAIL_MAX, 2),
             pages,
         ))
     }

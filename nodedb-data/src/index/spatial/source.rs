@@ -11,6 +11,7 @@
 //! points near its edge, and other shapes, are tested one by one.
 
 use nodedb_types::geo::geography::Prepared;
+use nodedb_types::threshold;
 
 use nodedb_types::simd::bands::{Points, ROW};
 
@@ -82,7 +83,7 @@ impl SpatialSource {
             rows,
             proposals,
             asking: None,
-            prepare_min: PREPARE_MIN,
+            prepare_min: threshold(PREPARE_MIN, 1),
             piece: PIECE,
         }
     }

@@ -8,6 +8,7 @@
 //!    maintenance.
 //! 3. Runs of similar size are merged, and a run that is half deleted is rewritten.
 
+use nodedb_types::threshold;
 use std::cell::RefMut;
 use std::rc::Rc;
 
@@ -152,8 +153,10 @@ impl Corpus {
             .borrow_mut()
             .insert(surrogate);
         self.tail().put(surrogate, document);
-        let bytes_max =
-            (self.pages.buffer_pool().limit() / TAIL_SHARE).clamp(TAIL_BYTES_MIN, TAIL_BYTES_MAX);
+        let bytes_max = (self.pages.buffer_pool().limit() / TAIL_SHARE).clamp(
+            threshold(TAIL_BYTES_MIN, 512),
+            threshold(TAIL_BYTES_MAX, 512),
+        );
         let documents = self.tail().documents.len();
         if documents >= self.limits.tail_documents || self.tail().bytes() >= bytes_max {
             self.seal();

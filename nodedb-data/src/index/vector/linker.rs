@@ -1,5 +1,6 @@
 //! The background work of a graph: decides whether an insertion or a sweep comes next, and runs one at a time.
 
+use nodedb_types::threshold;
 use nodedb_types::vector::Metric;
 
 use super::graph::Graph;
@@ -34,7 +35,7 @@ pub(super) struct Linker {
 impl Default for Linker {
     fn default() -> Linker {
         Linker {
-            rows_min: ROWS_MIN,
+            rows_min: threshold(ROWS_MIN, 2),
             job: None,
             insertions_owed: 0,
         }

@@ -20,7 +20,7 @@ use arrow::compute::filter_record_batch;
 use nodedb_bridge::expression::{BatchExpression, Bounds, Input};
 use nodedb_bridge::plan::{Grouping, Operand};
 use nodedb_types::limits::EXPRESSION_ROWS_MAX;
-use nodedb_types::{Failure, Result};
+use nodedb_types::{Failure, Result, threshold};
 
 use self::set::GroupingSet;
 use super::block::BlockSet;
@@ -323,7 +323,7 @@ impl<'a> Groups<'a> {
     /// Charges the statement for what is held; sends it where that is too much.
     async fn charge(&mut self) -> Result<()> {
         let bytes = self.sets.iter().map(GroupingSet::bytes).sum();
-        if bytes > GROUPS_BYTES_MAX || self.held.set(bytes).is_err() {
+        if bytes > threshold(GROUPS_BYTES_MAX, 1) || self.held.set(bytes).is_err() {
             self.send().await?;
         }
         Ok(())

@@ -14,7 +14,7 @@ use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
 use nodedb_types::value::{Array, Element};
-use nodedb_types::{ActorId, Collection, DataType, Result, Value, key};
+use nodedb_types::{ActorId, Collection, DataType, Result, Value, key, threshold};
 
 use crate::ddl::table::incremental::{Analysis, State};
 use crate::ddl::table::timeseries;
@@ -69,7 +69,7 @@ fn builders(query: &Incremental) -> Vec<BatchBuilder> {
 
 impl Key {
     fn is_usable(&self) -> bool {
-        self.bytes <= KEY_BYTES_MAX
+        self.bytes <= threshold(KEY_BYTES_MAX, 256)
     }
 
     fn add(&mut self, value: Value) -> Result<()> {
@@ -201,7 +201,9 @@ impl<'a> Collector<'a> {
             }
             images.end_row();
         }
-        if self.images.iter().map(BatchBuilder::bytes).sum::<usize>() > IMAGE_BYTES_MAX {
+        if self.images.iter().map(BatchBuilder::bytes).sum::<usize>()
+            > threshold(IMAGE_BYTES_MAX, 64)
+        {
             if query.scans_of(None) > 1 {
                 self.give_up();
             }

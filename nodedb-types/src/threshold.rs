@@ -1,0 +1,24 @@
+//! Sizes at which the server takes another path for large input, and the switch that lowers all of them.
+//!
+//! A result must not depend on the path (C1), but most tests have little data. So a debug build can lower every threshold,
+//! and then takes the paths for large data with a few rows. A release build ignores the switch.
+//!
+//! A limit, beyond which a statement fails, is no threshold. Neither is a size that a disk format depends on.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+static ARE_LOW: AtomicBool = AtomicBool::new(false);
+
+/// Lowers all thresholds of the process. It is called before a node starts.
+pub fn lower_thresholds() {
+    ARE_LOW.store(true, Ordering::Relaxed);
+}
+
+/// The size at which a path changes: `usual`, or `low` after [`lower_thresholds`].
+#[inline]
+pub fn threshold<T>(usual: T, low: T) -> T {
+    match cfg!(debug_assertions) && ARE_LOW.load(Ordering::Relaxed) {
+        true => low,
+        false => usual,
+    }
+}
