@@ -97,7 +97,7 @@ impl Cell<'_> {
         let (column, collection, key) = (&self.column, &self.collection, &self.key_column);
         let text = format!(
             "INSERT INTO {collection} AS own ({key}, {column}, expires_at) \
-             VALUES ($1, 1, now() + $2 * interval '1 millisecond') \
+             VALUES ($1, 1, pg_catalog.now() + $2 * interval '1 millisecond') \
              ON CONFLICT ({key}) DO UPDATE SET {column} = own.{column} + 1 RETURNING {column}"
         );
         let within = Value::Float8(within.as_secs_f64() * 1000.0);

@@ -6,7 +6,7 @@ use nodedb_types::{Failure, Result, Value};
 
 use crate::{Channel, Row};
 
-const PUBLISH: &str = "SELECT count(pg_catalog.ndb_publish($1, k, v::jsonb) IS NULL) \
+const PUBLISH: &str = "SELECT pg_catalog.count(pg_catalog.ndb_publish($1, k, v::jsonb) IS NULL) \
                        FROM unnest($2::text[], $3::text[]) AS m (k, v)";
 const CONSUME_TOPIC: &str =
     "SELECT * FROM pg_catalog.ndb_consume_topic($1, $2, $3, $4::int8 * interval '1 millisecond')";

@@ -259,9 +259,6 @@ impl Lines<'_> {
         runs: Option<&[&ScanRun]>,
         depth: usize,
     ) {
-        // What was looked at would tell how many rows policies hide.
-        let who = self.catalog.who();
-        let runs = runs.filter(|_| !collection.policies.hold_for(&collection.access, &who));
         let indexes = self.catalog.indexes_of(collection);
         let name_of = |id| index_name(&indexes, id);
         let shown = |id: IndexId, op: &IndexOp| {

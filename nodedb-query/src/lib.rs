@@ -46,9 +46,11 @@ pub use bind::{
     policy_condition, reads_of, rows_seen, stream_filter, type_over, view_of, view_types,
 };
 pub use bind::{Bucket, Incremental};
-pub use bind::{CallSite, check_body, declared_type, is_built_in, result_of, routine_of};
 pub use bind::{
-    Conflict, Shape, Variable, VariableUse, Variables, bind_with, no_record_field,
+    CallSite, check_body, declared_type, has_built_in_meaning, is_built_in, result_of, routine_of,
+};
+pub use bind::{
+    Conflict, Shape, Variable, VariableUse, Variables, bind_stored, bind_with, no_record_field,
     unassigned_record,
 };
 pub use bind::{PartitionCheck, is_same_condition};
@@ -57,7 +59,7 @@ pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_
 pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutions};
 pub use bind::{async_trigger, trigger_condition, truncate_triggers};
 pub use bind::{graph_of, is_policy_shadowed, is_view_shadowed};
-pub use catalog_tables::{CatalogCache, table_oid};
+pub use catalog_tables::{CatalogCache, find_relation, is_system_relation, table_oid};
 pub use collation::checked_collation;
 pub use executor::{
     Executor, ExecutorConfig, Outline, RelationalPlan, Reports, RowStream, RunContext, ScanItem,

@@ -161,7 +161,7 @@ impl PropertyGraph {
                 }
             };
             tables.push(syntax::ElementTable {
-                table: query.table.clone(),
+                table: tidied_name(&query.table),
                 alias: Some(ident(&element.alias)),
                 key: column_names(&query.key),
                 ends: element.ends.map(|[from, to]| [end(0, from), end(1, to)]),
@@ -192,6 +192,12 @@ fn tidied(value: &ast::Expr) -> ast::Expr {
         }
         other => other.clone(),
     }
+}
+
+/// The same for the name of a table.
+fn tidied_name(name: &ast::ObjectName) -> ast::ObjectName {
+    let parts = name.0.iter().filter_map(ast::ObjectNamePart::as_ident);
+    Vec::from_iter(parts.map(|part| ident(&lowered(part)))).into()
 }
 
 /// The names of the columns of a key, without their table.

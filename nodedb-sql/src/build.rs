@@ -49,6 +49,10 @@ pub struct Sql(Vec<Item>);
 enum Item {
     Token(Token),
     Tree(Box<Expr>),
+    /// A note that the tokens beside it name this relation.
+    Relation(RelationName),
+    /// A note that the tree beside it is a stored definition.
+    Stored,
 }
 
 impl Sql {
@@ -75,9 +79,11 @@ impl Sql {
         Sql::token(Token::make_word(name, crate::name::ident(name).quote_style))
     }
 
-    /// A relation with its schema.
+    /// A relation with its schema. A session refuses to bind it to a view, see [`Parsed::tables`].
     pub fn relation(name: &RelationName) -> Sql {
-        sql!("{}.{}", Sql::name(name.schema()), Sql::name(name))
+        let mut relation = sql!("{}.{}", Sql::name(name.schema()), Sql::name(name));
+        relation.0.push(Item::Relation(name.clone()));
+        relation
     }
 
     /// A name as a statement wrote it.
@@ -140,7 +146,14 @@ impl Sql {
 
     /// An expression that the catalog stores, such as a default or a check.
     pub fn stored(definition: &str) -> Result<Sql> {
-        Ok(Sql::expression(&parse::expression(definition)?))
+        let mut stored = Sql::expression(&parse::expression(definition)?);
+        stored.0.push(Item::Stored);
+        Ok(stored)
+    }
+
+    /// Whether a part is a stored expression, whose names must not be looked up along a session's search path.
+    pub fn has_stored(&self) -> bool {
+        self.0.iter().any(|item| matches!(item, Item::Stored))
     }
 
     /// Parts with commas between them.
@@ -173,8 +186,13 @@ impl Sql {
             Statement::Sql(tree) => cache_key(&**tree),
             other => print::text(other),
         };
+        let tables = self.0.iter().filter_map(|item| match item {
+            Item::Relation(name) => Some(name.clone()),
+            _ => None,
+        });
         Ok(Parsed {
             syntax,
+            tables: tables.collect(),
             ..Parsed::new(&text, statement)
         })
     }
@@ -194,12 +212,13 @@ impl Sql {
 
     fn read<T>(&self, rule: impl FnOnce(&mut Parser) -> ParseResult<T>) -> Result<T> {
         let mut trees = Vec::new();
-        let tokens = self.0.iter().map(|item| match item {
-            Item::Token(token) => token.clone(),
+        let tokens = self.0.iter().filter_map(|item| match item {
+            Item::Token(token) => Some(token.clone()),
             Item::Tree(tree) => {
                 trees.push(Expr::clone(tree));
-                NodeDialect::hole(trees.len() - 1)
+                Some(NodeDialect::hole(trees.len() - 1))
             }
+            Item::Relation(_) | Item::Stored => None,
         });
         let tokens = tokens.map(TokenWithSpan::wrap).collect();
         let read = budget::scope(|| Source::default().read(tokens, trees, rule));

@@ -41,6 +41,9 @@ pub struct Parsed {
     pub syntax: &'static Syntax,
     /// Of the trees of a long text, shared by its statements.
     pub memory: Option<Arc<TreeMemory>>,
+    /// For a statement that the server has built: the tables that it names. A view may have taken such a name by now, and
+    /// must not be read in place of the table (S3).
+    pub tables: Vec<nodedb_types::RelationName>,
 }
 
 /// The memory that trees take, and what releases its accounting when they are dropped.
@@ -59,6 +62,7 @@ impl Parsed {
             statement,
             syntax: statement::QUERY,
             memory: None,
+            tables: Vec::new(),
         }
     }
 
@@ -156,6 +160,7 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
             statement,
             syntax,
             memory: None,
+            tables: Vec::new(),
         });
     }
     Ok(parsed)

@@ -9,7 +9,7 @@ use nodedb_query::user_type::UserType;
 use nodedb_query::{BindContext, CallSite};
 use nodedb_sql::name::{ident, lowered};
 use nodedb_sql::parse;
-use nodedb_sql::print::Edits;
+use nodedb_sql::print::{self, Edits};
 use nodedb_types::access::Authority;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
@@ -70,9 +70,30 @@ impl Snapshot {
             .collect())
     }
 
-    /// An expression of a table's definition, with the schema of each routine outside of `public` (law Q2).
+    /// Fails with 42501 if an expression names a routine or a type in a schema that the role may not use.
+    pub fn check_schemas_in(&self, expression: &Expr) -> Result<()> {
+        let mut names = Vec::new();
+        Edits::default().text_with(expression, &mut |part| {
+            if let Expr::Function(call) = part {
+                names.push(call.name.clone());
+            }
+            None
+        });
+        print::with_type_names(expression, &mut |name| {
+            names.push(name.clone());
+            None
+        });
+        names.iter().try_for_each(|name| match &name.0[..] {
+            [.., ObjectNamePart::Identifier(schema), _] => self.check_uses(Some(&lowered(schema))),
+            _ => Ok(()),
+        })
+    }
+
+    /// An expression of a table's or a domain's definition as it is stored (Q2). Stored names are not checked again, so it
+    /// fails with 42501 if it names a schema that the role may not use.
     pub fn with_routine_schemas(&self, expression: &Expr) -> Result<Expr> {
-        let mut is_changed = false;
+        self.check_schemas_in(expression)?;
+        let (mut is_changed, mut checked) = (false, Ok(()));
         let text = Edits::default().text_with(expression, &mut |part| {
             let Expr::Function(call) = part else {
                 return None;
@@ -80,24 +101,44 @@ impl Snapshot {
             let [ObjectNamePart::Identifier(name)] = &call.name.0[..] else {
                 return None;
             };
-            let name = lowered(name);
-            let first = self.routines_called(None, &name).ok()?.into_iter().next()?;
-            let is_built_in =
-                nodedb_query::is_built_in(&name) && Package::of_function(&name).is_none();
-            if first.name.schema() == PUBLIC || is_built_in {
-                return None;
-            }
+            let schema = self.stored_schema(&lowered(name));
+            let schema = schema.map_err(|failure| checked = Err(failure)).ok()??;
             let mut call = call.clone();
             call.name
                 .0
-                .insert(0, ObjectNamePart::Identifier(ident(first.name.schema())));
+                .insert(0, ObjectNamePart::Identifier(ident(&schema)));
             is_changed = true;
             Some(Expr::Function(call))
         });
+        checked?;
         match is_changed {
             true => parse::expression(&text),
             false => Ok(expression.clone()),
         }
+    }
+
+    /// The schema that a call of this name needs in a stored expression, where a name alone means a built-in function or a
+    /// routine of `public`.
+    fn stored_schema(&self, name: &str) -> Result<Option<String>> {
+        let (found, public) = (self.routines_called(None, name)?, RelationName::from(name));
+        let is_in_sight = found.iter().any(|routine| routine.name == public);
+        let mut unseen = self.routines_named(&public).filter(|_| !is_in_sight);
+        let is_built_in = nodedb_query::is_built_in(name)
+            || found.is_empty() && nodedb_query::has_built_in_meaning(name);
+        if is_built_in && Package::of_function(name).is_none() {
+            // An overload that the author cannot see must not take the call (S3). A dump, which is loaded with an empty
+            // path, may mean one that it has just created.
+            let is_foreign = |routine: &Arc<Routine>| {
+                let owner = routine.access.owner;
+                Some(owner) != self.role && !self.authority(owner).is_superuser
+            };
+            return Ok(unseen.any(is_foreign).then(|| "pg_catalog".to_owned()));
+        }
+        if found.is_empty() && unseen.next().is_some() {
+            self.check_uses(Some(PUBLIC))?;
+        }
+        let schema = found.first().map(|routine| routine.name.schema());
+        Ok(schema.filter(|own| *own != PUBLIC).map(str::to_owned))
     }
 }
 
@@ -117,6 +158,8 @@ struct Search<'a> {
     /// A text that has none of these words cannot call it, and is not bound.
     words: Vec<String>,
     context: BindContext<'a>,
+    /// The catalog without the routine. If it is given, the definitions that the routine has made invalid count too.
+    before: Option<BindContext<'a>>,
 }
 
 /// The views, routines, domains and parts of tables that call a routine.
@@ -126,6 +169,20 @@ pub fn callers_of_routine(catalog: &Snapshot, routine: &Routine) -> Vec<Address>
 
 /// The same for a routine or an extension by its id, and the names by which it is called.
 pub(super) fn callers(catalog: &Snapshot, id: CollectionId, names: &[&str]) -> Vec<Address> {
+    search(catalog, None, id, names)
+}
+
+/// The definitions that would call a routine which has just got its name, or in which it makes a call ambiguous.
+pub fn captured_by(catalog: &Snapshot, before: &Snapshot, routine: &Routine) -> Vec<Address> {
+    search(catalog, Some(before), routine.id, &[&*routine.name])
+}
+
+fn search(
+    catalog: &Snapshot,
+    before: Option<&Snapshot>,
+    id: CollectionId,
+    names: &[&str],
+) -> Vec<Address> {
     let session = SessionInfo {
         user: String::new(),
         role: RoleId::OWNER,
@@ -140,21 +197,23 @@ pub(super) fn callers(catalog: &Snapshot, id: CollectionId, names: &[&str]) -> V
         system_time: None,
         acts_for: None,
     };
+    let context = |catalog: &Snapshot| BindContext {
+        catalog: Arc::new(SessionCatalog {
+            snapshot: Arc::new(catalog.clone()),
+            settings: Vec::new(),
+            sessions: Arc::new(NoSessions),
+            files: None,
+            who: Arc::new(Authority::of_node()),
+        }),
+        session: &session,
+        text: "",
+    };
     let search = Search {
         catalog,
         id,
         words: inlining_names(catalog, names),
-        context: BindContext {
-            catalog: Arc::new(SessionCatalog {
-                snapshot: Arc::new(catalog.clone()),
-                settings: Vec::new(),
-                sessions: Arc::new(NoSessions),
-                files: None,
-                who: Arc::new(Authority::of_node()),
-            }),
-            session: &session,
-            text: "",
-        },
+        context: context(catalog),
+        before: before.map(context),
     };
     let views = catalog
         .stored_queries()
@@ -214,8 +273,11 @@ fn inlining_names(catalog: &Snapshot, names: &[&str]) -> Vec<String> {
 impl Search<'_> {
     fn finds(&self, caller: CallSite<'_>) -> bool {
         let text = caller.text().to_lowercase();
+        let is_broken =
+            |before: &BindContext<'_>| !caller.is_valid(&self.context) && caller.is_valid(before);
         self.words.iter().any(|word| text.contains(word))
-            && caller.routines(&self.context).contains(&self.id)
+            && (caller.routines(&self.context).contains(&self.id)
+                || self.before.as_ref().is_some_and(is_broken))
     }
 
     /// Whether a routine has called it since it was created, or would from now on.

@@ -65,7 +65,7 @@ pub struct Snapshot {
     cache: Arc<nodedb_query::CatalogCache>,
     path: Arc<SearchPath>,
     /// Who looks names up; `None`: the node itself.
-    role: Option<RoleId>,
+    pub(super) role: Option<RoleId>,
 }
 
 #[derive(Clone, Default, Debug)]
@@ -193,10 +193,7 @@ impl Snapshot {
     /// The same for a name by itself.
     pub fn find(&self, schema: Option<&str>, name: &str) -> RelationName {
         let is_seen = |name: &RelationName| self.has_relation(name) && self.uses(name.schema());
-        match schema {
-            Some(_) => self.path.find(schema, name, |name| self.has_relation(name)),
-            None => self.path.find(schema, name, is_seen),
-        }
+        nodedb_query::find_relation(&self.path, schema, name, is_seen)
     }
 
     /// The name that a new relation gets. 3F000 when there is no schema for it.
@@ -576,6 +573,10 @@ impl Snapshot {
     /// The collection, or 42P01 with the closest name as hint.
     pub fn require(&self, name: &RelationName) -> Result<&Arc<Collection>> {
         self.collection(name).ok_or_else(|| {
+            if nodedb_query::is_system_relation(name.schema(), name) {
+                let message = format!("permission denied: \"{name}\" is a system catalog");
+                return Failure::new(SqlState::InsufficientPrivilege, message);
+            }
             if self.sequences.contains_key(name) || self.view_definition(name).is_some() {
                 let message = format!("\"{name}\" is not a table");
                 return Failure::new(SqlState::WrongObjectType, message);
@@ -847,6 +848,8 @@ impl Catalog for SessionCatalog {
     fn virtual_table(&self, schema: &str, name: &str) -> Option<Arc<dyn VirtualTable>> {
         // Jobs and streams are read by statements of their own.
         match schema {
+            // Only a relation that the search path knows can be provided, so that no user's can shadow it.
+            _ if !nodedb_query::is_system_relation(schema, name) => None,
             "pg_catalog" if name == "ndb_consumers" => self
                 .sessions
                 .clone()

@@ -32,11 +32,12 @@ fn expiry(now: i64, valid_for: Interval, zone: &TimeZone) -> Result<i64> {
     }
 }
 
-/// Fails with 42501 unless this role has logged in, or the session's is a superuser: who has a token of a role can do
-/// everything that the role can, for as long as the token is valid.
+/// Fails with 42501 unless the current role is a superuser, or is this role and has logged in. A token allows everything that
+/// its role may do, so code that runs as another role in a session must not get one of the session's user (S3).
 fn check_permitted(ddl: &DdlContext, role: &Role) -> Result<()> {
-    let user = &*ddl.caller.info.session_user;
-    match *role.name == *user || ddl.who().is_superuser {
+    let info = &ddl.caller.info;
+    let is_own = role.id == info.role && *role.name == *info.session_user;
+    match is_own || ddl.who().is_superuser {
         true => Ok(()),
         false => Err(Failure::new(
             SqlState::InsufficientPrivilege,

@@ -116,12 +116,13 @@ fn apply(
         return Err(Failure::new(SqlState::SyntaxError, message));
     }
     let condition = |written: &Expr| {
-        let condition = ddl.bind(|context| nodedb_query::policy_condition(of, written, context))?;
-        // A view over the table does not check these schemas again.
-        for (read, _) in &condition.reads {
-            ddl.catalog().check_uses(Some(read.schema()))?;
-        }
-        Ok::<_, Failure>(condition)
+        // The names of a stored condition are not checked again, so they are looked up with the rights of its author.
+        ddl.catalog().check_schemas_in(written)?;
+        let mut who = ddl.who();
+        who.bypasses_policies = true;
+        ddl.bind_with(who, None, |context| {
+            nodedb_query::policy_condition(of, written, context)
+        })
     };
     if let Some(using) = &clauses.using {
         policy.using = Some(condition(using)?);

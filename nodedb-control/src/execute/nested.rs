@@ -16,7 +16,9 @@ use nodedb_query::{BindContext, Bound};
 use nodedb_sql::build::Sql;
 use nodedb_sql::parse::Statement;
 use nodedb_types::access::Authority;
-use nodedb_types::{Collection, DataType, Failure, RelationName, Result, RoleId, SqlState, Value};
+use nodedb_types::{
+    Collection, CollectionId, DataType, Failure, RelationName, Result, RoleId, SqlState, Value,
+};
 use sqlparser::ast;
 
 use super::read;
@@ -42,12 +44,17 @@ pub(crate) trait Writer {
     ) -> Result<()>;
 }
 
+/// An entry point of the binder.
+type Bind = fn(&ast::Statement, &[Option<DataType>], &BindContext<'_>) -> Result<Bound>;
+
 /// The rights of a nested statement.
 #[derive(Clone)]
 pub(crate) struct RunAs {
     role: RoleId,
     /// Tables that it reads and writes whole, whatever their privileges and policies say.
     tables: Vec<RelationName>,
+    /// The first id of the table whose owner it runs as. That table's name is the first of `tables`.
+    owned: Option<CollectionId>,
     /// It only predicts a result, so its calls of sequences and advisory locks have no effect.
     is_trial: bool,
 }
@@ -58,6 +65,7 @@ impl RunAs {
         RunAs {
             role: caller.info.role,
             tables: Vec::new(),
+            owned: None,
             is_trial: false,
         }
     }
@@ -67,6 +75,7 @@ impl RunAs {
         RunAs {
             role: table.access.owner,
             tables: vec![table.name.clone()],
+            owned: Some(table.first_id()),
             is_trial: false,
         }
     }
@@ -139,6 +148,7 @@ impl RunAs {
     ) -> Result<Plan> {
         let transaction = &caller.require_command()?.open;
         let (catalog, is_published) = (transaction.catalog(), transaction.schema.is_empty());
+        self.check_owned(&catalog)?;
         let parsed = statement.statement()?;
         let info = self.session_info(&catalog, caller);
         let (cache, rights) = (&caller.worker.nested_plans, self.cache_key());
@@ -156,7 +166,11 @@ impl RunAs {
         let Statement::Sql(tree) = &parsed.statement else {
             return Err(Failure::unsupported("a nested utility statement"));
         };
-        let bound = Arc::new(self.bind(&catalog, caller, tree, &hints)?);
+        let bind: Bind = match statement.has_stored() {
+            true => nodedb_query::bind_stored,
+            false => nodedb_query::bind,
+        };
+        let bound = Arc::new(self.bind(bind, &catalog, caller, tree, &hints)?);
         if is_published && !bound.is_of_session() {
             let prepared = Prepared {
                 parsed: Arc::new(parsed),
@@ -193,8 +207,22 @@ impl RunAs {
         statement: &ast::Statement,
         parameters: Vec<Value>,
     ) -> Result<Plan> {
-        let bound = self.bind(&catalog, caller, statement, &hints(&parameters))?;
+        self.check_owned(&catalog)?;
+        let hints = hints(&parameters);
+        let bound = self.bind(nodedb_query::bind, &catalog, caller, statement, &hints)?;
         self.instantiate(catalog, caller, &bound, &parameters)
+    }
+
+    /// Fails with 40001 if another relation has taken the name of the table whose owner it runs as (S3).
+    fn check_owned(&self, catalog: &Snapshot) -> Result<()> {
+        let (Some(id), Some(name)) = (self.owned, self.tables.first()) else {
+            return Ok(());
+        };
+        match catalog.collection(name) {
+            Some(table) if table.first_id() == id => Ok(()),
+            None if !catalog.has_relation(name) => Ok(()),
+            _ => Err(crate::transaction::changed_meanwhile()),
+        }
     }
 
     /// Identifies these rights in the plan cache. Binding checks privileges and adds row policies.
@@ -205,6 +233,7 @@ impl RunAs {
 
     fn bind(
         &self,
+        bind: Bind,
         catalog: &Arc<Snapshot>,
         caller: &StatementContext,
         statement: &ast::Statement,
@@ -221,7 +250,7 @@ impl RunAs {
             session: &self.session_info(catalog, caller),
             text: "",
         };
-        nodedb_query::bind(statement, hints, &context)
+        bind(statement, hints, &context)
     }
 
     fn instantiate(
@@ -319,6 +348,7 @@ mod tests {
         let role = |id| RunAs {
             role: RoleId(id),
             tables: Vec::new(),
+            owned: None,
             is_trial: false,
         };
         let all = [

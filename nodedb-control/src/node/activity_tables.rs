@@ -104,8 +104,19 @@ impl SessionTables for Registry {
                     |own: &&Arc<Activity>| own.database == id && own.origin.client.is_some();
                 database(id).fields(self.activities().iter().filter(is_client).count())
             }
-            Counted::Table(own) => table(own)
-                .fields(own.has_primary_key() || catalog.indexes_of(own.id).next().is_some()),
+            Counted::Table(own) => {
+                let has_index =
+                    own.has_primary_key() || catalog.indexes_of(own.id).next().is_some();
+                let mut fields = table(own).fields(has_index);
+                // The numbers of rows would count those that policies hide, also the policies of a table above a partition.
+                let mut tables =
+                    std::iter::successors(Some(own), |of| Some(&**catalog.parent(of)?));
+                if tables.any(|of| of.policies.hold_for(&of.access, &reader.who)) {
+                    let counts = fields.iter_mut().filter(|(name, _)| name.starts_with("n_"));
+                    counts.for_each(|(_, value)| *value = Value::Null);
+                }
+                fields
+            }
             Counted::Index(own, index) => table(own).index_fields(index),
         }
     }

@@ -2,7 +2,6 @@
 //!
 //! Queries and writes are checked when they are bound, and schema changes when they look up their object.
 
-use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::expression::RowTest;
@@ -14,7 +13,6 @@ use nodedb_sql::statement::maintenance::Maintenance;
 use nodedb_sql::statement::stream::StreamStatement;
 use nodedb_sql::statement::transaction::LockMode;
 use nodedb_types::access::{Authority, ObjectKind, Privilege, Privileges};
-use nodedb_types::limits::RETENTION_LOCK_WAIT_MS;
 use nodedb_types::role::Role;
 use nodedb_types::{ActorId, Collection, Failure, RelationName, Result, RoleId, SqlState};
 
@@ -23,8 +21,6 @@ use super::settings::SESSION_USER;
 
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
-use crate::node::Worker;
-use crate::node::activity::Origin;
 use nodedb_sql::parse::Statement;
 
 /// Fails with 42501 for a role that may not connect to the database.
@@ -68,6 +64,8 @@ pub(super) struct Login {
     pub name: Arc<str>,
     /// The node has opened the session for its own maintenance.
     pub is_of_node: bool,
+    /// The tables that the statements of such a session may name, see [`Session::of_owner`].
+    pub tables: Vec<Arc<Collection>>,
     /// It has asked for `follower_reads`. Also on the leader it then does nothing that a follower cannot do.
     pub is_read_only: bool,
     /// See [`Session::confine`].
@@ -84,17 +82,6 @@ fn not_owner(kind: &str, name: &str) -> Failure {
 }
 
 impl Session {
-    /// A session for the node's own maintenance. It has all rights on tables, and none on sequences and routines: a user may
-    /// replace a table by a view that calls them (S2). It waits only briefly for locks.
-    pub fn of_node(worker: &Rc<Worker>, origin: Origin) -> Result<Session> {
-        let owner = worker.catalog.load().owner();
-        let lock_wait = RETENTION_LOCK_WAIT_MS.to_string();
-        let settings = [("lock_timeout", &*lock_wait)];
-        let mut session = Session::new(worker, origin, &owner, settings, Vec::new())?;
-        session.login.is_of_node = true;
-        Ok(session)
-    }
-
     /// The author of the session's writes: its current role, or the system for the node's own maintenance.
     pub(super) fn actor(&self) -> ActorId {
         match self.login.is_of_node {
@@ -113,7 +100,9 @@ impl Session {
 
     /// With whose rights the next statement runs.
     pub(crate) fn who(&self) -> Arc<Authority> {
-        Arc::new(self.catalog().authority(self.info.role))
+        let mut who = self.catalog().authority(self.info.role);
+        who.unrestricted_tables = self.unrestricted_tables();
+        Arc::new(who)
     }
 
     /// The rows of a collection that the role sees; `None`: all of them. `follows`: the test is used

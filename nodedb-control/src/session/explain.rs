@@ -89,6 +89,10 @@ impl Session {
             Some(requests) => self.serving(requests, limits, work).await?,
             None => work.await?,
         };
+        if bound.hides_rows() {
+            // Which scans have run, and what they have looked at, depends on the hidden rows.
+            analyzed.runs.clear();
+        }
         analyzed.elapsed_ns = worker.runtime.now_ns() - from;
         Ok(analyzed)
     }

@@ -9,7 +9,7 @@ use nodedb_types::trigger::Event;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
 
 use super::Session;
-use crate::catalog::key_value;
+use crate::catalog::{Snapshot, key_value};
 use crate::node::Counters;
 use crate::node::batches::OperationTables;
 use crate::transaction::SchemaVersions;
@@ -40,6 +40,14 @@ impl Tables {
 pub struct Shape {
     pub name: RelationName,
     pub columns: &'static [(&'static str, DataType)],
+}
+
+impl Shape {
+    /// The table of its name, if that has its columns and no constraints.
+    pub fn find<'c>(&self, catalog: &'c Snapshot) -> Option<&'c Arc<Collection>> {
+        let table = catalog.collection(&self.name);
+        table.filter(|table| check(table, self).is_ok())
+    }
 }
 
 impl Session {

@@ -33,6 +33,7 @@
 //! | [`kept`] | memory that stays between statements |
 //! | `database` | admission to a database, and creating and dropping one |
 //! | [`authority`] | the current role, `SET ROLE` |
+//! | `maintenance` | the sessions of background jobs |
 //! | `confined`, `trace` | sessions that can only read; the spans of statements |
 
 pub mod access_token;
@@ -57,6 +58,7 @@ pub mod kept;
 pub mod key_operation;
 mod listing;
 pub mod live;
+mod maintenance;
 mod model;
 pub mod notices;
 mod notification;
@@ -208,6 +210,7 @@ impl Session {
                 id: role.id,
                 name: role.name.clone(),
                 is_of_node: false,
+                tables: Vec::new(),
                 is_exclusive: false,
                 is_read_only,
                 is_confined: false,
@@ -333,13 +336,11 @@ impl Session {
         let version = self.catalog_version();
         let plans = &self.worker.plans;
         let text = &parsed.text;
-        if let Some(found) = plans.get(
-            text,
-            declared,
-            &self.role,
-            &self.info,
-            (self.worker.database(), version),
-        ) {
+        let version = (self.worker.database(), version);
+        // A job has more rights on its tables than a client of the same role, so they share no plans.
+        if !self.login.is_of_node
+            && let Some(found) = plans.get(text, declared, &self.role, &self.info, version)
+        {
             return Ok(found);
         }
         let prepared = self.bind(parsed.clone(), declared, None)?;
@@ -352,6 +353,7 @@ impl Session {
         let has_own_schema = self.transaction().is_some_and(|o| !o.schema.is_empty());
         if let Kind::Bound(bound) = &prepared.kind
             && !has_own_schema
+            && !self.login.is_of_node
             && (!bound.schema_versions().is_empty()
                 || prepared.variables.is_some()
                 || bound.calls_routines())
@@ -373,6 +375,7 @@ impl Session {
             Some(done) => (done.snapshot, Some(done.bound), done.memory),
             None => (self.catalog(), None, None),
         };
+        self.check_tables(&parsed, &snapshot)?;
         let catalog_version = snapshot.version();
         let (hints, uses) = (declared.hints, Cell::new(Vec::new()));
         let variables = |all: &Arc<nodedb_query::Variables>| {
@@ -527,6 +530,7 @@ impl Session {
             return Ok(None);
         }
         self.check_filled(bound)?;
+        self.check_views(bound)?;
         let read = bound.row_read(parameters, node.facts.key_seed, node.facts.shards)?;
         Ok(read.map(|get| RowRead {
             schema_versions: bound.schema_versions().clone(),
@@ -544,6 +548,9 @@ impl Session {
         let mut prepared = prepared.clone();
         for attempt in 0.. {
             prepared = self.current(prepared).await?;
+            if let Kind::Bound(bound) | Kind::Explain { bound, .. } = &prepared.kind {
+                self.check_views(bound)?;
+            }
             let policies = self.preparing.policies.get();
             let sequences = match &prepared.kind {
                 Kind::Bound(bound) if !bound.calls_routines() => self.sequence_calls(bound, false),

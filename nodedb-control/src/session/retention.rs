@@ -109,7 +109,7 @@ impl Pass {
         if self.spans.is_empty() && now < self.due {
             return Ok(());
         }
-        let mut session = Session::of_node(worker, Origin::default())?;
+        let mut session = Session::of_owner(worker, Origin::default(), &self.table)?;
         if self.spans.is_empty() {
             let pause = (retention.span() / 100).clamp(i128::from(LEAST_US), i128::from(MOST_US));
             (self.due, self.kept, self.failure) = (now + pause as i64, 0, None);
@@ -164,6 +164,9 @@ impl Pass {
         let is_own = |of: &Collection| of.id == self.table.id;
         let has_own = guards.iter().any(|(of, _)| is_own(of));
         guards.retain(|(of, _)| span.heeds_own_references || !is_own(of));
+        for (of, _) in &guards {
+            session.include(of);
+        }
         let failure = match run_deletion(
             session,
             &self.table,
@@ -211,8 +214,8 @@ impl Pass {
     }
 }
 
-/// Runs a `DELETE` in a transaction that locks the table first. The statement has only the table's name, which may
-/// belong to another table by now, and the retention may have been changed since the pass began.
+/// Runs a `DELETE` in a transaction that locks the table first. The retention may have been changed since the pass
+/// began.
 async fn run_deletion(
     session: &mut Session,
     table: &Arc<Collection>,
@@ -224,10 +227,7 @@ async fn run_deletion(
         let caller = session.caller([].into(), &session.limits());
         table::share(&caller, table.id).await?;
         if session.catalog().collection_by_id(table.id) != Some(table) {
-            return Err(Failure::new(
-                SqlState::ObjectInUse,
-                "the table was changed concurrently",
-            ));
+            return Err(super::maintenance::table_changed());
         }
         ask(session, deletion, parameters).await
     };

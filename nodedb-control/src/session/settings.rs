@@ -112,6 +112,7 @@ const TABLE: &[Definition] = &[
     setting(TextSettings::THRESHOLDS[0], "0.3", false, Some(|v| number_in(v, 0.0..=1.0)), "Least similarity for the operator % of pg_trgm."),
     setting(TextSettings::THRESHOLDS[2], "0.5", false, Some(|v| number_in(v, 0.0..=1.0)), "Least strict_word_similarity for the operator <<% of pg_trgm."),
     setting(TextSettings::THRESHOLDS[1], "0.6", false, Some(|v| number_in(v, 0.0..=1.0)), "Least word_similarity for the operator <% of pg_trgm."),
+    setting(RESTRICTED_KINDS, "", false, Some(relation_kinds), "With view in this list, a statement that uses a view fails."),
     setting("role", "none", false, Some(any), "The role that SET ROLE has named."),
     setting("row_security", "on", false, Some(on_or_off), "Whether row policies leave rows out; if not, statements fail where they would."),
     setting("search_path", "\"$user\", public", false, Some(search_path), "Schemas in which names are looked up."),
@@ -137,6 +138,7 @@ const FIXED_IN_PLPGSQL: [(&str, &str); 3] = [
     ("plpgsql.variable_conflict", "error"),
 ];
 
+const RESTRICTED_KINDS: &str = "restrict_nonsystem_relation_kind";
 const FOLLOWER_READS: &str = "follower_reads";
 
 impl FollowerReads {
@@ -519,6 +521,12 @@ impl Settings {
             .is_none_or(|value| value == "on")
     }
 
+    /// Whether `restrict_nonsystem_relation_kind` names views.
+    pub fn restricts_views(&self) -> bool {
+        let kinds = self.values.get(RESTRICTED_KINDS);
+        kinds.is_some_and(|kinds| kinds.contains("view"))
+    }
+
     /// Of `system_time`, unless it is empty.
     pub fn system_time(&self) -> Option<&str> {
         self.values
@@ -754,6 +762,13 @@ fn recall(value: &str) -> Checked {
         Ok(recall) if Accuracy::of_recall(recall).is_some() => Ok(recall.to_string()),
         _ => Err(Refusal::Invalid),
     }
+}
+
+fn relation_kinds(value: &str) -> Checked {
+    let kinds = value.to_lowercase();
+    let is_known = |kind: &str| ["", "view", "foreign-table"].contains(&kind.trim());
+    let is_valid = kinds.split(',').all(is_known);
+    is_valid.then_some(kinds).ok_or(Refusal::Invalid)
 }
 
 fn search_path(value: &str) -> Checked {

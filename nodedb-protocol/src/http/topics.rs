@@ -18,7 +18,7 @@ use super::received::Received;
 use super::routes::Segment;
 use super::{Server, failed, problem};
 
-const PUBLISH: &str = "SELECT count(pg_catalog.ndb_publish($1, m ->> 'key', m -> 'value') IS NULL) AS published \
+const PUBLISH: &str = "SELECT pg_catalog.count(pg_catalog.ndb_publish($1, m ->> 'key', m -> 'value') IS NULL) AS published \
                        FROM pg_catalog.jsonb_array_elements($2::text::jsonb) AS m";
 const CONSUME_TOPIC: &str =
     "SELECT * FROM pg_catalog.ndb_consume_topic($1, $2, $3, $4::int8 * interval '1 millisecond')";

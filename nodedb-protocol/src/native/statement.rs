@@ -532,8 +532,13 @@ fn order_by(expr: Expr, descending: bool) -> OrderBy {
 }
 
 fn function(called: &str, args: Vec<FunctionArg>) -> Expr {
+    // Without quotes and a position, a name means the built-in function and none of its overloads (S3).
+    let called = match nodedb_query::has_built_in_meaning(called) {
+        true => Ident::new(called),
+        false => name(called),
+    };
     Expr::Function(Function {
-        name: ObjectName::from(vec![name(called)]),
+        name: ObjectName::from(vec![called]),
         uses_odbc_syntax: false,
         parameters: FunctionArguments::None,
         args: FunctionArguments::List(FunctionArgumentList {
@@ -666,7 +671,7 @@ mod tests {
         };
         assert_eq!(
             shape(Request::Query(query)),
-            "SELECT \"id\" FROM \"public\".\"notes\" WHERE NOT (\"text_match\"(\"notes\", $1)) \
+            "SELECT \"id\" FROM \"public\".\"notes\" WHERE NOT (text_match(\"notes\", $1)) \
              ORDER BY \"id\" DESC NULLS LAST LIMIT $2"
         );
     }

@@ -49,9 +49,7 @@ impl KeyTables for RespTables {
 fn tables(catalog: &Snapshot, collection: &Collection) -> Option<Arc<[CollectionId]>> {
     let mut all = (0..DATABASES).map(shapes);
     let own = all.find(|shapes| shapes[0].name == collection.name)?;
-    let ids = own
-        .iter()
-        .map(|shape| catalog.collection(&shape.name).map(|table| table.id));
+    let ids = own.iter().map(|shape| Some(shape.find(catalog)?.id));
     ids.collect()
 }
 
@@ -72,42 +70,53 @@ fn operation(place: &[u8]) -> Result<Arc<dyn KeyOperation>> {
 
 /// Deletes the items of keys that are gone.
 async fn dropped(context: &JobContext, catalog: &Snapshot) -> Result<()> {
-    let has_tables = |at: &usize| {
-        shapes(*at)
-            .iter()
-            .all(|s| catalog.collection(&s.name).is_some())
-    };
-    let databases: Vec<usize> = (0..DATABASES).filter(has_tables).collect();
-    if databases.is_empty() {
-        return Ok(());
+    let mut done = Ok(());
+    for database in 0..DATABASES {
+        if let [Some(_), Some(items), Some(scores), Some(dropped)] =
+            shapes(database).map(|shape| shape.find(catalog))
+        {
+            // A failure in one database does not delay the others.
+            done = done.and(dropped_of(context, database, dropped, [items, scores]).await);
+        }
     }
+    done
+}
+
+/// The same for one database. It runs as the owner of the table that lists these keys.
+async fn dropped_of(
+    context: &JobContext,
+    database: usize,
+    dropped: &Arc<Collection>,
+    others: [&Arc<Collection>; 2],
+) -> Result<()> {
     let origin = Origin {
         database: None,
         protocol: Protocol::Resp,
         ..Origin::default()
     };
-    let mut session = Session::of_node(&context.worker, origin)?;
-    for database in databases {
-        let dropped = Query::DroppedKeys.run(&mut session, database, vec![Value::Int8(KEYS_MAX)]);
-        for batch in dropped.await? {
-            let keys = batch.column(0).as_binary::<i32>();
-            let ids = batch.column(1).as_primitive::<Int64Type>();
-            for row in 0..batch.num_rows() {
-                if context.must_stop() {
-                    return Ok(());
-                }
-                let which = [
-                    Value::Bytea(keys.value(row).to_vec()),
-                    Value::Int8(ids.value(row)),
-                ];
-                for table in [Table::Items, Table::Scores, Table::Dropped] {
-                    let deletion = Query::DeleteKey(table);
-                    match deletion.run(&mut session, database, which.to_vec()).await {
-                        // The next pass tries this key again.
-                        Err(failure) if failure.code() == SqlState::LockNotAvailable => break,
-                        done => done?,
-                    };
-                }
+    let mut session = Session::of_owner(&context.worker, origin, dropped)?;
+    for table in others {
+        session.include(table);
+    }
+    let dropped = Query::DroppedKeys.run(&mut session, database, vec![Value::Int8(KEYS_MAX)]);
+    for batch in dropped.await? {
+        let keys = batch.column(0).as_binary::<i32>();
+        let ids = batch.column(1).as_primitive::<Int64Type>();
+        for row in 0..batch.num_rows() {
+            if context.must_stop() {
+                return Ok(());
+            }
+            let which = [
+                Value::Bytea(keys.value(row).to_vec()),
+                Value::Int8(ids.value(row)),
+            ];
+            for table in [Table::Items, Table::Scores, Table::Dropped] {
+                let deletion = Query::DeleteKey(table);
+                match deletion.run(&mut session, database, which.to_vec()).await {
+                    // The next pass tries this key again.
+                    Err(failure) if failure.code() == SqlState::LockNotAvailable => break,
+                    done => done?,
+                };
             }
         }
     }

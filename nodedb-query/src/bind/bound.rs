@@ -73,6 +73,16 @@ impl Bound {
         self.shows_row_counts
     }
 
+    /// Whether row policies or a barrier view keep rows from its role. What its scans have looked at is then secret.
+    pub fn hides_rows(&self) -> bool {
+        self.hides_rows
+    }
+
+    /// One of the users' views that it reads or writes.
+    pub fn view(&self) -> Option<&nodedb_types::RelationName> {
+        self.view.as_ref()
+    }
+
     /// Whether it needs [`Environment::sequences`].
     pub fn calls_sequences(&self) -> bool {
         self.calls_sequences

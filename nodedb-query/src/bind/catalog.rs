@@ -179,7 +179,7 @@ impl Binder<'_> {
             self.check_schema(schema.as_deref())?;
             let oid_of = |name: &RelationName| tables::relation_oid(&self.context.catalog, name);
             let exists = |name: &RelationName| oid_of(name).is_some();
-            let mut wanted = self.path.find(schema.as_deref(), &name, exists);
+            let mut wanted = tables::find_relation(&self.path, schema.as_deref(), &name, exists);
             if schema.is_none() && !exists(&wanted) {
                 wanted = RelationName::new(tables::PG_CATALOG, name);
             }

@@ -117,7 +117,7 @@ pub use resolve::{Rename, renamed_condition, renamed_expression, renamed_view};
 pub use routine::body::{check_body, result_of};
 pub use routine::callers::CallSite;
 pub use routine::define::{declared_type, routine_of};
-pub use routine::is_built_in;
+pub use routine::{has_built_in_meaning, is_built_in};
 pub use special::{catalog_type, data_type};
 pub use stored::{Place, rebound};
 pub use trial::Trial;
@@ -151,6 +151,8 @@ pub struct Bound {
     template: Template,
     reads_catalog: bool,
     shows_row_counts: bool,
+    hides_rows: bool,
+    view: Option<nodedb_types::RelationName>,
     calls_sequences: bool,
     takes_locks: bool,
     notifies: bool,
@@ -189,6 +191,18 @@ pub fn bind(
     context: &BindContext<'_>,
 ) -> Result<Bound> {
     budget::scope(|| bind_statement(statement, Binder::new(context, parameter_types)))
+}
+
+/// The same for an internal statement that contains stored definitions. Its names mean what they mean in those, whatever
+/// the session's search path is (S3).
+pub fn bind_stored(
+    statement: &ast::Statement,
+    parameter_types: &[Option<DataType>],
+    context: &BindContext<'_>,
+) -> Result<Bound> {
+    let mut binder = Binder::new(context, parameter_types);
+    (binder.path, binder.routines.ignores_session_path) = (Arc::default(), true);
+    budget::scope(|| bind_statement(statement, binder))
 }
 
 /// Binds a statement of a routine. The variables that it names are its parameters.
@@ -256,6 +270,8 @@ fn bind_statement(statement: &ast::Statement, mut binder: Binder<'_>) -> Result<
         template,
         reads_catalog: binder.reads_catalog,
         shows_row_counts: binder.effects.shows_row_counts,
+        hides_rows: binder.effects.hides_rows,
+        view: binder.effects.view,
         calls_sequences: binder.calls.sequences,
         takes_locks: binder.calls.locks,
         notifies: binder.effects.notifies,

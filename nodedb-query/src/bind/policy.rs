@@ -127,6 +127,7 @@ impl Binder<'_> {
             let message = format!("infinite recursion detected in policy for relation \"{name}\"");
             return Err(Failure::new(SqlState::InvalidObjectDefinition, message));
         }
+        self.effects.hides_rows = true;
         let who = self.who();
         let (mut permissive, mut restrictive) = (Vec::new(), Vec::new());
         let (first, second): (Vec<_>, Vec<_>) = collection
@@ -322,6 +323,7 @@ pub fn stream_filter(
     environment: Environment,
 ) -> Result<Arc<dyn RowTest>> {
     let mut binder = Binder::new(context, &[]);
+    let condition: &str = &binder.without_overloads(condition)?;
     let (scan, relation) = binder.scan_of(collection)?;
     let allowed = binder.over(collection, &relation, condition)?;
     let allowed = binder.resolve_unknown(allowed)?;

@@ -11,8 +11,8 @@ use super::Binder;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, fold_case, name_parts, schema_and_name};
 use super::permit::Relation;
-use crate::catalog::similar;
-use crate::catalog_tables::{self, INFORMATION_SCHEMA, PG_CATALOG};
+use crate::catalog::{VirtualTable, similar};
+use crate::catalog_tables::{self, PG_CATALOG};
 use crate::expr::Expr;
 use crate::rel::{ColumnId, Rel, Scan, VirtualRef};
 use crate::routine::is_listing;
@@ -49,16 +49,12 @@ impl Binder<'_> {
         {
             return Ok(found);
         }
-        // A user's table cannot shadow a system table.
-        if schema.is_none()
-            && table.starts_with("pg_")
-            && let Some(found) = self.virtual_table(None, &table)?
-        {
-            return self.read_virtual(found, table, alias);
-        }
         let relation = self.relation_name(schema.as_deref(), &table);
         if let Some(schema) = &schema {
             self.may_use(schema).map_err(|f| self.at(f, span))?;
+        }
+        if let Some(found) = self.system_relation(&relation, (name, alias))? {
+            return Ok(found);
         }
         if let Some(collection) = self.context.catalog.collection(&relation) {
             self.check_populated(&collection)?;
@@ -89,16 +85,10 @@ impl Binder<'_> {
             self.reads(Relation::View(view), &columns, false);
             return Ok((rel, relation));
         }
-        if schema.as_deref().is_none_or(|schema| schema == PG_CATALOG)
-            && let Some(found) = self.context.catalog.system_table(&table)
-        {
-            return self.system_table(found, alias);
-        }
-        if let Some(found) = self.virtual_table(schema.as_deref(), &table)? {
-            return self.read_virtual(found, table, alias);
-        }
-        if schema.as_deref().is_none_or(|schema| schema == PG_CATALOG) && is_listing(&table) {
-            return self.built_in_relation(&table, &[], alias);
+        if let Some(rows) = catalog_tables::sequence_table(&relation, &self.context.catalog) {
+            self.may_read_sequence(&relation)?;
+            self.depend_on(relation.clone());
+            return self.read_named(&relation, rows, (name, alias));
         }
         match alias.filter(|_| schema.is_none() && ["stream", "topic"].contains(&&*table)) {
             Some(alias) => self
@@ -106,6 +96,50 @@ impl Binder<'_> {
                 .map_err(|f| self.at(f, span)),
             None => Err(self.at(self.no_table(name, &table), span)),
         }
+    }
+
+    /// A relation of `pg_catalog`, of `information_schema` or of an extension; `None` for any other name.
+    fn system_relation(
+        &mut self,
+        name: &RelationName,
+        (written, alias): (&ast::ObjectName, Option<&ast::TableAlias>),
+    ) -> Result<Option<(Rel, NamedRelation)>> {
+        let (catalog, schema) = (&self.context.catalog, name.schema());
+        if schema == PG_CATALOG
+            && let Some(found) = catalog.system_table(name)
+        {
+            return self.system_table(found, alias).map(Some);
+        }
+        let found = match catalog.virtual_table(schema, name) {
+            None => catalog_tables::table(schema, name, catalog, self.context.session)?,
+            provided => provided,
+        };
+        match found {
+            Some(rows) => self.read_named(name, rows, (written, alias)).map(Some),
+            None if schema == PG_CATALOG && is_listing(name) => {
+                self.built_in_relation(name, &[], alias).map(Some)
+            }
+            None => Ok(None),
+        }
+    }
+
+    /// The rows of a catalog table or a sequence.
+    fn read_named(
+        &mut self,
+        name: &RelationName,
+        table: Arc<dyn VirtualTable>,
+        (written, alias): (&ast::ObjectName, Option<&ast::TableAlias>),
+    ) -> Result<(Rel, NamedRelation)> {
+        let found = VirtualRef {
+            name: format!("{}.{name}", name.schema()),
+            table,
+        };
+        let (rel, mut relation) = self.read_virtual(found, name.to_string(), alias)?;
+        // Stored definitions find `pg_catalog` first.
+        if name.schema() != PG_CATALOG {
+            self.note_relation((written, alias), name, &mut relation)?;
+        }
+        Ok((rel, relation))
     }
 
     /// `FROM STREAM s` or `FROM TOPIC t`, which is parsed as a table with an alias.
@@ -242,46 +276,7 @@ impl Binder<'_> {
 
     /// The relation that a name means, whether there is one or not.
     pub(super) fn relation_name(&self, schema: Option<&str>, name: &str) -> RelationName {
-        let catalog = &self.context.catalog;
-        match schema {
-            Some(_) => self
-                .path
-                .find(schema, name, |name| catalog.has_relation(name)),
-            None => self.path.find(schema, name, |name| self.is_in_sight(name)),
-        }
-    }
-
-    fn virtual_table(&self, schema: Option<&str>, name: &str) -> Result<Option<VirtualRef>> {
-        let schemas: &[&str] = match &schema {
-            Some(schema) => &[schema],
-            None if self.path.schemas.iter().any(|s| **s == *INFORMATION_SCHEMA) => {
-                &[PG_CATALOG, INFORMATION_SCHEMA]
-            }
-            None => &[PG_CATALOG],
-        };
-        for schema in schemas {
-            let own = self.context.catalog.virtual_table(schema, name);
-            let found = match own {
-                Some(table) => Some(table),
-                None => catalog_tables::table(
-                    schema,
-                    name,
-                    &self.context.catalog,
-                    self.context.session,
-                )?,
-            };
-            if let Some(table) = found {
-                let name = format!("{schema}.{name}");
-                return Ok(Some(VirtualRef { name, table }));
-            }
-        }
-        let sequence = self.relation_name(schema, name);
-        if let Some(table) = catalog_tables::sequence_table(&sequence, &self.context.catalog) {
-            self.may_read_sequence(&sequence)?;
-            let name = format!("{}.{name}", sequence.schema());
-            return Ok(Some(VirtualRef { name, table }));
-        }
-        Ok(None)
+        catalog_tables::find_relation(&self.path, schema, name, |name| self.is_in_sight(name))
     }
 
     /// 42P01, with the name that may have been meant.
@@ -353,6 +348,8 @@ impl Binder<'_> {
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
         self.pin(&collection);
+        let (policies, who) = (&collection.policies, self.context.catalog.who());
+        self.effects.hides_rows |= policies.hold_for(&collection.access, &who);
         let mut indexes = self.context.catalog.indexes_of(&collection);
         indexes.retain(|index| index.state == IndexState::Public);
         let columns = self.columns_of(&collection);

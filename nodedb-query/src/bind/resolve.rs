@@ -31,6 +31,7 @@ use super::name::{NamedColumn, NamedRelation, Scope, fold_case, name_parts};
 use super::select::output_name;
 use super::{BindContext, Binder};
 use crate::catalog::qualified;
+use crate::catalog_tables::{PG_CATALOG, is_system_relation};
 use crate::rel::ColumnId;
 
 /// Another name for a table or for one of its columns.
@@ -323,7 +324,9 @@ impl Binder<'_> {
         let new = rename.filter(|rename| rename.column.is_none());
         let own = new.map_or(&**name, |rename| &*rename.to);
         // A new name could be that of a WITH query, or of a table of the system.
-        let is_taken = own.starts_with("pg_") || self.ctes.iter().any(|cte| cte.name == own);
+        let is_taken = own.starts_with("pg_")
+            || is_system_relation(PG_CATALOG, own)
+            || self.ctes.iter().any(|cte| cte.name == own);
         let moved = new.and_then(|rename| rename.schema.as_deref());
         let schema = moved.unwrap_or(name.schema());
         let is_needed = schema != PUBLIC || is_taken || resolver.qualifies_public;

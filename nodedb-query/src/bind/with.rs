@@ -29,6 +29,10 @@ use crate::rel::{Rel, VirtualRef};
 pub(super) struct Effects {
     /// The tables' rows have to be counted before the statement runs.
     pub shows_row_counts: bool,
+    /// Row policies or a barrier view keep rows from the statement's role.
+    pub hides_rows: bool,
+    /// The first view that the statement reads or writes.
+    pub view: Option<nodedb_types::RelationName>,
     /// What is bound will run. A definition that is only checked can have no parts.
     pub is_statement: bool,
     /// The rows of the query that is bound are locked.

@@ -99,12 +99,15 @@ fn property_graphs(snapshot: &Snapshot) -> Vec<Values> {
     let roles = snapshot.catalog.roles();
     let row = |graph: Arc<PropertyGraph>| {
         let owner = roles.iter().find(|role| role.id == graph.view.access.owner);
+        let mut shown = PropertyGraph::clone(&graph);
+        Arc::make_mut(&mut shown.view).query =
+            snapshot.definition(crate::CallSite::View(&graph.view));
         vec![
             oid(collection_oid(graph.view.id)),
             text(graph.name().schema()),
             text(&**graph.name()),
             owner.map_or(NULL, |role| text(&*role.name)),
-            graph
+            shown
                 .definition()
                 .map_or(NULL, |tree| text(print::text(&tree))),
         ]

@@ -31,6 +31,7 @@ mod pg_type;
 mod privilege;
 mod routine;
 mod schema;
+mod search;
 mod sequence;
 mod statistics;
 mod stored;
@@ -57,6 +58,7 @@ pub(crate) use monitoring::is_secret;
 pub(crate) use names::Definition;
 pub(crate) use privilege::{AccessLookup, Relation};
 pub(crate) use routine::{RoutineName, routine_oid};
+pub use search::{find_relation, is_system_relation};
 pub(crate) use sequence::{sequence_of_oid, sequence_table};
 
 /// What a table's rows are made from.

@@ -51,6 +51,11 @@ pub(super) fn extension_view(
         .then_some(layout)
 }
 
+/// Whether [`extension_view`] has a view of this name, once the extension is installed.
+pub(super) fn is_extension_view(name: &str) -> bool {
+    OF_EXTENSION.iter().any(|layout| *layout.name == *name)
+}
+
 /// Whether a table of `pg_catalog` has password verifiers, so that only superusers may read it.
 pub(crate) fn is_secret(name: &str) -> bool {
     ["pg_authid", "pg_shadow"].contains(&name)

@@ -111,7 +111,7 @@ impl Names {
                     .into_iter()
                     .map(|(oid, own)| (oid, own.name))
                     .collect();
-                for (oid, name, is_visible) in with_visibility(snapshot, all) {
+                for (oid, name, is_visible) in with_visibility(snapshot, registry, all) {
                     names.add_named(snapshot, oid, &name, is_visible, "");
                 }
             }
@@ -128,7 +128,9 @@ impl Names {
                 names
                     .shown
                     .extend(POLYMORPHIC.map(|(oid, name)| (oid, quoted(name))));
-                for (oid, name, is_visible) in with_visibility(snapshot, named_types(catalog)) {
+                for (oid, name, is_visible) in
+                    with_visibility(snapshot, registry, named_types(catalog))
+                {
                     let is_visible = is_visible && !crate::user_type::is_built_in(&name);
                     names.add_named(snapshot, oid, &name, is_visible, "");
                     names.add_named(snapshot, oid + 1, &name, is_visible, "[]");
@@ -175,16 +177,20 @@ impl Names {
 /// Each object with whether its name alone means it.
 fn with_visibility(
     snapshot: &Snapshot,
+    registry: Registry,
     all: Vec<(i64, RelationName)>,
 ) -> Vec<(i64, RelationName, bool)> {
     let known: HashSet<&RelationName> = all.iter().map(|(_, name)| name).collect();
     let is_visible = |name: &RelationName| {
-        let meant = snapshot
-            .session
-            .path
-            .find(None, name, |name| known.contains(name));
+        let (path, exists) = (&snapshot.session.path, |name: &RelationName| {
+            known.contains(name)
+        });
+        let meant = match registry {
+            Registry::Relation => super::find_relation(path, None, name, exists),
+            _ => path.find(None, name, exists),
+        };
         *name == meant && snapshot.is_in_path(name)
-            || name.schema() == PG_CATALOG && !known.contains(&meant)
+            || name.schema() == PG_CATALOG && (*name == meant || !known.contains(&meant))
     };
     all.iter()
         .map(|(oid, name)| (*oid, name.clone(), is_visible(name)))
@@ -409,7 +415,7 @@ impl AccessLookup {
                     snapshot.query_of(view)
                 ))
             }
-            Definition::Routine => Some(routine()?.definition()),
+            Definition::Routine => Some(routine()?.definition(is_qualified)),
             Definition::Arguments => Some(routine()?.arguments_text(true, is_qualified)),
             Definition::IdentityArguments => Some(routine()?.arguments_text(false, is_qualified)),
             Definition::Result => routine()?.result_text(is_qualified),

@@ -13,7 +13,7 @@ use nodedb_types::sequence::Sequence;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState, Value};
 
 use super::cache::Computed;
-use super::lookup::{PG_CATALOG, collection_oid, namespace_names, no_relation, relation_name};
+use super::lookup::{collection_oid, namespace_names, no_relation, relation_name};
 use super::sequence::sequence_oid;
 use super::table_oid;
 use super::{RoutineName, Snapshot, routine_oid, table};
@@ -238,11 +238,11 @@ impl AccessLookup {
         let exists = |name: &RelationName| {
             known.oids.contains_key(name) && (schema.is_some() || self.uses(name.schema()))
         };
-        let found = session.path.find(schema.as_deref(), &name, exists);
+        let found = super::find_relation(&session.path, schema.as_deref(), &name, exists);
         if let Some(found) = known.oids.get(&found) {
             return Ok(known.by_oid.get(found).cloned());
         }
-        let schema = schema.as_deref().unwrap_or(PG_CATALOG);
+        let schema = found.schema();
         let is_system = table(schema, &name, catalog, session)?.is_some()
             || catalog.virtual_table(schema, &name).is_some();
         match is_system {

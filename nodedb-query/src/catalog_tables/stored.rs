@@ -212,13 +212,9 @@ impl Snapshot {
 
     /// A relation's name, with its schema unless the name alone means it.
     pub(super) fn shown_name(&self, name: &RelationName) -> String {
-        match self
-            .session
-            .path
-            .find(None, name, |other| self.catalog.has_relation(other))
-            == *name
-            && self.is_in_path(name)
-        {
+        let exists = |other: &RelationName| self.catalog.has_relation(other);
+        let meant = super::find_relation(&self.session.path, None, name, exists);
+        match meant == *name && self.is_in_path(name) {
             true => super::quoted(name),
             false => qualified(name),
         }
@@ -242,7 +238,8 @@ fn literal_mention(literal: &Expr) -> Option<Mention> {
         return None;
     };
     let (schema, name) = relation_name(text).ok()?;
-    let is_of_user = schema.is_some() || !name.starts_with("pg_") && name.parse::<u32>().is_err();
+    let is_of_user = schema.is_some()
+        || !super::is_system_relation(super::PG_CATALOG, &name) && name.parse::<u32>().is_err();
     is_of_user.then(|| Mention {
         kind: Kind::Relation,
         unqualified_at: schema.is_none().then_some(span.start),

@@ -215,9 +215,7 @@ impl Lines<'_> {
         conditions: &[Expr],
         depth: usize,
     ) {
-        // What was looked at would tell how many rows policies hide.
         let table = &scan.collection;
-        let is_hidden = table.policies.hold_for(&table.access, &self.catalog.who());
         let mut runs: Vec<&ScanRun> = self
             .analyzed
             .iter()
@@ -266,7 +264,7 @@ impl Lines<'_> {
                     let shown = tree.names.show(&Expr::all(conditions.to_vec()));
                     self.detail(depth, format!("Set: {shown}"));
                 }
-                self.cores(if is_hidden { &[] } else { &runs }, depth);
+                self.cores(&runs, depth);
             }
         }
     }

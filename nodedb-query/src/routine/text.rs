@@ -69,13 +69,13 @@ impl Routine {
     }
 
     /// The statement that creates or replaces it.
-    pub(crate) fn definition(&self) -> String {
+    pub(crate) fn definition(&self, is_qualified: bool) -> String {
         let (kind, name) = (self.kind.name().to_uppercase(), qualified(&self.name));
-        let arguments = self.arguments_text(true, false);
+        let arguments = self.arguments_text(true, is_qualified);
         // reason: it is shown to users and written to dumps; the server does not parse it.
         let mut lines = vec![format!("CREATE OR REPLACE {kind} {name}({arguments})")];
         lines.extend(
-            self.result_text(false)
+            self.result_text(is_qualified)
                 .map(|text| format!(" RETURNS {text}")),
         );
         lines.push(format!(" LANGUAGE {}", self.language.name()));

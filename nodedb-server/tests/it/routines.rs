@@ -105,6 +105,30 @@ fn a_function_is_not_dropped_under_a_new_index() {
 }
 
 #[test]
+fn a_concurrent_overload_does_not_capture_a_new_view() {
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    block_on(async {
+        let clients = join_all((0..3).map(|_| connect(&node))).await;
+        let (view, overload) = (
+            "CREATE VIEW v AS SELECT exp(1::smallint)",
+            "CREATE FUNCTION exp(smallint) RETURNS float8 RETURN 0",
+        );
+        assert_eq!(
+            crate::node::code(race(&clients, view, overload).await),
+            "0A000"
+        );
+        let dropped = clients[0].batch_execute("DROP VIEW v").await;
+        dropped.expect("no view");
+        // The view fails, unless it was bound after the commit. It then names the overload with its schema.
+        if race(&clients, overload, view).await.is_ok() {
+            let named = "SELECT count(*) FROM pg_views WHERE definition LIKE '%public.exp(%'";
+            assert_eq!(number(&clients[0], named).await, 1);
+        }
+    });
+}
+
+#[test]
 fn truncate_locks_its_table_before_it_fires_triggers() {
     let folder = Folder::new();
     let node = open(&folder, 2);

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use nodedb_types::{ActorId, RoleId};
+use nodedb_control::session::Session;
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
+use nodedb_types::{ActorId, RoleId, SqlState};
 
 use crate::machine::{Down, Machine, Server};
 use crate::workload::random::setting;
@@ -73,5 +76,67 @@ fn events_name_the_role_that_wrote_and_the_system_for_jobs() -> Result<(), Down>
     expected.extend([ActorId(ada.expect("a number")); 4]);
     expected.extend([ActorId::SYSTEM; 5]);
     assert_eq!(server.actors("points"), expected);
+    Ok(())
+}
+
+/// S3: the table is exchanged after the job has found it, and also after its statement was prepared.
+#[test]
+fn a_job_binds_only_the_table_that_it_has_found() -> Result<(), Down> {
+    let mut machine = Machine::new(setting("NODEDB_TEST_SEED", 1));
+    let mut server = machine.start(1)?;
+    server.rows("CREATE TABLE victim AS SELECT 1 AS n")?;
+    for replacement in ["VIEW t AS SELECT n FROM victim", "TABLE t AS SELECT 1 AS n"] {
+        server.rows("CREATE TABLE t (n int)")?;
+        let (worker, mut client) = (server.worker.clone(), server.connect());
+        let codes = server.run(async move {
+            let table = worker.catalog.load().collection(&"t".into()).cloned();
+            let table = table.expect("a table");
+            let mut job =
+                Session::of_owner(&worker, Default::default(), &table).expect("a session");
+            let other = sql!("DELETE FROM {}", Sql::relation(&"victim".into()));
+            let other = job.run_built(&other, &[]).await.err();
+            let delete = sql!("DELETE FROM {}", Sql::relation(&table.name));
+            let parsed = delete.statement().expect("a statement").into();
+            let prepared = job.prepare(&parsed, &[]).await.expect("it binds");
+            let exchange = format!("DROP TABLE t;\nCREATE {replacement}");
+            client.sql(&exchange).await.expect("an exchange");
+            let early = job.run(&prepared, &[].into()).await.err();
+            let late = job.run_built(&delete, &[]).await.err();
+            [other, early, late].map(|failure| failure.map(|failure| failure.code()))
+        })?;
+        assert!(codes[0].is_some());
+        assert_eq!(codes[1..], [Some(SqlState::ObjectInUse); 2]);
+        assert_eq!(server.rows("SELECT n FROM t")?.len(), 1);
+        server.rows(&format!(
+            "DROP {} t",
+            replacement.split(' ').next().unwrap_or_default()
+        ))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn retention_needs_no_privilege_of_the_owner() -> Result<(), Down> {
+    let mut machine = Machine::new(setting("NODEDB_TEST_SEED", 1));
+    let mut server = machine.start(1)?;
+    for statement in [
+        "CREATE ROLE ada",
+        "CREATE SCHEMA closed",
+        "CREATE TABLE closed.points (at timestamptz PRIMARY KEY) WITH (engine = 'timeseries', time_column = 'at', retention = '1 hour')",
+        "INSERT INTO closed.points VALUES (now()), (now() + interval '1 minute')",
+        "CREATE TABLE notes (at timestamptz REFERENCES closed.points)",
+        "INSERT INTO notes SELECT min(at) FROM closed.points",
+        "ALTER TABLE closed.points OWNER TO ada",
+        "ALTER TABLE closed.points ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY",
+        "REVOKE ALL ON closed.points FROM ada",
+    ] {
+        server.rows(statement)?;
+    }
+    server.scheduler.start();
+    server.run_jobs_after(2 * HOUR)?;
+    assert_eq!(
+        server.rows("SELECT at FROM closed.points")?,
+        server.rows("SELECT at FROM notes")?
+    );
     Ok(())
 }

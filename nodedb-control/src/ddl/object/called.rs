@@ -1,11 +1,15 @@
-//! Locks the routines and extensions that a new definition uses, so that a concurrent `DROP` cannot miss it.
+//! Locks the routines and extensions that a new definition uses, so that a concurrent `DROP` cannot miss it. It
+//! also locks the names that the definition calls, so that a concurrent overload cannot take a call over (S3).
 //!
 //! Stored SQL has no list of what it calls. Its text is searched for names instead, which may lock more than it calls.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use nodedb_query::extension::{PLPGSQL, Package};
 use nodedb_query::routine::{Declared, Language, Routine};
 use nodedb_types::trigger::Triggers;
-use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, SqlState};
+use nodedb_types::{Collection, CollectionId, DataType, Failure, RelationName, Result, SqlState};
 
 use crate::catalog::Snapshot;
 use crate::catalog::object::Object;
@@ -111,6 +115,17 @@ impl Uses {
         }
     }
 
+    /// The names in `public` under which a routine would overload a built-in function that may be called.
+    fn built_in_names(&self) -> impl Iterator<Item = RelationName> {
+        let is_outside = |c: char| !c.is_alphanumeric() && c != '_';
+        let heads = self.text.split_inclusive('(');
+        let heads = heads.filter_map(|head| head.strip_suffix('('));
+        let words = heads.filter_map(move |head| head.rsplit(is_outside).next());
+        words
+            .filter(|word| nodedb_query::has_built_in_meaning(word))
+            .map(RelationName::from)
+    }
+
     fn has_package(&self, package: &Package) -> bool {
         self.ids.contains(&package.id)
             || package.functions.iter().any(|name| self.calls(name))
@@ -141,7 +156,15 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
         stop.unless(table::share(&caller, locks::relation(id)))
             .await??;
     }
+    let called = routines.iter().map(|routine| routine.name.clone());
+    let names: BTreeSet<_> = called.chain(uses.built_in_names()).collect();
+    for name in &names {
+        stop.unless(table::share(&caller, locks::routine_name(name)))
+            .await??;
+    }
     let (now, installed) = (ddl.catalog(), ddl.catalog().extensions());
+    let is_known =
+        |new: &Arc<Routine>| uses.own.contains(&new.id) || before.routine(&new.key()).is_some();
     let is_kept = |old: &Routine| {
         let new = now.routine(&old.key());
         // Whether the cores can evaluate a function in SQL depends on its body.
@@ -151,6 +174,10 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
     };
     let is_installed = |id| installed.iter().any(|extension| extension.package.id == id);
     if routines.iter().all(|old| is_kept(old))
+        && names
+            .iter()
+            .flat_map(|name| now.routines_named(name))
+            .all(is_known)
         && extensions.iter().all(|old| is_installed(old.package.id))
     {
         return Ok(());

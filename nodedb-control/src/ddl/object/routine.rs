@@ -14,10 +14,11 @@ use nodedb_types::access::ObjectKind;
 use nodedb_types::name::SearchPath;
 use nodedb_types::{CollectionId, Failure, RelationName, Result, SqlState};
 
+use crate::catalog::Snapshot;
 use crate::catalog::dependency::Address;
 use crate::catalog::object::{Kind, Object};
 use crate::catalog::pending::Change;
-use crate::catalog::routines::callers_of_routine;
+use crate::catalog::routines::{callers_of_routine, captured_by};
 use crate::ddl::change::{DdlContext, Outcome};
 use crate::ddl::stop::Stop;
 use crate::ddl::{cascade, locks, namespace};
@@ -84,8 +85,9 @@ async fn create(
         None => {
             new.id = super::new_id(ddl, stop).await?;
             new.access = ddl.access_of_new(ObjectKind::Routine, name.schema());
+            let before = ddl.catalog();
             super::insert(ddl, Object::routine(Arc::new(new))).await?;
-            check_captures_nothing(ddl, &key)?;
+            check_captures_nothing(ddl, &before, &key)?;
         }
     }
     match ddl.catalog().routine(&key) {
@@ -242,8 +244,9 @@ async fn redefine(ddl: &DdlContext, old: &Routine, new: Routine) -> Result<()> {
         .with_hint("A check constraint, a generated column or an index can only call a function in SQL whose body is one expression."))
 }
 
-/// Fails with 0A000 if a stored definition would call a routine that has just got its name.
-fn check_captures_nothing(ddl: &DdlContext, key: &RelationName) -> Result<()> {
+/// Fails with 0A000 if a stored definition would call a routine that has just got its name, or could no longer
+/// choose among the overloads.
+fn check_captures_nothing(ddl: &DdlContext, before: &Snapshot, key: &RelationName) -> Result<()> {
     let catalog = ddl.catalog();
     let Some(routine) = catalog.routine(key) else {
         return Ok(());
@@ -255,7 +258,7 @@ fn check_captures_nothing(ddl: &DdlContext, key: &RelationName) -> Result<()> {
                 | Address::Table(_)
         ) || caller.is_expression()
     };
-    match callers_of_routine(&catalog, routine)
+    match captured_by(&catalog, before, routine)
         .into_iter()
         .find(is_by_name)
     {
@@ -322,6 +325,7 @@ pub(in crate::ddl) async fn change(
         );
     }
     let was_valid = old.form != Form::Quoted && is_valid(ddl, &old);
+    let before = ddl.catalog();
     ddl.note(Change::DropObject(Object::routine(old)));
     replace(ddl, new).await?;
     if was_valid
@@ -333,7 +337,7 @@ pub(in crate::ddl) async fn change(
         let what = "renaming a function whose unquoted body names its arguments beside a table";
         return Err(Failure::unsupported(what).with_hint("Drop it, and create it again."));
     }
-    check_captures_nothing(ddl, &key)
+    check_captures_nothing(ddl, &before, &key)
 }
 
 /// Puts the new name of a table or a type into the signatures that have it.

@@ -395,7 +395,7 @@ impl DdlContext {
         self.bind_with(who, self.caller.worker.node.files.get().cloned(), bind)
     }
 
-    fn bind_with<T>(
+    pub(crate) fn bind_with<T>(
         &self,
         who: Authority,
         files: Option<Arc<dyn Files>>,

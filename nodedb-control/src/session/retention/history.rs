@@ -62,7 +62,7 @@ impl BackgroundJob for HistoryRetention {
 
 /// Erases the versions that have ended before `horizon_us`, a bounded number with each statement.
 async fn erase(context: &JobContext, table: &Arc<Collection>, horizon_us: i64) -> Result<()> {
-    let mut session = Session::of_node(&context.worker, Origin::default())?;
+    let mut session = Session::of_owner(&context.worker, Origin::default(), table)?;
     let (name, horizon) = (Sql::relation(&table.name), [Value::TimestampTz(horizon_us)]);
     let old = sql!(
         "SELECT ctid FROM {} FOR SYSTEM_TIME ALL WHERE row_end < $1 LIMIT",

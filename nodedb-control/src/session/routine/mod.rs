@@ -22,6 +22,7 @@ use nodedb_query::routine::{Internal, Language, Routine};
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
 
 use super::Session;
+use crate::node::activity::Protocol;
 use crate::node::cancel::Deadline;
 use crate::transaction::Command;
 use crate::transaction::routine_calls::{Invocation, Returned};
@@ -46,7 +47,8 @@ impl Session {
                 false => Returned::Value(Value::Null),
             });
         }
-        if self.login.is_of_node {
+        // A Redis client has named no table, so it must not run the triggers and policies of one (S3).
+        if self.login.is_of_node || matches!(self.activity().origin.protocol, Protocol::Resp) {
             let message = format!(
                 "the server's own work cannot call function {}",
                 routine.signature()

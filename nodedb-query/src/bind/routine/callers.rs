@@ -76,6 +76,11 @@ impl CallSite<'_> {
         }
     }
 
+    /// Whether it can be bound.
+    pub fn is_valid(self, context: &BindContext<'_>) -> bool {
+        budget::scope(|| self.bind(&mut self.binder(context))).is_ok()
+    }
+
     /// The full-text indexes that it searches, and as `None` the primary keys by which it groups other columns.
     pub(crate) fn needed_indexes(
         self,

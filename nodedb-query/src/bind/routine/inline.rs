@@ -92,7 +92,8 @@ impl Binder<'_> {
         binder.routines.is_of_row = self.routines.is_of_row;
         binder.definition.has_default_formats = self.definition.has_default_formats;
         binder.routines.is_unchecked = self.routines.is_unchecked || self.definition.is_view;
-        if self.routines.is_of_row {
+        binder.routines.ignores_session_path = self.routines.ignores_session_path;
+        if self.routines.is_of_row || self.routines.ignores_session_path {
             // Every session must compute the same for a row.
             let schemas = vec![routine.name.schema().into(), PUBLIC.into()];
             binder.path = Arc::new(SearchPath::of(schemas));

@@ -19,13 +19,14 @@ mod statement;
 
 use std::sync::Arc;
 
+use nodedb_sql::print::Edits;
 use nodedb_sql::{extension, name, parse};
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::datatype::RowType;
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArgOperator};
-use sqlparser::tokenizer::Span;
+use sqlparser::tokenizer::{Location, Span};
 
 use super::name::{Scope, fold_case, name_parts, schema_and_name};
 use super::{Binder, array, denied, type_of};
@@ -35,7 +36,7 @@ use crate::expr::Expr;
 use crate::extension::Package;
 use crate::function::resolve::resolve;
 use crate::function::set::{is_set_function, record};
-use crate::function::{Argument, absent, overloads};
+use crate::function::{Argument, absent, highlight, overloads};
 use crate::rel::{SetCall, SetCallKind};
 use crate::routine::{
     Callee, Compiled, Declared, Routine, RoutineKind, internal_routines, not_callable,
@@ -58,6 +59,8 @@ pub(super) struct RoutineState {
     is_unchecked: bool,
     /// An unquoted body is inlined, see [`super::Variables::is_resolved`].
     is_resolved: bool,
+    /// The bodies of inlined functions are bound as in an expression over one row.
+    pub ignores_session_path: bool,
     /// Each routine that was called, and whether the text that is being resolved names it.
     called: Vec<(CollectionId, bool)>,
 }
@@ -112,6 +115,7 @@ impl Binder<'_> {
         let ast::FunctionArguments::List(list) = &call.args else {
             return Ok(None);
         };
+        self.note_built_in(&call.name);
         let routines = self.routines_called(&call.name)?;
         if routines.is_empty() {
             return Ok(None);
@@ -124,7 +128,7 @@ impl Binder<'_> {
                 [FunctionArg::Unnamed(FunctionArgExpr::Wildcard)]
             );
         if !is_plain || list.duplicate_treatment.is_some() || !list.clauses.is_empty() {
-            if is_built_in(&name) {
+            if has_built_in_meaning(&name) {
                 return Ok(None);
             }
             let message = format!("{name} is not an aggregate function");
@@ -324,7 +328,7 @@ impl Binder<'_> {
                         "Could not choose a best candidate {what}. You might need to add explicit type casts."
                     ))
             }
-            (None, _) if kind == RoutineKind::Function && is_built_in(&name) => return Ok(Choice::Other),
+            (None, _) if kind == RoutineKind::Function && has_built_in_meaning(&name) => return Ok(Choice::Other),
             (None, _) => {
                 Failure::new(SqlState::UndefinedFunction, format!("{what} {} does not exist", shown()))
                     .with_hint(format!(
@@ -380,9 +384,12 @@ impl Binder<'_> {
         self.note_called(routine.id);
         if let (Some(resolver), [only]) = (&mut self.resolver, &name_parts(written)?[..]) {
             let schema = routine.name.schema();
-            let is_taken = Package::of_function(&routine.name).is_some();
-            if schema != PG_CATALOG && (schema != PUBLIC || resolver.qualifies_public || is_taken) {
-                let parts = vec![name::ident(schema), name::ident(&routine.name)];
+            let is_taken = has_built_in_meaning(&routine.name);
+            if schema != PG_CATALOG {
+                let mut parts = vec![name::ident(schema), name::ident(&routine.name)];
+                if schema == PUBLIC && !resolver.qualifies_public && !is_taken {
+                    parts = vec![(*only).clone()];
+                }
                 resolver.edits.names.insert(only.span.start, parts);
             }
         }
@@ -390,6 +397,51 @@ impl Binder<'_> {
             return Err(Failure::unsupported("a temporary routine in a definition"));
         }
         Ok(())
+    }
+
+    /// The name of a built-in function with its schema, if `written` has none and `public` has routines of that name.
+    fn contested_built_in(&self, written: &ast::ObjectName) -> Option<(Location, Vec<ast::Ident>)> {
+        let [only] = name_parts(written).ok()?[..] else {
+            return None;
+        };
+        let (name, catalog) = (fold_case(only), &self.context.catalog);
+        if KEYWORDS.contains(&&*name) || catalog.routines_named(&(*name).into()).is_empty() {
+            return None;
+        }
+        let (package, installed) = (Package::of_function(&name), catalog.extensions());
+        let extension = installed.iter().find(|own| Some(own.package) == package);
+        let home = extension.map_or(PG_CATALOG, |own| own.name.schema());
+        Some((only.span.start, vec![name::ident(home), name::ident(&name)]))
+    }
+
+    /// Stored definitions are bound with `public` in their path, which their author may not have had. So a call gets the
+    /// schema of the built-in function if a routine there could take it over (S3). [`Binder::note_routine`] corrects that
+    /// if the call is a routine's.
+    fn note_built_in(&mut self, written: &ast::ObjectName) {
+        let contested = self
+            .resolver
+            .as_ref()
+            .and_then(|_| self.contested_built_in(written));
+        if let Some(resolver) = &mut self.resolver {
+            resolver.edits.names.extend(contested);
+        }
+    }
+
+    /// An expression in which the name of a built-in function means that function, whatever overloads there are.
+    pub(super) fn without_overloads(&self, expression: &str) -> Result<String> {
+        let (tree, mut edits) = (parse::expression(expression)?, Edits::default());
+        Edits::default().text_with(&tree, &mut |part| {
+            if let ast::Expr::Function(call) = part
+                && schema_and_name(&call.name).is_ok_and(|(_, name, _)| has_built_in_meaning(&name))
+            {
+                edits.names.extend(self.contested_built_in(&call.name));
+            }
+            None
+        });
+        Ok(match edits.names.is_empty() {
+            true => expression.to_owned(),
+            false => edits.text(&tree),
+        })
     }
 
     /// Notes a call of a routine, or of a function of an extension.
@@ -574,6 +626,28 @@ pub fn is_built_in(name: &str) -> bool {
         || record(name).is_some()
         || super::window::kind(name).is_some()
         || absent::is_absent(name)
+}
+
+/// The same, or the binder itself knows a call of this name. Such a call stays valid beside any routine.
+pub fn has_built_in_meaning(name: &str) -> bool {
+    const OF_BINDER: [&str; 10] = [
+        "enum_first",
+        "enum_last",
+        "enum_range",
+        "facet",
+        "interpolate",
+        "locf",
+        "rrf",
+        "time_bucket_gapfill",
+        super::cells::ARRAY_CELLS,
+        super::history::DIFF,
+    ];
+    is_built_in(name)
+        || OF_BINDER.contains(&name)
+        || nodedb_bridge::op::text::function_named(name).is_some()
+        || highlight::FUNCTIONS.iter().any(|own| own.name == name)
+        || super::populate::Populate::named(name).is_some()
+        || crate::algorithm::Algorithm::named(name).is_some()
 }
 
 /// The built-in function that would be called if there were no routine.

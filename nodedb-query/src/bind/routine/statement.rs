@@ -26,6 +26,7 @@ impl Binder<'_> {
         with_ordinality: bool,
         alias: Option<&ast::TableAlias>,
     ) -> Result<Option<(Rel, NamedRelation)>> {
+        self.note_built_in(name);
         let routines = self.routines_called(name)?;
         if routines.is_empty() {
             return Ok(None);

@@ -262,7 +262,8 @@ impl Binder<'_> {
         (command, is_only): (Command, bool),
     ) -> Result<Target> {
         let (schema, table, span) = schema_and_name(name)?;
-        if let Some("pg_catalog" | "information_schema") = schema.as_deref() {
+        let found = self.relation_name(schema.as_deref(), &table);
+        if let "pg_catalog" | "information_schema" = found.schema() {
             let message = format!("permission denied: \"{table}\" is a system catalog");
             let failure = Failure::new(SqlState::InsufficientPrivilege, message);
             return Err(self.at(failure, span));
@@ -272,7 +273,6 @@ impl Binder<'_> {
                 format!("relation \"{table}\" cannot be the target of a modifying statement");
             return Err(Failure::new(SqlState::FeatureNotSupported, message));
         }
-        let found = self.relation_name(schema.as_deref(), &table);
         let catalog = &self.context.catalog;
         let is_materialized = |table: Arc<Collection>| table.materialized.is_some();
         if let Some(schema) = schema.filter(|_| catalog.has_relation(&found)) {

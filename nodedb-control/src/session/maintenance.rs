@@ -1,0 +1,124 @@
+//! The sessions of background jobs, and the relations that a statement of the server may name (S3).
+//!
+//! A job finds a table in the catalog, and its statements can only name that table. By the time a statement is bound, the
+//! table's owner may have given the name to a view that calls her code. So:
+//!
+//! * No statement that the server has built is bound to a view, in any session.
+//! * A job's session binds only the tables that it was opened for. They are compared by id, in the snapshot that the
+//!   statement is bound to, and again whenever it is bound anew.
+//! * That session has the rights of the table's owner. It calls no routine and no sequence.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use nodedb_query::Bound;
+use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_types::limits::RETENTION_LOCK_WAIT_MS;
+use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
+
+use super::Session;
+use crate::catalog::Snapshot;
+use crate::node::Worker;
+use crate::node::activity::Origin;
+
+pub(super) fn table_changed() -> Failure {
+    Failure::new(SqlState::ObjectInUse, "the table was changed concurrently")
+}
+
+impl Session {
+    /// A session for a job that works on rows by their keys or through `RunAs`. It cannot bind a statement that names a
+    /// table.
+    pub fn of_node(worker: &Rc<Worker>, origin: Origin) -> Result<Session> {
+        Session::of_job(worker, origin, RoleId::OWNER)
+    }
+
+    /// A session for a job that runs statements on a table. It has the rights of the table's owner, and all rows of the table.
+    pub fn of_owner(
+        worker: &Rc<Worker>,
+        origin: Origin,
+        table: &Arc<Collection>,
+    ) -> Result<Session> {
+        let mut session = Session::of_job(worker, origin, table.access.owner)?;
+        session.login.tables.push(table.clone());
+        Ok(session)
+    }
+
+    /// It waits only briefly for locks.
+    fn of_job(worker: &Rc<Worker>, origin: Origin, role: RoleId) -> Result<Session> {
+        let role = worker.catalog.load().role_by_id(role);
+        let role = role.ok_or_else(table_changed)?;
+        let lock_wait = RETENTION_LOCK_WAIT_MS.to_string();
+        let settings = [("lock_timeout", &*lock_wait), ("search_path", "")];
+        let mut session =
+            Session::without_connect_check(worker, origin, &role, settings, Vec::new())?;
+        session.login.is_of_node = true;
+        Ok(session)
+    }
+
+    /// Lets the statements of a session from [`Session::of_owner`] name another table too. They have all its rows if it has
+    /// the same owner or a foreign key to the first table, and otherwise what was granted.
+    pub fn include(&mut self, table: &Arc<Collection>) {
+        let tables = &mut self.login.tables;
+        if !tables.is_empty() && tables.iter().all(|known| known.name != table.name) {
+            tables.push(table.clone());
+        }
+    }
+
+    /// The tables of a job to which neither privileges nor row policies apply.
+    pub(super) fn unrestricted_tables(&self) -> Vec<RelationName> {
+        let tables = &self.login.tables;
+        let is_whole = |table: &&Arc<Collection>| {
+            table.access.owner == tables[0].access.owner
+                || table.references.iter().any(|key| key.to == tables[0].id)
+        };
+        let whole = tables.iter().filter(is_whole);
+        whole.map(|table| table.name.clone()).collect()
+    }
+
+    /// Fails unless the tables of a statement that the server has built are still those that it was built for.
+    pub(super) fn check_tables(&self, parsed: &Parsed, catalog: &Snapshot) -> Result<()> {
+        if self.login.is_of_node {
+            let known = &self.login.tables;
+            let is_known = |name: &RelationName| known.iter().any(|table| table.name == *name);
+            if known.is_empty() || !parsed.tables.iter().all(is_known) {
+                return Err(Failure::internal(
+                    "a job names a table that it has not opened",
+                ));
+            }
+            let is_same = |old: &Arc<Collection>| {
+                let new = catalog.collection(&old.name);
+                new.is_some_and(|new| (new.id, new.access.owner) == (old.id, old.access.owner))
+            };
+            return known
+                .iter()
+                .all(is_same)
+                .then_some(())
+                .ok_or_else(table_changed);
+        }
+        let view = parsed
+            .tables
+            .iter()
+            .find(|name| catalog.view(name).is_some());
+        match (view, &parsed.statement) {
+            (Some(name), Statement::Sql(_)) => {
+                let message = format!("\"{name}\" is not a table");
+                Err(Failure::new(SqlState::WrongObjectType, message))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails with 55000 for a statement that uses a view although `restrict_nonsystem_relation_kind` forbids it. Dumps set that.
+    pub(super) fn check_views(&self, bound: &Bound) -> Result<()> {
+        match bound.view().filter(|_| self.settings.restricts_views()) {
+            Some(view) => {
+                let message = format!("access to non-system view \"{view}\" is restricted");
+                Err(Failure::new(
+                    SqlState::ObjectNotInPrerequisiteState,
+                    message,
+                ))
+            }
+            None => Ok(()),
+        }
+    }
+}

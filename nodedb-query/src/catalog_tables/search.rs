@@ -1,0 +1,60 @@
+//! Finds the relation that a name means along a search path, the relations of the system included (S3).
+//!
+//! The order is that of PostgreSQL: the session's temporary relations, `pg_catalog`, and then the schemas of the path. A
+//! path that names `pg_temp` or `pg_catalog` gives it that place instead.
+
+use nodedb_types::RelationName;
+use nodedb_types::name::{OWN_TEMPORARY, SearchPath};
+
+use super::layout::Layout;
+use super::{INFORMATION_SCHEMA, PG_CATALOG, monitoring};
+use crate::routine::is_listing;
+
+/// The relations of `pg_catalog` that the control plane provides.
+const PROVIDED: [&str; 6] = [
+    "ndb_audit",
+    "ndb_consumers",
+    "ndb_nodes",
+    "ndb_vector_recall",
+    "pg_stat_activity",
+    "pg_stat_ssl",
+];
+
+/// Whether a schema of the system has a relation of this name. Those that only PostgreSQL has count too.
+pub fn is_system_relation(schema: &str, name: &str) -> bool {
+    let has_layout = || !matches!(Layout::find(schema, name), Ok(None));
+    match schema {
+        PG_CATALOG => {
+            has_layout()
+                || PROVIDED.contains(&name)
+                || is_listing(name)
+                || monitoring::is_extension_view(name)
+        }
+        INFORMATION_SCHEMA => has_layout(),
+        _ => false,
+    }
+}
+
+/// The relation that a name means; a name that none has if there is none. `exists` is asked about the users' relations.
+pub fn find_relation(
+    path: &SearchPath,
+    schema: Option<&str>,
+    name: &str,
+    exists: impl Fn(&RelationName) -> bool,
+) -> RelationName {
+    if schema.is_some() {
+        return path.find(schema, name, exists);
+    }
+    let named = path.schemas.iter().map(|schema| &**schema);
+    let implied = [OWN_TEMPORARY, PG_CATALOG].into_iter();
+    let implied = implied.filter(|schema| named.clone().all(|own| own != *schema));
+    implied
+        .chain(named.clone())
+        .filter_map(|schema| match schema {
+            OWN_TEMPORARY => path.temporary.as_deref(),
+            schema => Some(schema),
+        })
+        .map(|schema| RelationName::new(schema, name))
+        .find(|found| is_system_relation(found.schema(), name) || exists(found))
+        .unwrap_or_else(|| path.find(None, name, |_| false))
+}
