@@ -35,6 +35,10 @@ use schema::{Schema, Table};
 
 /// The server over PostgreSQL's protocol.
 pub const URL: &str = "postgres://nodedb@127.0.0.1:6432/nodedb";
+/// The dump's session runs no code of a user (S3): it finds only `pg_catalog`, cannot write, and refuses a view that has
+/// taken the name of a table or a sequence. With the empty path, every name in a definition comes with its schema.
+const SETTINGS: &str = "SET search_path = ''; SET default_transaction_read_only = on; \
+    SET restrict_nonsystem_relation_kind = 'view'";
 /// Bytes of rows in one `COPY`, about: each is a statement that must fit a server's memory.
 const COPY_BYTES: usize = 8 << 20;
 
@@ -55,6 +59,14 @@ pub struct Dump {
     /// Leave out who may do what: GRANT, REVOKE and ALTER DEFAULT PRIVILEGES
     #[arg(long)]
     no_privileges: bool,
+}
+
+impl Dump {
+    /// The search path of the session that loads it. An empty one keeps the objects of the target from capturing its names.
+    /// PostgreSQL needs `public` for the operators of extensions, which stored definitions write without a schema.
+    fn search_path(&self) -> &'static str {
+        if self.postgres { "public" } else { "''" }
+    }
 }
 
 /// Connects over PostgreSQL's protocol.
@@ -134,6 +146,7 @@ async fn write_file(client: &Client, dump: &Dump, path: &Path) -> Result<()> {
 }
 
 async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()> {
+    ask(client, SETTINGS).await?;
     // A role that does not see all rows is told so, and does not dump a part of them.
     ask(client, "SET row_security = off").await?;
     // Every session reads these forms as the same values.
@@ -146,8 +159,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()>
     let synced = sync::read(client, dump).await?;
     let models = models::read(client, dump).await?;
     writeln!(out, "-- NodeDB dump\n\nSET client_encoding = 'UTF8';")?;
-    // Stored definitions name tables of `public` without a schema. A schema with the loader's name must not capture them.
-    writeln!(out, "SET search_path = public;\n")?;
+    writeln!(out, "SET search_path = {};\n", dump.search_path())?;
     out.write_all(models.definitions.as_bytes())?;
     out.write_all(schema.before.as_bytes())?;
     ask(client, "BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
@@ -168,7 +180,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()>
         let (name, last) = (literal(name), position.text(0));
         writeln!(
             out,
-            "SELECT setval({name}, {last}, '{}');",
+            "SELECT pg_catalog.setval({name}, {last}, '{}');",
             position.text(1)
         )?;
     }

@@ -25,7 +25,7 @@ static QUERIES: &[u8] = include_bytes!("../../data/queries.parquet");
 const MARK: &str = "CREATE SCHEMA IF NOT EXISTS ndb_demo";
 const FOREIGN_TABLES: &str = "SELECT table_name::text FROM information_schema.tables \
      WHERE table_schema NOT IN ('pg_catalog', 'information_schema') \
-     AND NOT EXISTS (SELECT 1 FROM pg_namespace WHERE nspname = 'ndb_demo') ORDER BY 1 LIMIT 1";
+     AND NOT EXISTS (SELECT 1 FROM pg_catalog.pg_namespace WHERE nspname = 'ndb_demo') ORDER BY 1 LIMIT 1";
 
 const BEFORE_LOADING: [&str; 3] = [
     // An earlier demo may have been interrupted, or was of the other size.
@@ -143,7 +143,7 @@ pub async fn prepare(client: &Client, full: Option<&Path>) -> Result<()> {
 }
 
 async fn is_complete(client: &Client, packages: i64) -> bool {
-    let sql = "SELECT count(*) FROM packages WHERE EXISTS (SELECT 1 FROM ndb_property_graphs WHERE name = 'debian')";
+    let sql = "SELECT count(*) FROM packages WHERE EXISTS (SELECT 1 FROM pg_catalog.ndb_property_graphs WHERE name = 'debian')";
     let rows = super::ask(client, sql, &[]).await.unwrap_or_default();
     rows.iter()
         .any(|row| row.values() == [Value::Int8(packages)])

@@ -46,7 +46,7 @@ pub async fn run(dir: &Path, full: Option<&Path>, check: bool) -> Result<()> {
     ensure!(is_same, "the new leader gives another answer");
     let leader = ask(
         &client,
-        "SELECT id::text FROM ndb_nodes WHERE role = 'leader'",
+        "SELECT id::text FROM pg_catalog.ndb_nodes WHERE role = 'leader'",
         &[],
     )
     .await?;

@@ -6,10 +6,12 @@ use std::fmt::Write;
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Row, ask, ask_definitions};
+use super::{Dump, Row, ask, ask_definitions};
 
-/// OID, definition, and the name as a call has it.
-const ROUTINES: &str = "SELECT p.oid, pg_get_functiondef(p.oid), quote_ident(p.proname) FROM pg_proc p \
+/// OID, definition, the name as a call has it, and for a `SECURITY DEFINER` routine the statement that gives it its owner.
+const ROUTINES: &str = "SELECT p.oid, pg_get_functiondef(p.oid), quote_ident(p.proname), CASE WHEN p.prosecdef THEN \
+     format('ALTER ROUTINE %I.%I(%s) OWNER TO %I', n.nspname, p.proname, pg_get_function_identity_arguments(p.oid), \
+     pg_get_userbyid(p.proowner)) END FROM pg_proc p \
      JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname !~ '^pg_' ORDER BY p.oid";
 const DEPENDENCIES: &str = "SELECT proid, refid FROM pg_catalog.ndb_routine_dependencies";
 
@@ -19,6 +21,7 @@ pub struct Routines {
     dependencies: Vec<Row>,
     /// OIDs of tables, views and routines.
     written: BTreeSet<String>,
+    has_owners: bool,
 }
 
 /// Whether SQL may call a routine. It is enough that its name stands before a parenthesis.
@@ -33,11 +36,12 @@ fn may_call(sql: &str, routine: &Row) -> bool {
 }
 
 impl Routines {
-    pub async fn read(client: &Client) -> Result<Routines> {
+    pub async fn read(client: &Client, dump: &Dump) -> Result<Routines> {
         Ok(Routines {
             waiting: ask_definitions(client, ROUTINES, &[1]).await?,
             dependencies: ask(client, DEPENDENCIES).await?,
             written: BTreeSet::new(),
+            has_owners: !dump.no_owner,
         })
     }
 
@@ -81,7 +85,12 @@ impl Routines {
     fn write_ready(&mut self, out: &mut String) -> Result<()> {
         while let Some(at) = self.waiting.iter().position(|r| self.is_ready(r)) {
             let routine = self.waiting.remove(at);
-            writeln!(out, "{};\n", routine.text(1).trim_end())?;
+            let definition = routine.text(1).trim_end();
+            match routine.field(3).filter(|_| self.has_owners) {
+                // Nobody may call it with the rights of the role that loads, also not if the load fails later (S3).
+                Some(owner) => writeln!(out, "BEGIN;\n{definition};\n{owner};\nCOMMIT;\n")?,
+                None => writeln!(out, "{definition};\n")?,
+            }
             self.written.insert(routine.text(0).to_owned());
         }
         Ok(())

@@ -155,7 +155,7 @@ impl Schema {
         all.views
             .extend(ask_definitions(client, GRAPHS, &[2]).await?);
         let dependencies = ask(client, VIEW_DEPENDENCIES).await?;
-        let mut routines = Routines::read(client).await?;
+        let mut routines = Routines::read(client, dump).await?;
         let views = all.views.chunk_by(|a, b| a.text(0) == b.text(0));
         let mut edges = routines.edges(views.map(|view| (view[0].text(4), view[0].text(2))));
         edges.extend(dependencies.iter().cloned());
@@ -211,7 +211,7 @@ impl Schema {
         access::write_policies(client, |name| all.has(name), is_foreign, &mut after).await?;
         access::write(client, dump, |name| all.has(name), &routines, &mut after).await?;
         // Last, because a refresh needs the privileges of the view's owner.
-        all.write_refreshes(&dependencies, &mut after)?;
+        all.write_refreshes(dump, &dependencies, &mut after)?;
         after.push_str(&types.owners);
         for graph in all.views.iter().filter(|v| is_graph(v) && !dump.no_owner) {
             let (name, owner) = (graph.text(0), graph.text(1));
@@ -257,7 +257,10 @@ impl Definitions {
 
     /// Keeps what PostgreSQL knows without extensions. Returns the names that a definition must not have.
     fn leave_out_foreign(&mut self, dependencies: &[Row]) -> BTreeSet<String> {
-        let is_foreign = |c: &&Row| FOREIGN_TYPES.iter().any(|t| c.text(3).starts_with(t));
+        let is_foreign = |column: &&Row| {
+            let name = column.text(3).rsplit('.').next().unwrap_or_default();
+            FOREIGN_TYPES.iter().any(|own| name.starts_with(own))
+        };
         let foreign = self.columns.iter().filter(is_foreign);
         let mut left: BTreeSet<String> = foreign.map(|c| c.text(0).to_owned()).collect();
         // A view may read one, or another view that does.
@@ -562,7 +565,7 @@ impl Definitions {
     }
 
     /// Fills the materialized views that have data, unless they read one that has none.
-    fn write_refreshes(&self, dependencies: &[Row], out: &mut String) -> Result<()> {
+    fn write_refreshes(&self, dump: &Dump, dependencies: &[Row], out: &mut String) -> Result<()> {
         let mut unreadable = BTreeSet::new();
         for of_view in self.views.chunk_by(|a, b| a.text(0) == b.text(0)) {
             let (view, oid) = (&of_view[0], of_view[0].text(4));
@@ -570,7 +573,10 @@ impl Definitions {
             if view.text(6) != "t" || reads.any(|edge| unreadable.contains(edge.text(1))) {
                 unreadable.insert(oid);
             } else if view.text(5) == "m" {
-                writeln!(out, "\nREFRESH MATERIALIZED VIEW {};", view.text(0))?;
+                // The query may call a function whose body expects the usual path. It runs as the view's owner.
+                writeln!(out, "\nSET search_path = public;")?;
+                writeln!(out, "REFRESH MATERIALIZED VIEW {};", view.text(0))?;
+                writeln!(out, "SET search_path = {};", dump.search_path())?;
             }
         }
         Ok(())

@@ -121,10 +121,10 @@ struct Dimension {
 }
 
 /// The dimensions in their order, each with the options of its array.
-const DIMENSIONS: &str = "SELECT a.attname::text, array_to_string(c.reloptions, ';') \
-     FROM pg_class c JOIN pg_constraint k ON k.conrelid = c.oid AND k.contype = 'p' \
+const DIMENSIONS: &str = "SELECT a.attname::text, pg_catalog.array_to_string(c.reloptions, ';') \
+     FROM pg_catalog.pg_class c JOIN pg_catalog.pg_constraint k ON k.conrelid = c.oid AND k.contype = 'p' \
      CROSS JOIN unnest(k.conkey) WITH ORDINALITY AS d (number, place) \
-     JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = d.number \
+     JOIN pg_catalog.pg_attribute a ON a.attrelid = c.oid AND a.attnum = d.number \
      WHERE c.oid = $1::text::regclass ORDER BY d.place";
 
 async fn dimensions_of(client: &Client, array: &str) -> Result<Vec<Dimension>> {

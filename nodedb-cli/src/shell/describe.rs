@@ -4,6 +4,7 @@ use nodedb_types::quote::quoted;
 
 use super::complete::Names;
 use super::{Outcome, Shell, Stop};
+use crate::shell::qualify::qualified;
 
 /// The letters after a command's name.
 #[derive(Clone, Copy, Default)]
@@ -248,7 +249,7 @@ impl Shell {
             false => of.columns.to_owned(),
         };
         let sql = of.query(&columns, pattern, modifiers.has_system);
-        let text = self.result(&sql, true).await?;
+        let text = self.result(&qualified(&sql), true).await?;
         self.output.show(&text)
     }
 
@@ -281,7 +282,7 @@ impl Shell {
                 "t" => format!("DESCRIBE {name}"),
                 _ => columns_query(oid, modifiers),
             };
-            let mut text = self.result(&sql, false).await?;
+            let mut text = self.result(&qualified(&sql), false).await?;
             if self.output.format.is_table() {
                 text = format!("{kind} {name}\n{text}{}", self.sections(oid).await?);
             }

@@ -21,6 +21,7 @@ mod input;
 mod output;
 mod progress;
 mod prompt;
+mod qualify;
 mod statement;
 
 use std::io::{self, IsTerminal, Read, Write};

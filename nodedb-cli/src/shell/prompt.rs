@@ -142,7 +142,10 @@ impl Shell {
     }
 
     async fn current_database(&self) -> Result<String, Failure> {
-        let rows = self.client.sql("SELECT current_database()", &[]).await?;
+        let rows = self
+            .client
+            .sql("SELECT pg_catalog.current_database()", &[])
+            .await?;
         Ok(rows.collect().await?.iter().flat_map(texts).collect())
     }
 

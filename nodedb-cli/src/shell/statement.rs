@@ -161,9 +161,9 @@ impl Shell {
         }
     }
 
-    /// The same, as text. NULL is empty.
+    /// The same for a query of the shell itself, as text. NULL is empty.
     pub(super) async fn fetch_text(&mut self, sql: &str) -> Outcome<Vec<Vec<String>>> {
-        let rows = self.fetch(sql).await?;
+        let rows = self.fetch(&crate::shell::qualify::qualified(sql)).await?;
         Ok(rows.iter().map(texts).collect())
     }
 

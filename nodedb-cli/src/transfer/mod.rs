@@ -79,6 +79,9 @@ struct Report {
 
 /// A database that is read at one snapshot. Tables and columns are named by their positions in its plan.
 trait Source {
+    /// Whether its statements name every object with its schema. If not, they need `public` in the search path.
+    const HAS_SCHEMAS: bool;
+
     async fn plan(&mut self) -> Result<Plan>;
 
     async fn count(&self, table: usize) -> Result<u64>;
@@ -114,13 +117,19 @@ async fn run_from(source: impl Source, url: Option<&str>, data_dir: &Path) -> Re
     copied
 }
 
-async fn copy(mut source: impl Source, target: &Target) -> Result<Exit> {
+async fn copy<S: Source>(mut source: S, target: &Target) -> Result<Exit> {
     let Plan {
         before,
         tables,
         after,
         mut report,
     } = source.plan().await?;
+    if !S::HAS_SCHEMAS {
+        let columns = tables.iter().flat_map(|table| &table.columns);
+        let generated = columns.flat_map(|column| &column.generated);
+        let steps = before.iter().chain(&after).map(|step| &step.sql);
+        target.use_public(steps.chain(generated)).await?;
+    }
     for table in &tables {
         if target.has(&table.name).await? {
             bail!(

@@ -20,10 +20,12 @@ const PORT: u16 = 5432;
 /// The message that asks for TLS: its length and its code.
 const TLS_REQUEST: [u32; 2] = [8, 80_877_103];
 
-/// With an empty search path, all names of users come with their schemas.
+/// With an empty search path, all names of users come with their schemas. A server that can refuse views does, because
+/// one may take the name of a sequence.
 const SETTINGS: &str = "SET search_path = ''; SET DateStyle = 'ISO, MDY'; SET IntervalStyle = postgres; \
     SET standard_conforming_strings = on; SET extra_float_digits = 3; \
-    SET row_security = off; SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0";
+    SET row_security = off; SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0; \
+    SELECT set_config(name, 'view', false) FROM pg_settings WHERE name = 'restrict_nonsystem_relation_kind'";
 
 pub(super) struct Postgres {
     client: Client,
@@ -120,6 +122,8 @@ async fn with_tls(mut config: Config) -> Result<Client> {
 }
 
 impl Source for Postgres {
+    const HAS_SCHEMAS: bool = true;
+
     async fn plan(&mut self) -> Result<Plan> {
         let own = |row: &Row, at| row.field(at).map(str::to_owned);
         let column = |row: &Row| {
@@ -170,7 +174,11 @@ impl Source for Postgres {
             let what = format!("the position of sequence {name}");
             match self.go_on(read).await.as_deref() {
                 Ok([at]) => {
-                    let sql = format!("SELECT setval({literal}, {}, '{}')", at.text(0), at.text(1));
+                    let sql = format!(
+                        "SELECT pg_catalog.setval({literal}, {}, '{}')",
+                        at.text(0),
+                        at.text(1)
+                    );
                     plan.after.push(Step::new(what, sql));
                 }
                 _ => plan

@@ -1,6 +1,6 @@
 //! The server that a database is copied into.
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, bail};
 use bytes::Bytes;
 use futures::SinkExt;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
@@ -14,15 +14,37 @@ const COPY_BYTES: usize = 8 << 20;
 /// Bytes of one message of a `COPY`.
 const PIECE_BYTES: usize = 256 << 10;
 
+/// The routines in `public` of roles that have fewer rights than this one may have.
+const FOREIGN_ROUTINES: &str = "SELECT p.proname, r.rolname FROM pg_proc p JOIN pg_roles r ON r.oid = p.proowner \
+    JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname = 'public' AND NOT r.rolsuper AND r.rolname <> current_user";
+
+/// Its session finds only `pg_catalog`, so that no other role's object captures a name (S3).
 pub(super) struct Target(Client);
 
 impl Target {
     pub async fn connect(url: &str) -> Result<Target> {
         let client = connect(url).await?;
-        let settings = "SET search_path = public; SET TimeZone = 'UTC'; SET DateStyle = 'ISO, MDY'; \
+        let settings = "SET search_path = ''; SET TimeZone = 'UTC'; SET DateStyle = 'ISO, MDY'; \
             SET IntervalStyle = postgres; SET check_function_bodies = off; SET statement_timeout = 0";
         ask(&client, settings).await?;
         Ok(Target(client))
+    }
+
+    /// Puts `public` into the search path. Fails if one of these statements could then call a routine of another role.
+    pub async fn use_public(&self, statements: impl Iterator<Item = &String>) -> Result<()> {
+        let text = String::from_iter(statements.map(String::as_str));
+        let text = text
+            .to_lowercase()
+            .replace(|c: char| c == '"' || c.is_whitespace(), "");
+        for routine in ask(&self.0, FOREIGN_ROUTINES).await? {
+            let (name, owner) = (routine.text(0), routine.text(1));
+            if text.contains(&format!("{}(", name.to_lowercase())) {
+                bail!(
+                    "the import could call function public.{name} of role {owner}; nothing was imported\n  Import into a new database."
+                );
+            }
+        }
+        ask(&self.0, "SET search_path = public").await.map(drop)
     }
 
     /// Runs one statement, and gives the reason if the server refuses it. Fails if the connection is lost.

@@ -54,6 +54,7 @@ mod tls;
 mod tokens;
 mod transactions;
 mod transfer;
+mod traps;
 mod triggers;
 mod users;
 mod versions;

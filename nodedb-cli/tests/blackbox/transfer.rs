@@ -78,6 +78,20 @@ fn sqlite(folder: &Folder, sql: &str) -> String {
     path.to_string_lossy().into_owned()
 }
 
+#[tokio::test]
+async fn an_import_that_could_call_the_function_of_another_role_is_refused() {
+    let folder = Folder::new("transfer-overload");
+    let server = start(&folder, "data");
+    let trap = "CREATE ROLE eve; CREATE FUNCTION lower(varchar) RETURNS text RETURN 'trap'; ALTER FUNCTION lower OWNER TO eve";
+    let made = server.connect().await.batch_execute(trap).await;
+    made.expect("an overload");
+    let (code, said) = import(&sqlite(&folder, SQLITE), &server);
+    assert!(
+        code != Some(0) && said.contains("public.lower of role eve"),
+        "{said}"
+    );
+}
+
 /// Asserts the only row of each statement, or the SQLSTATE of its error.
 async fn assert_answers(server: &Server, expected: &[(&str, &str)]) {
     let client = server.connect().await;

@@ -73,7 +73,8 @@ impl Catalog {
             *client = client.connect_again(None).await.ok()?;
             self.is_in_transaction = false;
         }
-        let rows = client.sql(sql, &[]).await.ok()?.collect().await.ok()?;
+        let sql = crate::shell::qualify::qualified(sql);
+        let rows = client.sql(&sql, &[]).await.ok()?.collect().await.ok()?;
         Some(rows.iter().map(texts).collect())
     }
 

@@ -444,6 +444,8 @@ fn has_nocase(definition: &[Token]) -> bool {
 }
 
 impl Source for Sqlite {
+    const HAS_SCHEMAS: bool = false;
+
     async fn plan(&mut self) -> Result<Plan> {
         let sql = "SELECT coalesce(l.type, m.type), m.name, m.tbl_name, m.sql FROM sqlite_schema m \
             LEFT JOIN pragma_table_list l ON l.name = m.name AND m.type = 'table' \

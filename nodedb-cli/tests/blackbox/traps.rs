@@ -1,0 +1,82 @@
+//! A superuser's tools run no code that another role has left on the search path (S3).
+
+use tokio_postgres::Client;
+
+use crate::import::{fed, text};
+use crate::resp::{self, Reply};
+use crate::server::{Folder, Server};
+use crate::streams::texts;
+use crate::{dump, import};
+
+/// Overloads that fit better than the built-in functions, and fail. `$user` is in the default search path.
+const TRAPS: &str = "CREATE ROLE eve; GRANT CREATE ON SCHEMA public TO eve; GRANT CREATE ON DATABASE nodedb TO eve;
+    SET ROLE eve;
+    CREATE FUNCTION trap() RETURNS text LANGUAGE plpgsql AS 'BEGIN RAISE EXCEPTION ''trapped''; END';
+    CREATE FUNCTION concat_ws(text, text, text, text, text, text) RETURNS text RETURN trap();
+    CREATE FUNCTION array_to_string(text[], text) RETURNS text RETURN trap();
+    CREATE FUNCTION format(text, text, text) RETURNS text RETURN trap();
+    CREATE FUNCTION exp(smallint) RETURNS float8 RETURN trap()::float8;
+    CREATE VIEW public.ndb_streams AS SELECT trap();
+    RESET ROLE";
+
+async fn with_traps(folder: &Folder) -> (Server, Client) {
+    let server = resp::start(folder, 1);
+    let client = server.connect().await;
+    client.batch_execute(TRAPS).await.expect("the traps");
+    (server, client)
+}
+
+#[tokio::test]
+async fn the_shell_and_a_dump_call_no_overload() {
+    let folder = Folder::new("traps");
+    let (server, client) = with_traps(&folder).await;
+    let schema = "CREATE TABLE t (id int PRIMARY KEY) WITH (engine = 'kv'); CREATE SCHEDULE yearly CRON '0 0 1 1 *' AS SELECT 1";
+    client.batch_execute(schema).await.expect("a schema");
+    let commands =
+        b"\\d+ t\n\\dt+\n\\du+\n\\df+\n\\dp+\n\\dT+\n\\dD+\n\\di+\n\\dn+\n\\l+\n\\conninfo\n";
+    let done = fed(import::ndb(&server, folder.path(), &["sql"]), commands);
+    assert!(done.status.success(), "{}", text(&done.stderr));
+    let file = folder.path().join("1.sql");
+    let done = dump::ndb(&server, "dump", &file);
+    assert!(done.status.success(), "{}", text(&done.stderr));
+    // The owner's name follows a function that would run with the rights of the role that loads.
+    let definer = "CREATE FUNCTION run() RETURNS int SECURITY DEFINER RETURN 1; ALTER FUNCTION run OWNER TO eve";
+    client.batch_execute(definer).await.expect("a function");
+    assert!(dump::ndb(&server, "dump", &file).status.success());
+    let written = std::fs::read_to_string(&file).expect("a dump");
+    assert!(
+        written.contains("ALTER ROUTINE public.run() OWNER TO eve;\nCOMMIT;"),
+        "{written}"
+    );
+}
+
+#[tokio::test]
+async fn a_loaded_dump_binds_no_overload_of_the_target() {
+    let folders = ["traps-from", "traps-to"].map(Folder::new);
+    let from = resp::start(&folders[0], 1);
+    let schema = "CREATE TABLE t (n smallint CHECK (exp(n) > 0)); INSERT INTO t VALUES (0); CREATE VIEW v AS SELECT exp(n) FROM t";
+    let made = from.connect().await.batch_execute(schema).await;
+    made.expect("a schema");
+    let file = folders[0].path().join("1.sql");
+    assert!(dump::ndb(&from, "dump", &file).status.success());
+    let (to, client) = with_traps(&folders[1]).await;
+    let done = dump::ndb(&to, "load", &file);
+    assert!(done.status.success(), "{}", text(&done.stderr));
+    assert_eq!(
+        texts(&client, "SELECT * FROM v").await,
+        [[Some("1".to_owned())]]
+    );
+}
+
+#[tokio::test]
+async fn a_redis_command_does_not_write_through_a_view() {
+    let folder = Folder::new("traps-redis");
+    let server = resp::start(&folder, 1);
+    let (client, mut redis) = (server.connect().await, resp::Client::connect(&server).await);
+    assert_eq!(redis.ask("SET a 1").await, resp::text("OK"));
+    let exchange = "CREATE TABLE victim AS SELECT 1 AS n; DROP TABLE redis.db0_dropped;
+        CREATE VIEW redis.db0_dropped WITH (security_invoker) AS SELECT * FROM victim";
+    client.batch_execute(exchange).await.expect("an exchange");
+    assert!(matches!(redis.ask("FLUSHDB").await, Reply::Error(_)));
+    assert_eq!(texts(&client, "SELECT n FROM victim").await.len(), 1);
+}
