@@ -1,6 +1,7 @@
 // Running SQL: short statements of the console itself, and the user's statements with streamed results.
 
 import { useQuery } from "@tanstack/react-query";
+import { inCatalog } from "../sql/text";
 import { Failure, pieces, request, requestJson, UNREACHABLE, type Problem } from "./http";
 import { parseJson, type Value } from "./json";
 
@@ -28,7 +29,10 @@ export interface Statement {
 export const OWN_MARK = "/* console */";
 
 /** The mark follows the first word, because the server drops a comment before that. */
-export const marked = (sql: string) => sql.replace(/^\s*\w+/, `$& ${OWN_MARK}`);
+const withMark = (sql: string) => sql.replace(/^\s*\w+/, `$& ${OWN_MARK}`);
+
+/** A statement of the console itself, as it is sent. */
+export const marked = (sql: string) => withMark(inCatalog(sql));
 
 /** Reads, and can have no effect. Pages do this unasked, and a view or a policy may call another user's function. */
 export const query = ({ sql, params }: Statement, signal?: AbortSignal) =>
@@ -37,6 +41,9 @@ export const query = ({ sql, params }: Statement, signal?: AbortSignal) =>
 /** Runs a statement that the user has asked for with a button. */
 export const execute = ({ sql, params }: Statement) =>
   requestJson<Result>("/v1/query", { json: { sql: marked(sql), params } });
+
+/** Runs a statement that the user has typed. Its names follow the user's search path. */
+export const executeTyped = (sql: string) => requestJson<Result>("/v1/query", { json: { sql: withMark(sql) } });
 
 /** Rows as objects, by the names of their columns. */
 export const records = <T>({ columns, rows }: Rows) =>

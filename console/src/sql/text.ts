@@ -133,3 +133,18 @@ export class Parameters {
 
 /** A pattern for `LIKE` that finds `text` anywhere. */
 export const containing = (text: string) => `%${text.replace(/[\\%_]/g, "\\$&")}%`;
+
+/** Words of the grammar that stand directly before a parenthesis. */
+const NOT_CALLS = ["coalesce", "extract", "greatest", "least", "nullif", "varying"];
+
+/** Gives each call and each system table the schema `pg_catalog`, so that no object on the search path can take its place. */
+export function inCatalog(sql: string): string {
+  const tokens = tokenize(sql);
+  const named = tokens.map(({ kind, text }, at) => {
+    const [word, before, after] = [-2, -1, 1].map((step) => tokens[at + step]?.text ?? "") as [string, string, string];
+    const isCall = after === "(" && before !== ":" && !NOT_CALLS.includes(text.toLowerCase());
+    const isTable = /^(pg|ndb)_/.test(text) && after !== "." && ["FROM", "JOIN"].includes(word);
+    return kind === "word" && before !== "." && (isCall || isTable) ? `pg_catalog.${text}` : text;
+  });
+  return named.join("");
+}

@@ -4,7 +4,7 @@ import { useMutation } from "@tanstack/react-query";
 import { useState } from "react";
 import { refresh } from "../../api/cache";
 import { shortName, type Table } from "../../api/catalog";
-import { execute } from "../../api/query";
+import { executeTyped } from "../../api/query";
 import { Code } from "../../ui/Code";
 import { Badge, Button } from "../../ui/controls";
 import { Dialog } from "../../ui/Dialog";
@@ -15,7 +15,7 @@ import { ErrorNote } from "../../ui/states";
 async function dryRun(sql: string) {
   if (!/^\s*alter\s+table\b/i.test(sql)) throw new Error("only ALTER TABLE has a preview");
   const operations: { sql: string; effects: string[] }[] = [];
-  for (const line of (await execute({ sql: `EXPLAIN ${sql}` })).rows.map(([line]) => String(line).trim())) {
+  for (const line of (await executeTyped(`EXPLAIN ${sql}`)).rows.map(([line]) => String(line).trim())) {
     if (line.startsWith("->")) operations.push({ sql: line.slice(2).trim(), effects: [] });
     else operations.at(-1)?.effects.push(line);
   }
@@ -28,7 +28,7 @@ const hueOf = (effect: string) =>
 export default function AlterDialog({ table, onClose }: { table: Table; onClose(): void }) {
   const [sql, setSql] = useState(`ALTER TABLE ${shortName(table)}\n  ADD COLUMN note TEXT`);
   const preview = useMutation({ mutationFn: dryRun });
-  const apply = useMutation({ mutationFn: () => execute({ sql }), onSuccess: () => (onClose(), void refresh()) });
+  const apply = useMutation({ mutationFn: () => executeTyped(sql), onSuccess: () => (onClose(), void refresh()) });
   const operations = preview.variables === sql ? preview.data : undefined;
   const start = () => (apply.reset(), preview.mutate(sql));
   return (

@@ -83,7 +83,7 @@ export function searchStatement(
       ];
   const clauses = [
     `SELECT ${list.join(", ")}`,
-    `FROM ${shortName(table)}`,
+    `FROM ${facets ? table.sql : shortName(table)}`,
     conditions.length > 0 && `WHERE ${conditions.join("\n  AND ")}`,
     order && `ORDER BY ${order}`,
     `LIMIT ${limit}`,
