@@ -105,6 +105,11 @@ fn prepare_scans(rel: &mut Rel, given: &Given<'_>) -> Result<bool> {
             let sets = sets.get_or_insert_with(hints::SharedSets::default);
             scan.hints.sets = Some(sets.clone());
         }
+        for extra in &mut scan.extras {
+            if let Err(failure) = fix_search(extra, given) {
+                folded = Err(failure);
+            }
+        }
         let computed = scan.computed.iter_mut().map(|(_, indexed)| indexed);
         for indexed in computed.chain(&mut scan.allowed) {
             match given.fold(indexed.clone()) {
@@ -114,6 +119,19 @@ fn prepare_scans(rel: &mut Rel, given: &Given<'_>) -> Result<bool> {
         }
     });
     folded.map(|()| is_partitioned)
+}
+
+/// Computes the text of a search that folding has left alone because it is long, slow or fails. An index needs it.
+fn fix_search(extra: &mut Extra, given: &Given<'_>) -> Result<()> {
+    if !extra.query.is_constant() {
+        let name = extra.function.name;
+        let what = format!("{name} with a query that calls a volatile function or a routine");
+        return Err(Failure::unsupported(what).with_hint("Pass the query as a parameter."));
+    }
+    if extra.query.constant().is_none() {
+        extra.query = Expr::Constant(given.value(&extra.query)?, extra.query.data_type());
+    }
+    Ok(())
 }
 
 /// Gives copies of a scan, which rules make, an id of their own: what the cores report is told apart
@@ -194,10 +212,15 @@ pub(crate) fn row_count(e: &Expr, what: &str) -> Result<Option<u64>> {
             )
         }),
         _ => {
-            // Something that could not be folded, such as a division by zero: say why.
+            // Something that could not be folded because it is large or fails.
             let batch = crate::expr::builder::rows_only(1)?;
-            crate::expr::eval::evaluate(e, &batch)?;
-            Err(Failure::internal(format!("{what} is no constant")))
+            let count = crate::expr::eval::evaluate(e, &batch)?;
+            match crate::expr::builder::single(&count, &e.data_type())? {
+                count @ (Value::Null | Value::Int8(_)) if e.is_constant() => {
+                    row_count(&Expr::Constant(count, DataType::Int8), what)
+                }
+                _ => Err(Failure::internal(format!("{what} is no constant"))),
+            }
         }
     }
 }
