@@ -100,7 +100,7 @@ impl Writer {
         }
         for &segment in batch.iter().flat_map(|job| &job.remove) {
             fs::remove_file(segment::path(&self.dir, segment))?;
-            File::open(&self.dir)?.sync_all()?;
+            self.with_space(|| File::open(&self.dir))?.sync_all()?;
         }
         Ok(())
     }
@@ -112,7 +112,10 @@ impl Writer {
     fn with_space<T>(&self, attempt: impl Fn() -> io::Result<T>) -> io::Result<T> {
         loop {
             let result = attempt();
-            let is_full = matches!(&result, Err(e) if e.kind() == io::ErrorKind::StorageFull);
+            let is_full = result.as_ref().is_err_and(|error| {
+                error.kind() == io::ErrorKind::StorageFull
+                    || nodedb_bridge::descriptors::are_exhausted(error)
+            });
             self.progress.is_disk_full.store(is_full, Ordering::Relaxed);
             if !is_full || self.progress.is_closed.load(Ordering::Relaxed) {
                 return result;

@@ -11,6 +11,8 @@ pub enum IoErrorKind {
     Exists,
     /// The device or the quota is full: the work is abandoned and may be tried again later (W1).
     NoSpace,
+    /// No file descriptor is left. Nothing was done, so it is handled like a full device.
+    NoDescriptor,
     /// The file is not open here: closed already, or another backend's.
     NotOpen,
     /// Any other error of the operating system.
@@ -50,6 +52,7 @@ impl IoError {
             libc::ENOENT => IoErrorKind::NotFound,
             libc::EEXIST => IoErrorKind::Exists,
             libc::ENOSPC | libc::EDQUOT => IoErrorKind::NoSpace,
+            libc::EMFILE | libc::ENFILE => IoErrorKind::NoDescriptor,
             other => IoErrorKind::Os(other),
         };
         IoError { kind, stage }
@@ -63,9 +66,10 @@ impl IoError {
     }
 
     /// A full disk that left nothing unknown: anything but a failed sync. A sync that reports a
-    /// full disk may have dropped pages, so it counts as any failed sync does.
+    /// full disk may have dropped pages, so it counts as any failed sync does. A lack of descriptors counts too.
     pub fn is_no_space(&self) -> bool {
         self.kind == IoErrorKind::NoSpace && self.stage != Stage::Sync
+            || self.kind == IoErrorKind::NoDescriptor
     }
 }
 
@@ -86,6 +90,7 @@ impl fmt::Display for IoError {
             IoErrorKind::NotFound => f.write_str("no such file"),
             IoErrorKind::Exists => f.write_str("the file exists already"),
             IoErrorKind::NoSpace => f.write_str("no space left"),
+            IoErrorKind::NoDescriptor => f.write_str("too many open files"),
             IoErrorKind::NotOpen => f.write_str("the file is not open"),
             IoErrorKind::Os(errno) => std::io::Error::from_raw_os_error(errno).fmt(f),
         }
@@ -96,7 +101,11 @@ impl std::error::Error for IoError {}
 
 impl From<IoError> for Failure {
     fn from(error: IoError) -> Failure {
-        if error.is_no_space() {
+        if error.kind == IoErrorKind::NoDescriptor {
+            // Callers try again later after this code.
+            Failure::new(SqlState::DiskFull, "too many open files")
+                .with_hint("Raise the limit of open files of the server's process.")
+        } else if error.is_no_space() {
             Failure::new(SqlState::DiskFull, "the disk is full")
                 .with_hint("Free some space; reads go on, writes resume when there is space.")
         } else {

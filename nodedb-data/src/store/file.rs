@@ -173,7 +173,10 @@ impl StoreFile {
             ..OpenMode::WRITE
         };
         let file = io.open(path(dir, shard), mode.direct()).await?;
-        io.sync_dir(dir).await?;
+        if let Err(error) = io.sync_dir(dir).await {
+            io.close(file).await?;
+            return Err(error.into());
+        }
         Ok(StoreFile::new(io, file, shard))
     }
 

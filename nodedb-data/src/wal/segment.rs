@@ -116,17 +116,24 @@ impl WalConfig {
         io: &IoHandle,
         segment: u32,
     ) -> Result<Option<FileId>, IoError> {
-        let Some(file) = self.open_spare(io).await? else {
-            return Ok(None);
+        let file = match self.open_spare(io).await {
+            Ok(Some(file)) => file,
+            Err(error) if !error.is_no_space() => return Err(error),
+            Ok(None) | Err(_) => return Ok(None),
         };
         match io
             .rename(self.spare_path(), self.segment_path(segment))
             .await
         {
-            Ok(()) => {
-                io.sync_dir(&*self.dir).await?;
-                Ok(Some(file))
-            }
+            Ok(()) => match io.sync_dir(&*self.dir).await {
+                // Without a descriptor for the folder, the new name cannot be made durable.
+                Err(error) if error.is_no_space() => {
+                    io.close(file).await?;
+                    let renamed = io.rename(self.segment_path(segment), self.spare_path());
+                    renamed.await.map(|()| None)
+                }
+                synced => synced.map(|()| Some(file)),
+            },
             Err(error) if error.is_no_space() => {
                 io.close(file).await?;
                 Ok(None)
