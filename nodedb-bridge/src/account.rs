@@ -3,12 +3,18 @@
 //! All statements of a node share one [`MemoryPool`]. An account borrows from it in steps, and only
 //! for what exceeds [`FREE_BYTES`]. So a small statement runs even when large ones have used up the
 //! pool. Accounts are charged on any thread and take no lock.
+//!
+//! The statements of a role borrow through its share of the pool ([`MemoryPool::share_of`], B2). So an account also
+//! says on whose behalf its work is done.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::Thread;
 
 use nodedb_types::{Failure, Result, SqlState};
+
+use crate::share::{Claimant, allowance, lock};
 
 /// Bytes that every statement may hold without asking the pool.
 const FREE_BYTES: usize = 256 << 10;
@@ -34,34 +40,70 @@ pub struct MemoryPool {
     is_at_peak: AtomicBool,
     /// The pool that this one is a part of.
     parent: Option<Arc<MemoryPool>>,
+    claimant: Claimant,
+    /// The shares of this pool that are in use.
+    shares: Mutex<BTreeMap<Claimant, Weak<MemoryPool>>>,
 }
 
 impl MemoryPool {
     pub fn new(limit: usize) -> Arc<MemoryPool> {
+        MemoryPool::within(None, Claimant::Superuser, limit)
+    }
+
+    fn within(parent: Option<Arc<Self>>, claimant: Claimant, limit: usize) -> Arc<MemoryPool> {
         Arc::new(MemoryPool {
             used: AtomicUsize::new(0),
             limit,
             is_at_peak: AtomicBool::new(false),
-            parent: None,
+            parent,
+            claimant,
+            shares: Mutex::default(),
         })
     }
 
     /// A part of this pool with a lower limit. What it lends is also taken from this one.
     pub fn part(self: &Arc<Self>, limit: usize) -> Arc<MemoryPool> {
-        Arc::new(MemoryPool {
-            used: AtomicUsize::new(0),
-            limit,
-            is_at_peak: AtomicBool::new(false),
-            parent: Some(self.clone()),
-        })
+        MemoryPool::within(Some(self.clone()), self.claimant, limit)
+    }
+
+    /// The part that all accounts of a claimant borrow from. It lends only as much as [`allowance`] permits.
+    pub fn share_of(self: &Arc<Self>, claimant: Claimant) -> Arc<MemoryPool> {
+        if claimant == self.claimant {
+            return self.clone();
+        }
+        let mut shares = lock(&self.shares);
+        shares
+            .get(&claimant)
+            .and_then(Weak::upgrade)
+            .unwrap_or_else(|| {
+                let most = allowance(claimant, self.limit, 0, 0);
+                let share = MemoryPool::within(Some(self.clone()), claimant, most);
+                shares.retain(|_, other| other.strong_count() > 0);
+                shares.insert(claimant, Arc::downgrade(&share));
+                share
+            })
+    }
+
+    pub fn claimant(&self) -> Claimant {
+        self.claimant
     }
 
     pub fn limit(&self) -> usize {
         self.limit
     }
 
+    /// What this pool may lend besides `used`, if its parent has that much.
+    fn room(&self, used: usize) -> usize {
+        match &self.parent {
+            Some(all) if all.claimant != self.claimant => {
+                allowance(self.claimant, all.limit, all.used(), used)
+            }
+            _ => self.limit.saturating_sub(used),
+        }
+    }
+
     fn free(&self) -> usize {
-        let own = self.limit.saturating_sub(self.used());
+        let own = self.room(self.used());
         self.parent.as_ref().map_or(own, |all| own.min(all.free()))
     }
 
@@ -79,7 +121,7 @@ impl MemoryPool {
 
     fn take(&self, bytes: usize) -> bool {
         let before = self.used.fetch_add(bytes, Ordering::Relaxed);
-        let fits = before.saturating_add(bytes) <= self.limit
+        let fits = bytes <= self.room(before)
             && self.parent.as_ref().is_none_or(|parent| parent.take(bytes));
         if !fits {
             self.used.fetch_sub(bytes, Ordering::Relaxed);
@@ -215,6 +257,11 @@ impl MemoryAccount {
 
     pub fn used(&self) -> usize {
         self.used.load(Ordering::Relaxed)
+    }
+
+    /// On whose behalf the owner works.
+    pub fn claimant(&self) -> Claimant {
+        (self.pool.as_ref()).map_or(Claimant::Superuser, |pool| pool.claimant)
     }
 
     /// Bytes that the owner may hold at a time.

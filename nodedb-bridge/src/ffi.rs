@@ -1,4 +1,15 @@
-//! Calls of the C library that return memory to the system.
+//! Calls of the C library that return memory to the system, or read its limits.
+
+/// How many file descriptors the process may have open.
+pub(crate) fn descriptor_limit() -> usize {
+    let mut limit = libc::rlimit {
+        rlim_cur: libc::RLIM_INFINITY,
+        rlim_max: libc::RLIM_INFINITY,
+    };
+    // SAFETY: `limit` is valid for writes. After a failure it is unchanged.
+    unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) };
+    usize::try_from(limit.rlim_cur).unwrap_or(usize::MAX)
+}
 
 /// Gives free pages of all threads back to the system. Other allocators than glibc's do that by themselves.
 pub(crate) fn return_free_memory() {

@@ -14,9 +14,11 @@
 //!   methods.
 //! * [`trace`]: the spans that follow a statement across the planes.
 //! * [`schedule`], [`offload`]: thread priorities, and threads for long computations.
+//! * [`share`], [`threads`], [`descriptors`]: fair shares of what all clients use.
 
 pub mod account;
 pub mod clock;
+pub mod descriptors;
 pub mod event;
 pub mod expression;
 mod ffi;
@@ -31,6 +33,8 @@ pub mod replica;
 pub mod reply;
 pub mod request;
 pub mod schedule;
+pub mod share;
+pub mod threads;
 pub mod trace;
 pub mod upcall;
 pub mod wake;

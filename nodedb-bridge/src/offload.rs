@@ -5,29 +5,26 @@
 //! low-priority thread. There it runs until it ends, its memory is refused, or its [`Job`] is
 //! dropped.
 //!
-//! [`Supervisor`] enforces the limits on these threads. Submitting a job never blocks and starts no
-//! thread, so a core may do it: the thread that takes a job starts the thread that waits for the
-//! next.
+//! [`Supervisor`] enforces the limits on these threads. A job gets a thread within the share of its account's
+//! claimant ([`crate::threads`], B2).
 
 use std::cell::{Cell, RefCell};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use futures::channel::oneshot;
 use nodedb_types::budget::{self, Demand, Governed, Governor};
 use nodedb_types::limits::{
-    ATTEMPT_NS_MAX, ATTEMPT_UNITS_MAX, INLINE_NS_MAX, OFFLOAD_THREADS_MAX, OFFLOAD_WAITING_MAX,
-    SCOPE_FREE_BYTES, STACK_BYTES,
+    ATTEMPT_NS_MAX, ATTEMPT_UNITS_MAX, INLINE_NS_MAX, OFFLOAD_THREADS_MAX, SCOPE_FREE_BYTES,
 };
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::account::{Charge, MemoryAccount};
 pub use crate::ffi::return_free_stack;
+use crate::threads::{self, Threads, Ticket};
 use crate::{ffi, schedule};
 
 /// Memory is charged in steps of this size.
@@ -154,32 +151,31 @@ impl Governor for Supervisor {
     }
 }
 
-type Work = Box<dyn FnOnce() + Send>;
-
 /// The threads of one node. They end when all clones are dropped and their jobs have ended.
-#[derive(Clone, Debug)]
-pub struct Offload {
-    jobs: SyncSender<Work>,
-}
+#[derive(Clone)]
+pub struct Offload(Arc<Threads<()>>);
 
-struct Threads {
-    jobs: Mutex<Receiver<Work>>,
-    count: AtomicUsize,
-    idle: AtomicUsize,
+impl std::fmt::Debug for Offload {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Offload")
+    }
 }
 
 impl Offload {
     /// Starts the first thread.
     pub fn new() -> std::io::Result<Offload> {
-        let (jobs, queue) = sync_channel(OFFLOAD_WAITING_MAX);
-        let threads = Arc::new(Threads {
-            jobs: Mutex::new(queue),
-            count: AtomicUsize::new(0),
-            idle: AtomicUsize::new(0),
-        });
-        // The others inherit the priority.
-        threads.spawn(schedule::low_priority)?;
-        Ok(Offload { jobs })
+        Offload::named("offload", OFFLOAD_THREADS_MAX)
+    }
+
+    /// Threads of their own for one kind of work.
+    pub fn named(name: &'static str, places: usize) -> std::io::Result<Offload> {
+        let threads = Threads::new(threads::Config {
+            name,
+            places,
+            idle_max: IDLE_THREADS_MAX,
+            local: || Ok(()),
+        })?;
+        Ok(Offload(Arc::new(threads)))
     }
 
     /// Runs `work` in a scope whose memory is charged to `account`. Fails with 53300 when too many jobs wait.
@@ -189,70 +185,50 @@ impl Offload {
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<Job<T>> {
         let (done, result) = oneshot::channel();
-        let stop = Stop::default();
-        let job = Job {
-            result,
-            stop: stop.clone(),
-        };
-        let work = Box::new(move || {
+        let (stop, claimant) = (Stop::default(), account.claimant());
+        let own_stop = stop.clone();
+        let ticket = self.0.submit(claimant, move |(), _| {
             if !done.is_canceled() {
-                let _governed = Supervisor::of_statement(stop, account);
+                let _governed = Supervisor::of_statement(own_stop, account);
                 // The job may have been dropped meanwhile.
                 let _ = done.send(budget::scope(work));
             }
         });
-        self.jobs.try_send(work).map_err(|_| {
+        let _ticket = ticket.ok_or_else(|| {
             let message = "too many long computations are running at a time";
             Failure::new(SqlState::TooManyConnections, message)
         })?;
-        Ok(job)
+        Ok(Job {
+            result,
+            stop,
+            _ticket,
+        })
     }
 
     /// Drops a value on one of the threads. Freeing tens of megabytes takes milliseconds.
     pub fn discard(&self, value: impl Send + 'static) {
-        // If too many jobs wait, it is dropped here.
-        let _ = self.jobs.try_send(Box::new(move || drop(value)));
+        self.0.discard(value);
     }
 }
 
-impl Threads {
-    fn spawn(self: &Arc<Self>, prepare: fn()) -> std::io::Result<()> {
-        self.count.fetch_add(1, Ordering::SeqCst);
-        self.idle.fetch_add(1, Ordering::SeqCst);
-        let threads = self.clone();
-        let thread = std::thread::Builder::new().name("offload".to_owned());
-        let started = thread.stack_size(STACK_BYTES).spawn(move || {
-            prepare();
-            threads.serve();
-            threads.count.fetch_sub(1, Ordering::SeqCst);
-        });
-        started.map(drop).inspect_err(|_| {
-            self.count.fetch_sub(1, Ordering::SeqCst);
-            self.idle.fetch_sub(1, Ordering::SeqCst);
-        })
-    }
+/// Computes on behalf of a client, for a task that does not have the client's session.
+#[derive(Clone, Debug)]
+pub struct Delegate {
+    /// `None` in a simulation, where the work runs in place.
+    pub threads: Option<Arc<Offload>>,
+    pub account: Arc<MemoryAccount>,
+}
 
-    fn serve(self: &Arc<Self>) {
-        while let Some(work) = self.next() {
-            if self.idle.fetch_sub(1, Ordering::SeqCst) == 1
-                && self.count.load(Ordering::SeqCst) < OFFLOAD_THREADS_MAX
-            {
-                // Without a new thread the next job waits for this one.
-                let _ = self.spawn(|| ());
-            }
-            // A panic was reported where it happened; the job fails with XX000.
-            let _ = catch_unwind(AssertUnwindSafe(work));
-            return_free_stack();
-            if self.idle.load(Ordering::SeqCst) >= IDLE_THREADS_MAX {
-                return;
-            }
-            self.idle.fetch_add(1, Ordering::SeqCst);
+impl Delegate {
+    /// Runs `work` like [`Offload::start`]. Dropping the future stops it.
+    pub async fn run<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        match self.threads {
+            Some(threads) => threads.start(self.account, work)?.await,
+            None => budget::scope(work),
         }
-    }
-
-    fn next(&self) -> Option<Work> {
-        let jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
-        jobs.recv().ok()
     }
 }
 
@@ -260,6 +236,7 @@ impl Threads {
 pub struct Job<T> {
     result: oneshot::Receiver<Result<T>>,
     stop: Stop,
+    _ticket: Ticket,
 }
 
 fn broke_off<T>(_: oneshot::Canceled) -> Result<T> {

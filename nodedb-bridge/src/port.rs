@@ -23,6 +23,7 @@ use nodedb_types::{
 use crate::account::SharedCharge;
 use crate::event::EventBatch;
 use crate::expression::RowTest;
+use crate::offload::Delegate;
 
 /// A place in the order of all events: (commit timestamp, shard, LSN), and within that the part,
 /// for a commit whose rows in one shard are read back in pieces.
@@ -174,6 +175,8 @@ pub struct StreamRequest {
     /// Go on with what is committed later; otherwise the rows end with what was committed when
     /// the read began.
     pub follow: bool,
+    /// Evaluates the tests of the versions. The read counts for the claimant of its account.
+    pub delegate: Delegate,
 }
 
 /// The event plane as control sees it.

@@ -108,6 +108,34 @@ pub fn attempt<T>(work: impl FnOnce() -> Result<T>) -> Option<Result<T>> {
     run(Mode::Attempt, work)
 }
 
+/// Runs work that the current scope can do without, such as folding a constant. It is given up like an [`attempt`], and
+/// the scope goes on. Inside an attempt it is part of that one.
+pub fn optional<T>(work: impl FnOnce() -> T) -> Option<T> {
+    if STATE.with(|state| state.mode.get()) != Mode::Scope {
+        return Some(work());
+    }
+    // Short work ends before its first review, whatever the scope has done before.
+    let fuel = STATE.with(|state| {
+        state.mode.set(Mode::Attempt);
+        state.fuel.replace(UNITS_PER_REVIEW)
+    });
+    let outcome = catch_unwind(AssertUnwindSafe(work));
+    let is_given_up = |payload: &(dyn std::any::Any + Send)| {
+        matches!(payload.downcast_ref(), Some(Interrupt(None)))
+    };
+    let (result, fuel) = match outcome {
+        Ok(result) => (Some(result), fuel),
+        Err(payload) if is_given_up(&*payload) => (None, 0),
+        Err(payload) => resume_unwind(payload),
+    };
+    STATE.with(|state| {
+        state.mode.set(Mode::Scope);
+        let spent = UNITS_PER_REVIEW.saturating_sub(state.fuel.get());
+        state.fuel.set(fuel.saturating_sub(spent));
+    });
+    result
+}
+
 fn run<T>(mode: Mode, work: impl FnOnce() -> Result<T>) -> Option<Result<T>> {
     if !enter(mode) {
         return Some(work());

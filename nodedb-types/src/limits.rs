@@ -146,8 +146,30 @@ pub const REPLY_CREDITS: usize = 8;
 pub const STREAMS_PER_WORKER_MAX: usize = 16_384;
 /// Events that wait in a core's ring to the event plane.
 pub const EVENT_RING: usize = 4096;
-/// Connections of all protocols together.
+/// Connections of all protocols together whose clients have logged in, and likewise sessions.
 pub const CONNECTIONS_MAX: usize = 10_000;
+/// Connections whose clients have not logged in yet. A further one evicts the oldest of the address with the most.
+pub const OPENINGS_MAX: usize = 1024;
+/// The same on a node with little memory: a pool of clients can still connect at once.
+pub const OPENINGS_MIN: usize = 128;
+/// Memory that such a connection may hold, bytes. All together get as much as the statements.
+pub const OPENING_BYTES: usize = 2 * HTTP_HEAD_BYTES_MAX;
+/// Longest head of an HTTP request, bytes. It is read before the login. A longer one gets the status 431.
+pub const HTTP_HEAD_BYTES_MAX: usize = 64 << 10;
+/// Most file descriptors that are kept for the store: several for each shard.
+pub const DESCRIPTOR_RESERVE_MAX: usize = 8 * SHARDS_MAX as usize;
+/// Passwords that are checked at a time, for clients that send them. Others wait.
+pub const PASSWORD_CHECKS_MAX: usize = 4;
+/// The part of each shared resource that only superusers get, as a divisor.
+pub const SUPERUSER_SHARE: usize = 16;
+/// A role may hold so many times what it leaves free of a shared resource. One role alone gets three quarters.
+pub const SHARE_OF_FREE_MAX: usize = 4;
+/// The definitions of all roles that are no superusers may take the statements' memory divided by this.
+pub const CATALOG_SHARE_OF_NODE: usize = 2;
+/// Memory that each definition counts with besides its stored row, bytes: entries in maps, and state on the cores.
+pub const DEFINITION_BYTES_MIN: usize = 2 << 10;
+/// How many times the stored row of a definition counts: decoded, it is larger, and older snapshots have versions of it.
+pub const DEFINITION_COPIES: usize = 2;
 /// Transactions over several HTTP requests that are open at a time: each is a session whose client may
 /// be gone.
 pub const HTTP_TRANSACTIONS_MAX: usize = 1000;
@@ -222,8 +244,8 @@ pub const INLINE_NS_MAX: u64 = 500_000_000;
 pub const SCOPE_FREE_BYTES: usize = 4 << 20;
 /// Offloaded computations that run at a time, each on a thread of its own.
 pub const OFFLOAD_THREADS_MAX: usize = 32;
-/// Offloaded computations that wait for a thread; more fail with 53300.
-pub const OFFLOAD_WAITING_MAX: usize = CONNECTIONS_MAX;
+/// Queries that wait for a thread, and likewise offloaded computations. More fail with 53300.
+pub const WAITING_JOBS_MAX: usize = CONNECTIONS_MAX;
 
 /// Target of one turn of a core, microseconds of its CPU time (P2).
 pub const TURN_TARGET_US: u64 = 500;
@@ -281,7 +303,7 @@ pub const SCHEDULE_HISTORY_MAX: u32 = 10_000;
 pub const SCHEDULE_GRACE_SECONDS: i64 = 60;
 /// Tables of one change stream. A read of the stream opens a reader for each.
 pub const STREAM_TABLES_MAX: usize = 32;
-/// Change streams keep this much of the log by default, bytes.
+/// Change streams keep this much of the log by default, bytes. Only a superuser may choose more.
 pub const STREAM_RETENTION_BYTES: u64 = 1 << 30;
 /// `truncate` and `reset` events that a change stream keeps. The catalog holds a table definition
 /// for each of them in memory. Events before the oldest one are not kept.

@@ -1,6 +1,6 @@
 //! Temporary files: rows that do not fit into a statement's memory.
 //!
-//! All temporary files of a node share one budget. A statement that would exceed it fails with 53400.
+//! All temporary files of a node share one budget, of which a role gets its share (B2). A statement that would exceed it fails with 53400.
 //! The files also leave some bytes of their disk free for the log; a statement that would take them
 //! fails with 53100.
 //!
@@ -11,12 +11,13 @@
 //! A file is open only while bytes are read or written. A query may have hundreds of files, and the
 //! process needs its descriptors for connections and for the log.
 
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use datafusion_common::Result;
@@ -24,10 +25,12 @@ use datafusion_execution::TaskContext;
 use datafusion_execution::spill_file::{SpillFile, SpillWriter, TempFileFactory};
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
+use nodedb_bridge::descriptors;
+use nodedb_bridge::share::{Claimant, allowance};
 use nodedb_types::{Failure, SqlState};
 
 use super::error::wrap;
-use super::stop;
+use super::{stop, threads};
 
 /// The disk's free space is read each time the files have grown by so many bytes.
 const DISK_CHECK_BYTES: u64 = 1 << 20;
@@ -55,6 +58,8 @@ struct Budget {
     config: TemporaryFilesConfig,
     used: AtomicU64,
     written: AtomicU64,
+    /// The part of `used` of each claimant that has any.
+    by_claimant: Mutex<BTreeMap<Claimant, u64>>,
 }
 
 impl TemporaryFiles {
@@ -63,6 +68,7 @@ impl TemporaryFiles {
             config,
             used: AtomicU64::new(0),
             written: AtomicU64::new(0),
+            by_claimant: Mutex::default(),
         }))
     }
 
@@ -103,30 +109,40 @@ impl TemporaryFiles {
             path,
             bytes: AtomicU64::new(0),
             budget: self.0.clone(),
+            claimant: threads::claimant(),
         })))
     }
 }
 
 impl Budget {
     /// Counts bytes that are about to be written; none when it fails.
-    fn charge(&self, bytes: u64) -> nodedb_types::Result<()> {
-        let before = self.used.fetch_add(bytes, Ordering::Relaxed);
-        let after = before + bytes;
-        let is_due = before / DISK_CHECK_BYTES != after / DISK_CHECK_BYTES;
-        let checked = match after > self.config.bytes_max {
-            true => Err(self.exceeded()),
-            false if is_due => self.check_disk(bytes),
-            false => Ok(()),
-        };
-        if checked.is_err() {
-            self.used.fetch_sub(bytes, Ordering::Relaxed);
+    fn charge(&self, claimant: Claimant, bytes: u64) -> nodedb_types::Result<()> {
+        let mut all = (self.by_claimant.lock()).unwrap_or_else(PoisonError::into_inner);
+        let before = self.used.load(Ordering::Relaxed);
+        let own = all.get(&claimant).copied().unwrap_or(0);
+        let [most, total, held] = [self.config.bytes_max, before, own].map(|bytes| bytes as usize);
+        if bytes as usize > allowance(claimant, most, total, held) {
+            return Err(self.exceeded());
         }
-        checked
+        all.insert(claimant, own + bytes);
+        self.used.fetch_add(bytes, Ordering::Relaxed);
+        drop(all);
+        match before / DISK_CHECK_BYTES != (before + bytes) / DISK_CHECK_BYTES {
+            true => (self.check_disk(bytes)).inspect_err(|_| self.release(claimant, bytes)),
+            false => Ok(()),
+        }
+    }
+
+    fn release(&self, claimant: Claimant, bytes: u64) {
+        let mut all = (self.by_claimant.lock()).unwrap_or_else(PoisonError::into_inner);
+        let own = all.remove(&claimant).unwrap_or(0) - bytes;
+        all.extend((own > 0).then_some((claimant, own)));
+        self.used.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     fn exceeded(&self) -> Failure {
         let detail = format!(
-            "All statements together may write {} bytes.",
+            "All statements together may write {} bytes, and one role its share of them.",
             self.config.bytes_max
         );
         Failure::new(
@@ -157,6 +173,7 @@ struct Named {
     /// Its length, which is charged to the budget.
     bytes: AtomicU64,
     budget: Arc<Budget>,
+    claimant: Claimant,
 }
 
 impl Drop for Named {
@@ -165,7 +182,7 @@ impl Drop for Named {
         // A file that cannot be deleted takes space until the next start, so it stays charged.
         if deleted.map_or_else(|e| e.kind() == ErrorKind::NotFound, |()| true) {
             let bytes = *self.bytes.get_mut();
-            self.budget.used.fetch_sub(bytes, Ordering::Relaxed);
+            self.budget.release(self.claimant, bytes);
         }
     }
 }
@@ -179,12 +196,16 @@ impl TemporaryFile {
             path,
             bytes: length,
             budget,
+            claimant,
         } = &*self.0;
         let count = bytes.len() as u64;
-        budget.charge(count)?;
+        budget.charge(*claimant, count)?;
         budget.written.fetch_add(count, Ordering::Relaxed);
         let start = length.fetch_add(count, Ordering::Relaxed);
-        let file = OpenOptions::new().write(true).open(path);
+        let file = OpenOptions::new()
+            .write(true)
+            .open(path)
+            .and_then(descriptors::check);
         let written = file.and_then(|file| file.write_all_at(bytes, start));
         written.map_err(|e| of_io(&e))?;
         Ok(start)
@@ -193,7 +214,7 @@ impl TemporaryFile {
     /// Fills `bytes` from `start` on.
     pub(super) fn read(&self, start: u64, bytes: &mut [u8]) -> nodedb_types::Result<()> {
         stop::check()?;
-        let file = File::open(&self.0.path);
+        let file = File::open(&self.0.path).and_then(descriptors::check);
         let read = file.and_then(|file| file.read_exact_at(bytes, start));
         read.map_err(|e| of_io(&e))
     }

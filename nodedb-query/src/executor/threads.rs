@@ -1,28 +1,31 @@
 //! The executor's own threads.
 //!
 //! Each query runs on a thread of its own, at a lower priority than the threads that answer clients,
-//! so a long computation does not delay other queries. The number of threads is limited. Further
-//! queries wait in a crossbeam channel, and a thread that has been idle for a while exits.
+//! so a long computation does not delay other queries. The number of running queries is limited, and
+//! divided among the roles ([`nodedb_bridge::threads`], B2). A query that waits for its reader or for
+//! a routine does not count as running. The threads that wait like this are divided in the same way.
 //!
 //! Results return through a small channel. Dropping its receiver cancels the query and its scans.
 //! Computations that are too long for a session's worker run on separate threads with a still lower
 //! priority ([`Executor::compute`]).
 
-use std::cell::OnceCell;
+use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering, Ordering::SeqCst};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use crossbeam_channel::{Receiver, Select, Sender};
 use futures::channel::{mpsc as bounded, oneshot};
 use futures::{SinkExt, Stream, StreamExt};
 use nodedb_bridge::schedule;
+use nodedb_bridge::share::{self, Claimant, Permit, Shares};
+use nodedb_bridge::threads::{self, Absence, Place, Threads, Ticket};
 use nodedb_types::limits::{CALLING_QUERIES_MAX, PAUSED_QUERIES_MAX, STACK_BYTES};
 use nodedb_types::{Failure, Result, SqlState};
+use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
 use super::session;
@@ -32,10 +35,6 @@ use super::{RelationalPlan, RunContext};
 
 /// Batches that wait between a query and its reader.
 const RESULT_BATCHES: usize = 2;
-/// Queries that wait for a thread; more are refused.
-const WAITING_MAX: usize = 10_000;
-/// How long a thread waits for its next query before it ends.
-const IDLE: Duration = Duration::from_secs(10);
 /// How long a query waits for its reader before it counts as paused.
 const PAUSED_AFTER: Duration = Duration::from_millis(20);
 /// Computations that are queued for one thread. Further callers wait for room.
@@ -67,141 +66,69 @@ struct Job {
     stop: Stop,
 }
 
-/// The threads that run queries, and the receiving end of their queue.
-///
-/// No query is left without a thread: [`Executor::run`] lowers `spare` before it reads `threads`, and an exiting
-/// thread lowers `threads` before it reads `spare`, so at least one of them sees the other's change.
-/// The same holds for `paused` and `calling`.
+/// What the queries of an executor share.
 struct Pool {
-    queries_max: usize,
     files: Option<TemporaryFiles>,
-    queue: Receiver<Box<Job>>,
-    /// Idle threads minus queued queries.
-    spare: AtomicIsize,
-    threads: AtomicUsize,
     /// Threads that wait for the readers of their queries.
-    paused: AtomicUsize,
+    paused: Shares,
     /// Threads that wait for a routine.
-    calling: AtomicUsize,
+    calling: Shares,
 }
 
 thread_local! {
-    /// Set on the threads that run queries.
-    static POOL: OnceCell<Arc<Pool>> = const { OnceCell::new() };
+    /// Set while a thread runs a query.
+    static RUNNING: RefCell<Option<(Arc<Pool>, Place)>> = const { RefCell::new(None) };
 }
 
-/// Takes its query out of the limit of running queries until it is dropped.
-pub(super) struct Calling(Arc<Pool>);
+/// On whose behalf the calling thread runs its query. Other threads work for the node.
+pub(super) fn claimant() -> Claimant {
+    RUNNING.with_borrow(|running| {
+        running
+            .as_ref()
+            .map_or(Claimant::Superuser, |(_, place)| place.claimant)
+    })
+}
 
-impl Drop for Calling {
-    fn drop(&mut self) {
-        self.0.calling.fetch_sub(1, SeqCst);
+/// Takes the query of this thread out of the limit of running queries until it is dropped.
+pub(super) struct Waiting {
+    _permit: Permit,
+    _absence: Absence,
+}
+
+impl Waiting {
+    fn begin(_permit: Permit, place: &Place) -> Waiting {
+        let _absence = place.step_aside();
+        Waiting { _permit, _absence }
     }
 }
 
 /// The query of this thread, if it has one, begins to wait for a routine. The routine's own queries may need a thread,
-/// and would wait forever if those that wait for them held all threads. Fails with 53000 beyond [`CALLING_QUERIES_MAX`].
-pub(super) fn calling() -> Result<Option<Calling>> {
-    let Some(pool) = POOL.with(|pool| pool.get().cloned()) else {
+/// and would wait forever if those that wait for them held all places. Fails with 53000 beyond the role's share of
+/// [`CALLING_QUERIES_MAX`].
+pub(super) fn calling() -> Result<Option<Waiting>> {
+    let Some((pool, place)) = RUNNING.with_borrow(Clone::clone) else {
         return Ok(None);
     };
-    let others = pool.calling.fetch_add(1, SeqCst);
-    let calling = Calling(pool);
-    if others >= CALLING_QUERIES_MAX {
+    let permit = pool.calling.take(place.claimant, CALLING_QUERIES_MAX);
+    let permit = permit.ok_or_else(|| {
         let message = "too many queries are waiting for routines";
-        return Err(Failure::new(SqlState::InsufficientResources, message));
-    }
-    calling.0.grow(|| ())?;
-    Ok(Some(calling))
+        Failure::new(SqlState::InsufficientResources, message)
+            .with_detail(share::exceeded(CALLING_QUERIES_MAX))
+    })?;
+    Ok(Some(Waiting::begin(permit, &place)))
 }
 
 impl Pool {
-    /// Counts one more thread if a query needs it and the limit allows it.
-    fn reserve_thread(&self) -> bool {
-        let has_room = |threads: usize| {
-            let paused = self.paused.load(SeqCst).min(PAUSED_QUERIES_MAX);
-            threads.saturating_sub(paused + self.calling.load(SeqCst)) < self.queries_max
-        };
-        let one_more = |threads| has_room(threads).then_some(threads + 1);
-        self.spare.load(SeqCst) < 0 && self.threads.fetch_update(SeqCst, SeqCst, one_more).is_ok()
-    }
-
-    /// Starts a thread if a queued query has none.
-    fn grow(self: &Arc<Self>, priority: fn()) -> Result<()> {
-        match self.reserve_thread() {
-            true => self.start_thread(priority),
-            false => Ok(()),
-        }
-    }
-
-    fn start_thread(self: &Arc<Self>, priority: fn()) -> Result<()> {
-        let pool = self.clone();
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .build();
-        let started = runtime.and_then(|runtime| {
-            start("query".to_owned(), priority, move || {
-                POOL.with(|own| drop(own.set(pool.clone())));
-                while let Some(job) = pool.next() {
-                    // A panic was reported where it happened; the reader sees that the end is missing.
-                    let _ = catch_unwind(AssertUnwindSafe(|| {
-                        runtime.block_on(run(*job, &pool));
-                    }));
-                    nodedb_bridge::offload::return_free_stack();
-                }
-            })
-        });
-        started.map_err(|error| {
-            // Without any thread the queued queries would wait forever.
-            if self.threads.fetch_sub(1, SeqCst) == 1 {
-                let dropped = self.queue.try_iter().count();
-                self.spare.fetch_add(dropped as isize, SeqCst);
-            }
-            Failure::new(SqlState::InsufficientResources, "no thread for a query")
-                .with_detail(error.to_string())
-        })
-    }
-
-    /// Awaits `send`. A query with a slow reader, such as a cursor, does not count against the limit.
-    async fn hand_over<T>(self: &Arc<Self>, send: impl Future<Output = T>) -> T {
+    /// Awaits `send`. A query with a slow reader, such as a cursor, leaves its place to another one.
+    async fn hand_over<T>(&self, place: &Place, send: impl Future<Output = T>) -> T {
         let mut send = std::pin::pin!(send);
         // reason: only time tells a reader that is paused from one that is busy.
         if let Ok(sent) = tokio::time::timeout(PAUSED_AFTER, &mut send).await {
             return sent;
         }
-        self.paused.fetch_add(1, SeqCst);
-        // The new thread inherits the priority. If it cannot start, the queries keep waiting.
-        let _ = self.grow(|| ());
-        let sent = send.await;
-        self.paused.fetch_sub(1, SeqCst);
-        sent
-    }
-
-    /// The next query that still has a reader. `None` tells the thread to exit.
-    fn next(&self) -> Option<Box<Job>> {
-        self.spare.fetch_add(1, SeqCst);
-        loop {
-            // Unlike `recv_timeout`, a select parks at once instead of yielding the processor first.
-            let mut select = Select::new();
-            select.recv(&self.queue);
-            if let Ok(ready) = select.select_timeout(IDLE) {
-                // An error means that the executor was dropped and the queue is empty.
-                let job = ready.recv(&self.queue).ok()?;
-                if !job.results.is_closed() {
-                    return Some(job);
-                }
-            } else {
-                let one_less = |spare| (spare > 0).then_some(spare - 1);
-                if self.spare.fetch_update(SeqCst, SeqCst, one_less).is_err() {
-                    continue;
-                }
-                self.threads.fetch_sub(1, SeqCst);
-                if !self.reserve_thread() {
-                    return None;
-                }
-            }
-            self.spare.fetch_add(1, SeqCst);
-        }
+        let permit = self.paused.take(place.claimant, PAUSED_QUERIES_MAX);
+        let _waiting = permit.map(|permit| Waiting::begin(permit, place));
+        send.await
     }
 }
 
@@ -238,7 +165,7 @@ impl<T> Worker<T> {
 
 /// Runs relational plans. Its threads end when it is dropped and their queries have ended.
 pub struct Executor {
-    queue: Sender<Box<Job>>,
+    queries: Threads<Runtime>,
     pool: Arc<Pool>,
     computations: Vec<Worker<(Work, Slot)>>,
 }
@@ -254,17 +181,21 @@ impl Executor {
             })?;
             computations.push(Worker::of(jobs));
         }
-        let (queue, receiver) = crossbeam_channel::bounded(WAITING_MAX);
         Ok(Executor {
-            queue,
+            queries: Threads::new(threads::Config {
+                name: "query",
+                places: config.queries_max.max(1),
+                idle_max: usize::MAX,
+                local: || {
+                    tokio::runtime::Builder::new_current_thread()
+                        .enable_time()
+                        .build()
+                },
+            })?,
             pool: Arc::new(Pool {
-                queries_max: config.queries_max.max(1),
                 files: config.temporary_files,
-                queue: receiver,
-                spare: AtomicIsize::new(0),
-                threads: AtomicUsize::new(0),
-                paused: AtomicUsize::new(0),
-                calling: AtomicUsize::new(0),
+                paused: Shares::default(),
+                calling: Shares::default(),
             }),
             computations,
         })
@@ -284,21 +215,27 @@ impl Executor {
             return Ok(RowStream::new(rows));
         }
         let (results, rows) = bounded::channel(RESULT_BATCHES);
-        let rows = RowStream::new(rows);
-        let job = Box::new(Job {
+        let (mut rows, pool) = (RowStream::new(rows), self.pool.clone());
+        let claimant = context.account.claimant();
+        let job = Job {
             plan,
             context,
             results,
             stop: rows.stop.clone(),
+        };
+        rows.ticket = self.queries.submit(claimant, move |runtime, place| {
+            if !job.results.is_closed() {
+                RUNNING.set(Some((pool.clone(), place.clone())));
+                runtime.block_on(run(job, &pool, &place));
+                RUNNING.set(None);
+            }
         });
-        if self.queue.try_send(job).is_err() {
+        if rows.ticket.is_none() {
             return Err(Failure::new(
                 SqlState::TooManyConnections,
                 "too many queries are running at a time",
             ));
         }
-        self.pool.spare.fetch_sub(1, SeqCst);
-        self.pool.grow(schedule::low_priority)?;
         Ok(rows)
     }
 
@@ -351,7 +288,7 @@ fn compute(mut queue: mpsc::Receiver<(Work, Slot)>) {
     }
 }
 
-async fn run(job: Job, pool: &Arc<Pool>) {
+async fn run(job: Job, pool: &Pool, place: &Place) {
     let Job {
         plan,
         context,
@@ -376,13 +313,13 @@ async fn run(job: Job, pool: &Arc<Pool>) {
             Some(batch) => {
                 let failed = batch.is_err();
                 let send = results.send(Message::Rows(batch));
-                if pool.hand_over(send).await.is_err() || failed {
+                if pool.hand_over(place, send).await.is_err() || failed {
                     break;
                 }
             }
             None => {
                 // The receiver may have been dropped.
-                let _ = pool.hand_over(results.send(Message::End)).await;
+                let _ = pool.hand_over(place, results.send(Message::End)).await;
                 break;
             }
         }
@@ -395,6 +332,8 @@ pub struct RowStream {
     rows: bounded::Receiver<Message>,
     ended: bool,
     stop: Stop,
+    /// Takes the query out of the queue when the rows are dropped.
+    ticket: Option<Ticket>,
 }
 
 impl Drop for RowStream {
@@ -409,6 +348,7 @@ impl RowStream {
             rows,
             ended: false,
             stop: Stop::default(),
+            ticket: None,
         }
     }
 }

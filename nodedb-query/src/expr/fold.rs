@@ -280,17 +280,19 @@ pub(crate) fn cast_constant(operand: Box<Expr>, to: DataType, explicit: bool) ->
     }
 }
 
+/// The value of a constant expression. One that fails stays as it is. So does one that is slow on a worker, whose other
+/// sessions would wait (B2).
 fn constant(e: Expr) -> Expr {
     let data_type = e.data_type();
-    if let Some(value) = scalar::value(&e, &|_| None) {
-        return Expr::Constant(value, data_type);
-    }
-    let value = rows_only(1)
-        .and_then(|batch| eval::evaluate(&e, &batch))
-        .and_then(|array| single(&array, &data_type));
-    match value {
-        Ok(value) => Expr::Constant(value, data_type),
-        Err(_) => e,
+    let value = budget::optional(|| {
+        scalar::value(&e, &|_| None).or_else(|| {
+            let array = eval::evaluate(&e, &rows_only(1).ok()?).ok()?;
+            single(&array, &data_type).ok()
+        })
+    });
+    match value.flatten() {
+        Some(value) => Expr::Constant(value, data_type),
+        None => e,
     }
 }
 

@@ -12,7 +12,7 @@ use nodedb_types::trigger::{Event, Timing, Trigger};
 use nodedb_types::{Collection, DataType, Failure, Result, Value, budget};
 
 use super::write::{Identity, encode, key_of};
-use super::{Command, Folded, Plan, ROW_IDENTITY, Sink, SinkKind, shard_of};
+use super::{Command, Cost, Folded, Plan, ROW_IDENTITY, Sink, SinkKind, shard_of};
 use crate::expr::checks::Checks;
 use crate::expr::{Expr, eval};
 use crate::routine::Callee;
@@ -78,6 +78,11 @@ impl Triggers {
 }
 
 impl PlannedTrigger {
+    /// `None` if it has no `WHEN`.
+    pub fn cost_of_condition(&self) -> Option<Cost> {
+        (self.condition.as_ref()).map(|condition| Cost::of([&condition.expr]))
+    }
+
     /// Whether it has no `WHEN`, or that is true for these rows.
     pub fn applies(&self, old: Option<&[Value]>, new: Option<&[Value]>) -> Result<bool> {
         let Some(Condition { expr, reads }) = &self.condition else {
@@ -137,6 +142,7 @@ pub struct Candidate {
 }
 
 /// Turns the input of a [`RowByRow`] into writes.
+#[derive(Clone)]
 pub struct RowSink {
     pub(crate) sink: Arc<Sink>,
     /// Set if `ON CONFLICT DO UPDATE` has `BEFORE UPDATE` row triggers. Its new rows are checked only after them.
@@ -144,6 +150,10 @@ pub struct RowSink {
 }
 
 impl RowSink {
+    pub fn cost(&self) -> Cost {
+        self.sink.cost()
+    }
+
     /// The position in the input of the row's first column.
     fn first(&self) -> usize {
         match self.sink.kind {

@@ -188,13 +188,40 @@ impl RowMaker {
     ///
     /// Fails with 23502, 22001, 22003 and the like when the row does not fit the collection.
     pub fn make(&mut self, given: &mut [Value]) -> Result<NewRow<'_>> {
+        self.begin(given)?;
+        self.complete(given)
+    }
+
+    /// The first step of [`RowMaker::make`]. It evaluates no expression.
+    pub fn begin(&mut self, given: &mut [Value]) -> Result<()> {
         self.values.clear();
-        let is_computed = |cell: &Cell| matches!(cell, Cell::Computed(_));
-        if self.cells.iter().any(is_computed) {
+        if self
+            .cells
+            .iter()
+            .any(|cell| matches!(cell, Cell::Computed(_)))
+        {
             // Each row draws random values of its own.
             self.environment.random_seed = (self.environment.row_ids)(1);
+            return Ok(());
+        }
+        for (cell, data_type) in self.cells.iter().zip(&self.types) {
+            let value = match cell {
+                // No column is given twice.
+                Cell::Given(at) => std::mem::replace(&mut given[*at], Value::Null),
+                Cell::Constant(value) => value.clone(),
+                Cell::Computed(_) => Value::Null,
+            };
+            self.values.push(value.coerce(data_type)?);
+        }
+        Ok(())
+    }
+
+    /// The second step: defaults, generated columns and checks. If it is interrupted, another call goes on with the
+    /// defaults that are not computed yet.
+    pub fn complete(&mut self, given: &mut [Value]) -> Result<NewRow<'_>> {
+        if self.values.len() < self.cells.len() {
             let all = Given::new(given, &self.environment);
-            for cell in &self.cells {
+            for cell in &self.cells[self.values.len()..] {
                 let value = match cell {
                     Cell::Given(at) => all.parameter(*at, &self.types[self.values.len()])?,
                     Cell::Constant(value) => value.clone(),
@@ -203,16 +230,6 @@ impl RowMaker {
                 self.values.push(value);
             }
             given.fill(Value::Null);
-        } else {
-            for (cell, data_type) in self.cells.iter().zip(&self.types) {
-                let value = match cell {
-                    // No column is given twice.
-                    Cell::Given(at) => std::mem::replace(&mut given[*at], Value::Null),
-                    Cell::Constant(value) => value.clone(),
-                    Cell::Computed(_) => Value::Null,
-                };
-                self.values.push(value.coerce(data_type)?);
-            }
         }
         self.checks.complete(&mut self.values)?;
         if self.collection.has_key() {

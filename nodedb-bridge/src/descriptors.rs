@@ -1,0 +1,145 @@
+//! Keeps file descriptors for the store, and limits the connections whose clients are not known yet (B2).
+//!
+//! The process's limit is divided like this, and read anew each time because an operator can change it:
+//!
+//! | part | size | for |
+//! |---|---|---|
+//! | reserve | a quarter, at most [`DESCRIPTOR_RESERVE_MAX`] | only the store and the cluster's own connections |
+//! | files | as much again | what the node has open in normal operation |
+//! | connections | the rest | clients |
+//!
+//! The kernel always gives out the lowest free number. So [`check`] needs no count: whatever a client causes to be
+//! opened is closed again if its number lies in the reserve.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::sync::{Arc, Mutex};
+
+use futures::channel::oneshot;
+use nodedb_types::limits::DESCRIPTOR_RESERVE_MAX;
+
+use crate::ffi;
+use crate::share::{Claimant, lock};
+
+fn reserve_of(limit: usize) -> usize {
+    (limit / 4).min(DESCRIPTOR_RESERVE_MAX)
+}
+
+/// The size of the reserve.
+pub fn reserve() -> usize {
+    reserve_of(ffi::descriptor_limit())
+}
+
+/// The descriptors that the connections of clients may take.
+pub fn for_connections() -> usize {
+    let limit = ffi::descriptor_limit();
+    limit - 2 * reserve_of(limit)
+}
+
+/// Returns a file or a socket that was just opened for a client. Closes it and fails with `EMFILE` if it lies in the
+/// reserve.
+pub fn check<T: AsRawFd>(opened: T) -> io::Result<T> {
+    let limit = ffi::descriptor_limit();
+    match (opened.as_raw_fd() as usize) < limit - reserve_of(limit) {
+        true => Ok(opened),
+        false => Err(io::Error::from_raw_os_error(libc::EMFILE)),
+    }
+}
+
+/// Whether an error says that the process or the system has no descriptor left.
+pub fn are_exhausted(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
+}
+
+/// Connections whose clients have not shown who they are. Clones share them.
+///
+/// A new connection is never refused, or idle ones could lock everybody out. At the limit, the address that has the most
+/// loses its oldest.
+#[derive(Clone, Default)]
+pub struct Openings(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    by_address: BTreeMap<Claimant, BTreeMap<u64, oneshot::Sender<()>>>,
+    count: usize,
+    last_number: u64,
+}
+
+/// Counts a connection among the [`Openings`] until it is dropped.
+pub struct Opening {
+    all: Openings,
+    address: Claimant,
+    number: u64,
+}
+
+/// Tells the task of a connection that it must close it.
+pub struct Eviction(oneshot::Receiver<()>);
+
+impl State {
+    fn remove(&mut self, address: Claimant, number: u64) -> Option<oneshot::Sender<()>> {
+        let own = self.by_address.get_mut(&address)?;
+        let evict = own.remove(&number)?;
+        if own.is_empty() {
+            self.by_address.remove(&address);
+        }
+        self.count -= 1;
+        Some(evict)
+    }
+
+    fn evict(&mut self) -> Option<()> {
+        let oldest = self.by_address.iter().filter_map(|(address, own)| {
+            Some((std::cmp::Reverse(own.len()), *own.keys().next()?, *address))
+        });
+        let (_, number, address) = oldest.min()?;
+        // The connection's task may have ended.
+        let _ = self.remove(address, number)?.send(());
+        Some(())
+    }
+}
+
+impl Openings {
+    /// Counts a new connection, and evicts others so that there are at most `capacity`.
+    pub fn enter(&self, address: Claimant, capacity: usize) -> (Opening, Eviction) {
+        let mut state = lock(&self.0);
+        while state.count >= capacity && state.evict().is_some() {}
+        state.count += 1;
+        state.last_number += 1;
+        let (number, (evict, evicted)) = (state.last_number, oneshot::channel());
+        let own = state.by_address.entry(address).or_default();
+        own.insert(number, evict);
+        let opening = Opening {
+            all: self.clone(),
+            address,
+            number,
+        };
+        (opening, Eviction(evicted))
+    }
+}
+
+impl Opening {
+    /// The client is known, so the connection cannot be evicted any more. False if that has just happened.
+    pub fn end(self) -> bool {
+        self.remove()
+    }
+
+    fn remove(&self) -> bool {
+        let evict = lock(&self.all.0).remove(self.address, self.number);
+        evict.is_some()
+    }
+}
+
+impl Drop for Opening {
+    fn drop(&mut self) {
+        self.remove();
+    }
+}
+
+impl Eviction {
+    /// Completes if the connection is evicted, and otherwise never.
+    pub async fn happened(self) {
+        if self.0.await.is_err() {
+            std::future::pending().await
+        }
+    }
+}

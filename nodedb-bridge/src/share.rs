@@ -1,0 +1,152 @@
+//! Fair shares of what all clients of a node use (B2).
+//!
+//! One rule, [`allowance`], divides connections, sessions, threads, memory and the catalog:
+//!
+//! 1. A sixteenth of each resource is kept for superusers.
+//! 2. Any other [`Claimant`] may hold four times as much as it leaves free of the rest.
+//!
+//! So one role gets at most three quarters, a second one three quarters of what is left, and so on. Nothing is set aside
+//! for roles that are idle, and nothing is ever taken back. This is the dynamic threshold of Choudhury and Hahne
+//! ("Dynamic queue length thresholds for shared-memory packet switches", 1998).
+//!
+//! [`Shares`] counts things that are refused at the limit. [`crate::threads`] applies the rule to work that waits, and
+//! [`crate::account`] to memory.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use nodedb_types::RoleId;
+use nodedb_types::limits::{SHARE_OF_FREE_MAX, SUPERUSER_SHARE};
+use nodedb_types::role::{Right, Role};
+
+/// On whose behalf a resource is used.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Claimant {
+    /// All superusers, and the node's own work.
+    Superuser,
+    /// The role that has logged in, or the owner of a job. `SET ROLE` does not change it.
+    Role(RoleId),
+    /// Clients that have not logged in yet.
+    Address(IpAddr),
+}
+
+impl Claimant {
+    pub fn of_role(role: &Role) -> Claimant {
+        match role.has(Right::Superuser) {
+            true => Claimant::Superuser,
+            false => Claimant::Role(role.id),
+        }
+    }
+
+    /// IPv6 addresses count by their first 64 bits, because one machine can use all addresses of such a network.
+    pub fn of_address(address: IpAddr) -> Claimant {
+        Claimant::Address(match address.to_canonical() {
+            IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64).into(),
+            v4 => v4,
+        })
+    }
+}
+
+/// How much more `claimant` may take of `capacity`, of which it holds `own` and all together hold `total`.
+pub fn allowance(claimant: Claimant, capacity: usize, total: usize, own: usize) -> usize {
+    if claimant == Claimant::Superuser {
+        return capacity.saturating_sub(total);
+    }
+    let free = (capacity - capacity / SUPERUSER_SHARE).saturating_sub(total);
+    // The largest x with own + x <= SHARE_OF_FREE_MAX * (free - x).
+    free.saturating_mul(SHARE_OF_FREE_MAX).saturating_sub(own) / (SHARE_OF_FREE_MAX + 1)
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// How many units of a resource each claimant holds.
+#[derive(Default, Debug)]
+pub(crate) struct Holdings {
+    by_claimant: BTreeMap<Claimant, usize>,
+    total: usize,
+}
+
+impl Holdings {
+    pub fn of(&self, claimant: Claimant) -> usize {
+        self.by_claimant.get(&claimant).copied().unwrap_or(0)
+    }
+
+    pub fn claimants(&self) -> usize {
+        self.by_claimant.len()
+    }
+
+    pub fn allows(&self, claimant: Claimant, capacity: usize) -> bool {
+        allowance(claimant, capacity, self.total, self.of(claimant)) > 0
+    }
+
+    pub fn add(&mut self, claimant: Claimant) {
+        *self.by_claimant.entry(claimant).or_default() += 1;
+        self.total += 1;
+    }
+
+    pub fn remove(&mut self, claimant: Claimant) {
+        match self.of(claimant) {
+            1 => self.by_claimant.remove(&claimant),
+            held => self.by_claimant.insert(claimant, held - 1),
+        };
+        self.total -= 1;
+    }
+}
+
+/// Counts the units of one resource. Clones share the counts.
+#[derive(Clone, Default, Debug)]
+pub struct Shares(Arc<Mutex<Holdings>>);
+
+/// One unit of a resource, until this is dropped.
+#[derive(Debug)]
+pub struct Permit {
+    shares: Shares,
+    claimant: Claimant,
+}
+
+impl Shares {
+    /// Takes one of `capacity` units. `None` if the claimant has its share.
+    pub fn take(&self, claimant: Claimant, capacity: usize) -> Option<Permit> {
+        let mut held = lock(&self.0);
+        held.allows(claimant, capacity).then(|| {
+            held.add(claimant);
+            let shares = self.clone();
+            Permit { shares, claimant }
+        })
+    }
+
+    /// The units that all claimants hold.
+    pub fn total(&self) -> usize {
+        lock(&self.0).total
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        lock(&self.shares.0).remove(self.claimant);
+    }
+}
+
+/// The detail of a failure at a limit that is divided into shares.
+pub fn exceeded(capacity: usize) -> String {
+    format!("At most {capacity} are allowed at a time, and one role gets only its share of them.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_role_leaves_some_to_the_next_and_all_leave_some_to_superusers() {
+        let shares = Shares::default();
+        let all = |claimant| Vec::from_iter(std::iter::from_fn(|| shares.take(claimant, 1600)));
+        let roles: Vec<_> = (1..20).map(|id| all(Claimant::Role(RoleId(id)))).collect();
+        assert_eq!([0, 1, 2].map(|at| roles[at].len()), [1200, 240, 48]);
+        assert!(all(Claimant::Superuser).len() >= 100);
+        drop(roles);
+        assert_eq!(shares.total(), 0);
+    }
+}

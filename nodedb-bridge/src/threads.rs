@@ -1,0 +1,293 @@
+//! Low-priority threads whose places are divided into fair shares (B2).
+//!
+//! Each job runs on a thread of its own, and needs a *place* for that. Places are divided by [`crate::share`]. Besides its
+//! share, a claimant that has no place gets one, and superusers get an eighth more than there is. A job without a place
+//! waits behind the earlier jobs of its own claimant only.
+//!
+//! Submitting a job starts no thread, so a core may do it. There is always an idle thread, and the thread that takes a
+//! job starts the threads for the next ones.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use nodedb_types::limits::{STACK_BYTES, WAITING_JOBS_MAX};
+
+use crate::share::{Claimant, Holdings, lock};
+use crate::{ffi, schedule};
+
+/// How long a thread waits for its next job before it ends. The last one stays.
+const IDLE: Duration = Duration::from_secs(10);
+
+/// `S` is what each thread keeps between its jobs.
+pub struct Config<S> {
+    pub name: &'static str,
+    pub places: usize,
+    /// A thread ends after its job if so many are idle.
+    pub idle_max: usize,
+    pub local: fn() -> io::Result<S>,
+}
+
+type Work<S> = Box<dyn FnOnce(&S, Place) + Send>;
+
+/// A pool of threads. They end when it is dropped and their jobs have ended.
+pub struct Threads<S>(Arc<Pool<S>>);
+
+struct Pool<S> {
+    config: Config<S>,
+    state: Mutex<State<S>>,
+    has_work: Condvar,
+}
+
+struct State<S> {
+    places: Holdings,
+    /// Jobs that have a place and no thread yet.
+    ready: VecDeque<(Claimant, Work<S>)>,
+    /// Jobs without a place, by claimant and number.
+    waiting: BTreeMap<Claimant, BTreeMap<u64, Work<S>>>,
+    queued: Holdings,
+    last_number: u64,
+    /// Threads without a job, with those that are starting.
+    idle: usize,
+    is_closed: bool,
+}
+
+/// The pool as tickets and places see it.
+trait Scheduler: Send + Sync {
+    fn withdraw(&self, claimant: Claimant, number: u64);
+    fn vacate(&self, claimant: Claimant);
+    fn occupy(&self, claimant: Claimant);
+}
+
+/// Dropping it removes a job that still waits for a place.
+pub struct Ticket(Option<(Arc<dyn Scheduler>, Claimant, u64)>);
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        if let Some((pool, claimant, number)) = &self.0 {
+            pool.withdraw(*claimant, *number);
+        }
+    }
+}
+
+/// The place of the job that the calling thread runs.
+#[derive(Clone)]
+pub struct Place {
+    pool: Arc<dyn Scheduler>,
+    pub claimant: Claimant,
+    absences: Arc<AtomicUsize>,
+}
+
+/// A job is away from its place until this is dropped. Then it has the place again at once, even beyond its share.
+pub struct Absence(Place);
+
+impl Place {
+    /// Leaves the place to another job, while this one waits for something that may need a place itself. The caller
+    /// limits the number of such jobs.
+    pub fn step_aside(&self) -> Absence {
+        if self.absences.fetch_add(1, Ordering::Relaxed) == 0 {
+            self.pool.vacate(self.claimant);
+        }
+        Absence(self.clone())
+    }
+}
+
+impl Drop for Absence {
+    fn drop(&mut self) {
+        let Absence(place) = self;
+        if place.absences.fetch_sub(1, Ordering::Relaxed) == 1 {
+            place.pool.occupy(place.claimant);
+        }
+    }
+}
+
+impl<S> State<S> {
+    fn has_place(&self, claimant: Claimant, places: usize) -> bool {
+        let own = self.places.of(claimant);
+        let is_guaranteed = match claimant {
+            Claimant::Superuser => own < places.div_ceil(8),
+            _ => own == 0 && self.places.claimants() < 2 * places,
+        };
+        is_guaranteed || self.places.allows(claimant, places)
+    }
+
+    fn make_ready(&mut self, claimant: Claimant, work: Work<S>) {
+        self.places.add(claimant);
+        self.ready.push_back((claimant, work));
+    }
+
+    fn take_waiting(&mut self, claimant: Claimant, number: u64) -> Option<Work<S>> {
+        let own = self.waiting.get_mut(&claimant)?;
+        let work = own.remove(&number)?;
+        if own.is_empty() {
+            self.waiting.remove(&claimant);
+        }
+        self.queued.remove(claimant);
+        Some(work)
+    }
+
+    /// Frees a place, and gives places to waiting jobs: first to the claimants that have the fewest.
+    fn vacate(&mut self, claimant: Claimant, places: usize) {
+        self.places.remove(claimant);
+        loop {
+            let firsts = self.waiting.iter().filter_map(|(claimant, jobs)| {
+                Some((self.places.of(*claimant), *jobs.keys().next()?, *claimant))
+            });
+            let next = firsts.filter(|first| self.has_place(first.2, places)).min();
+            let Some((_, number, claimant)) = next else {
+                return;
+            };
+            let work = self.take_waiting(claimant, number).expect("it waits");
+            self.make_ready(claimant, work);
+        }
+    }
+}
+
+impl<S: Send + 'static> Threads<S> {
+    /// Starts the first thread.
+    pub fn new(config: Config<S>) -> io::Result<Threads<S>> {
+        let pool = Arc::new(Pool {
+            config,
+            state: Mutex::new(State {
+                places: Holdings::default(),
+                ready: VecDeque::new(),
+                waiting: BTreeMap::new(),
+                queued: Holdings::default(),
+                last_number: 0,
+                idle: 1,
+                is_closed: false,
+            }),
+            has_work: Condvar::new(),
+        });
+        // The others inherit the priority.
+        pool.spawn(schedule::low_priority)?;
+        Ok(Threads(pool))
+    }
+
+    /// Runs `work` when its claimant has a place. `None` if too many of the claimant's jobs wait.
+    pub fn submit(
+        &self,
+        claimant: Claimant,
+        work: impl FnOnce(&S, Place) + Send + 'static,
+    ) -> Option<Ticket> {
+        let (pool, work) = (&self.0, Box::new(work));
+        let mut state = lock(&pool.state);
+        if state.has_place(claimant, pool.config.places) {
+            state.make_ready(claimant, work);
+            drop(state);
+            pool.has_work.notify_one();
+            return Some(Ticket(None));
+        }
+        if !state.queued.allows(claimant, WAITING_JOBS_MAX) {
+            // `work` may hold tickets, which take the lock when they are dropped.
+            drop(state);
+            return None;
+        }
+        state.queued.add(claimant);
+        state.last_number += 1;
+        let number = state.last_number;
+        let own = state.waiting.entry(claimant).or_default();
+        own.insert(number, work);
+        Some(Ticket(Some((pool.clone(), claimant, number))))
+    }
+
+    /// Drops a value on one of the threads, or here if there is no place.
+    pub fn discard(&self, value: impl Send + 'static) {
+        drop(self.submit(Claimant::Superuser, move |_, _| drop(value)));
+    }
+}
+
+impl<S> Drop for Threads<S> {
+    fn drop(&mut self) {
+        lock(&self.0.state).is_closed = true;
+        self.0.has_work.notify_all();
+    }
+}
+
+impl<S: Send + 'static> Pool<S> {
+    /// Starts a thread that is already counted as idle.
+    fn spawn(self: &Arc<Self>, prepare: fn()) -> io::Result<()> {
+        let (pool, local) = (self.clone(), (self.config.local)()?);
+        let thread = std::thread::Builder::new().name(self.config.name.to_owned());
+        thread.stack_size(STACK_BYTES).spawn(move || {
+            prepare();
+            pool.serve(&local);
+        })?;
+        Ok(())
+    }
+
+    fn serve(self: &Arc<Self>, local: &S) {
+        let mut state = lock(&self.state);
+        while let Some((claimant, work)) = self.next(state) {
+            let place = Place {
+                pool: self.clone(),
+                claimant,
+                absences: Arc::default(),
+            };
+            let absences = place.absences.clone();
+            // A panic was reported where it happened, and the job's reader sees that its result is missing.
+            let _ = catch_unwind(AssertUnwindSafe(|| work(local, place)));
+            ffi::return_free_stack();
+            state = lock(&self.state);
+            if absences.fetch_add(1, Ordering::Relaxed) == 0 {
+                state.vacate(claimant, self.config.places);
+            }
+            if state.ready.is_empty() && state.idle >= self.config.idle_max {
+                return;
+            }
+            state.idle += 1;
+        }
+    }
+
+    /// Waits for a job. `None` tells the thread to end.
+    fn next(self: &Arc<Self>, mut state: MutexGuard<'_, State<S>>) -> Option<(Claimant, Work<S>)> {
+        let mut is_overdue = false;
+        while state.ready.is_empty() {
+            if state.is_closed || is_overdue && state.idle > 1 {
+                state.idle -= 1;
+                return None;
+            }
+            let waited = self.has_work.wait_timeout(state, IDLE);
+            let waited = waited.unwrap_or_else(PoisonError::into_inner);
+            (state, is_overdue) = (waited.0, waited.1.timed_out());
+        }
+        let job = state.ready.pop_front();
+        state.idle -= 1;
+        let ready = state.ready.len();
+        let missing = (ready + 1).saturating_sub(state.idle);
+        state.idle += missing;
+        drop(state);
+        (0..ready).for_each(|_| self.has_work.notify_one());
+        for _ in 0..missing {
+            // Without a new thread the next job waits for one that is busy.
+            if self.spawn(|| ()).is_err() {
+                lock(&self.state).idle -= 1;
+            }
+        }
+        job
+    }
+}
+
+impl<S> Scheduler for Pool<S> {
+    fn withdraw(&self, claimant: Claimant, number: u64) {
+        let work = lock(&self.state).take_waiting(claimant, number);
+        drop(work);
+    }
+
+    fn vacate(&self, claimant: Claimant) {
+        let mut state = lock(&self.state);
+        state.vacate(claimant, self.config.places);
+        let has_work = !state.ready.is_empty();
+        drop(state);
+        if has_work {
+            self.has_work.notify_one();
+        }
+    }
+
+    fn occupy(&self, claimant: Claimant) {
+        lock(&self.state).places.add(claimant);
+    }
+}
