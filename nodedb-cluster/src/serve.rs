@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use nodedb_bridge::descriptors::{self, Eviction, Opening, Openings};
+use nodedb_bridge::share::Claimant;
 use openraft::BasicNode;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::driver::LEASE;
 use crate::link::closed_timestamp;
@@ -19,26 +20,23 @@ use crate::wire::{
 };
 use crate::{check, monitor, snapshot};
 
-/// Connections that have not yet shown who they are. More are closed.
-const OPENING_MAX: usize = 1024;
 /// A connection without a request for so long is closed. Its other end may be gone.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const NODES_MAX: usize = 16;
 
 pub async fn accept(shared: Arc<Shared>, listener: TcpListener) {
-    let opening = Arc::new(Semaphore::new(OPENING_MAX));
+    let openings = Openings::default();
     loop {
         let Ok((socket, from)) = listener.accept().await else {
             // reason: out of file descriptors; nothing tells when one is free again.
             tokio::time::sleep(Duration::from_millis(10)).await;
             continue;
         };
-        let Ok(permit) = opening.clone().try_acquire_owned() else {
-            continue;
-        };
+        let most = descriptors::reserve() / 4;
+        let opening = openings.enter(Claimant::of_address(from.ip()), most);
         let shared = shared.clone();
         tokio::spawn(async move {
-            let served = match within(CONNECT_MAX, open(&shared, socket, permit)).await {
+            let served = match within(CONNECT_MAX, open(&shared, socket, opening)).await {
                 Ok(Some((stream, hello))) => serve(&shared, stream, hello).await,
                 other => other.map(drop),
             };
@@ -46,6 +44,8 @@ pub async fn accept(shared: Arc<Shared>, listener: TcpListener) {
                 tracing::debug!(%from, "a connection of another node has ended: {error}");
             }
         });
+        // An evicted connection closes its socket meanwhile.
+        tokio::task::yield_now().await;
     }
 }
 
@@ -53,13 +53,24 @@ pub async fn accept(shared: Arc<Shared>, listener: TcpListener) {
 async fn open(
     shared: &Shared,
     mut socket: TcpStream,
-    permit: OwnedSemaphorePermit,
+    (opening, eviction): (Opening, Eviction),
 ) -> io::Result<Option<(Stream, Hello)>> {
     socket.set_nodelay(true)?;
-    match wire::read_purpose(&mut socket).await? {
+    let mut evicted = Box::pin(eviction.happened());
+    let purpose = tokio::select! {
+        purpose = wire::read_purpose(&mut socket) => purpose?,
+        () = &mut evicted => return Ok(None),
+    };
+    match purpose {
         Purpose::Authority => wire::send(&mut socket, &shared.identity.authority).await?,
-        Purpose::Relay => shared.host.relay(socket.into_std()?, permit),
-        Purpose::Requests => return greet(shared, socket).await.map(Some),
+        Purpose::Relay => {
+            let socket = descriptors::check(socket)?.into_std()?;
+            shared.host.relay(socket, opening, evicted);
+        }
+        Purpose::Requests => tokio::select! {
+            greeted = greet(shared, socket) => return greeted.map(Some),
+            () = evicted => {}
+        },
     }
     Ok(None)
 }

@@ -7,13 +7,15 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use nodedb_bridge::clock::{Clock, TimeSource};
+use nodedb_bridge::descriptors::Opening;
 use nodedb_bridge::event::LowMark;
 use nodedb_bridge::replica::Replica;
 use nodedb_types::Failure;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{RaftMetrics, ServerState};
-use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::identity::{Identity, server_name};
@@ -52,8 +54,9 @@ pub enum Event {
 /// The server, as the Raft thread sees it. No call may block.
 pub trait Host: Send + Sync {
     fn tell(&self, event: Event);
-    /// Takes a connection for [`crate::Handle::accept_relay`]. It counts as unauthenticated while `opening` lives.
-    fn relay(&self, socket: std::net::TcpStream, opening: OwnedSemaphorePermit);
+    /// Takes a connection for [`crate::Handle::accept_relay`]. It counts as unauthenticated while `opening` lives,
+    /// and must be closed if `evicted` completes.
+    fn relay(&self, socket: std::net::TcpStream, opening: Opening, evicted: BoxFuture<'static, ()>);
     /// The files of the open cores, if there are any.
     fn files(&self) -> Option<Box<dyn SnapshotFiles>>;
 }

@@ -3,6 +3,7 @@
 //! A task on the first worker accepts connections and passes each to the least loaded worker. [`outbound`] is the
 //! HTTP client of webhooks and of the exporter of traces ([`otlp`]). [`text_file`] reads CSV and NDJSON. In a cluster, followers [`relay`] their clients to the leader.
 
+mod admission;
 pub mod buffers;
 mod client_certificate;
 pub mod client_schema;
@@ -35,26 +36,18 @@ where
     F: Fn(Stream, Rc<Worker>) -> W + Clone + Send + 'static,
     W: Future<Output = ()> + 'static,
 {
-    let accepting = accept_all(&listener, &pool, serve);
+    let accepting = accept_all(&listener, &pool, &node, serve);
     // The stop closes the socket.
     node.shutdown.unless_begun(accepting, || true).await;
 }
 
-async fn accept_all<F, W>(listener: &TcpListener, pool: &Pool, serve: F)
+async fn accept_all<F, W>(listener: &TcpListener, pool: &Pool, node: &Node, serve: F)
 where
     F: Fn(Stream, Rc<Worker>) -> W + Clone + Send + 'static,
     W: Future<Output = ()> + 'static,
 {
     loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(_) => {
-                // reason: out of file descriptors, or a client that is gone already; nothing tells
-                // when one is free again.
-                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-                continue;
-            }
-        };
+        let (stream, admission, eviction) = admission::accept(listener, node).await;
         let Ok(stream) = stream.into_std() else {
             continue;
         };
@@ -63,7 +56,9 @@ where
         let _ = pool.submit(Box::new(move |worker| {
             Box::pin(async move {
                 if let Ok(stream) = TcpStream::from_std(stream) {
-                    serve(stream.into(), worker).await;
+                    let stream = Stream::accepted(stream, admission);
+                    admission::unless_evicted(eviction, std::pin::pin!(serve(stream, worker)))
+                        .await;
                 }
             })
         }));

@@ -7,24 +7,29 @@
 //!
 //! After failed logins, all answers to that address are delayed. The delay grows with each failure.
 //!
+//! Passwords that clients send are checked on threads of their own, which are divided among the addresses (B2).
+//!
 //! A client can send an access token instead ([`with_token`]). It is always checked, even if no password is required.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use nodedb_bridge::offload::Offload;
+use nodedb_bridge::share::Claimant;
 use nodedb_sql::build::Sql;
 use nodedb_sql::parse::without_secrets;
 use nodedb_sql::sql;
 use nodedb_types::access_token;
+use nodedb_types::limits::PASSWORD_CHECKS_MAX;
 use nodedb_types::role::{OWNER, Right, Role};
 use nodedb_types::scram::{Exchange, Verifier, authenticated, is_same};
 use nodedb_types::{Failure, Result, SqlState};
-use tokio::sync::Semaphore;
 
+use crate::admission::claimant_of;
 use crate::shared::Listening;
 use nodedb_control::execute::bulk;
 use nodedb_control::node::activity::{Origin, Protocol, now_us};
@@ -36,11 +41,7 @@ use nodedb_control::session::Session;
 pub const MESSAGE_BYTES_MAX: usize = 16 << 10;
 /// How long a client has to say who it is.
 pub const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Connections of one address whose clients have not said yet who they are.
-const OPENING_MAX: usize = 1000;
 const SET_PASSWORD_MAX: Duration = Duration::from_secs(10);
-/// Passwords that are computed at a time, for clients that send them.
-const CHECKS_MAX: usize = 2;
 
 /// The first failure costs this; each further one doubles it.
 const DELAY: Duration = Duration::from_millis(100);
@@ -51,49 +52,24 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 const REMEMBERED_MAX: usize = 10_000;
 
 /// What a node remembers of those who connect.
+#[derive(Default)]
 pub struct Logins {
     /// Random bytes of this start.
     secret: OnceLock<[u8; 32]>,
     failures: Mutex<HashMap<IpAddr, Failed>>,
     /// By a keyed hash of user and password, the verifier that it fits.
     right: Mutex<HashMap<[u8; 32], Verifier>>,
-    checks: Semaphore,
-    opening: Arc<Mutex<HashMap<IpAddr, usize>>>,
+    /// The threads that check passwords. The first check starts them.
+    checks: Mutex<Option<Offload>>,
+    /// The checks of one user from one address run one after the other, so they delay no other user.
+    turns: Mutex<HashMap<(Claimant, String), Weak<Turn>>>,
 }
 
-impl Default for Logins {
-    fn default() -> Logins {
-        Logins {
-            secret: OnceLock::new(),
-            failures: Mutex::default(),
-            right: Mutex::default(),
-            checks: Semaphore::new(CHECKS_MAX),
-            opening: Arc::default(),
-        }
-    }
-}
+type Turn = tokio::sync::Mutex<()>;
 
 struct Failed {
     times: u32,
     last: Instant,
-}
-
-/// A connection whose client has not said yet who it is.
-pub struct Opening {
-    all: Arc<Mutex<HashMap<IpAddr, usize>>>,
-    from: IpAddr,
-}
-
-impl Drop for Opening {
-    fn drop(&mut self) {
-        let mut all = lock(&self.all);
-        if let Some(count) = all.get_mut(&self.from) {
-            *count -= 1;
-            if *count == 0 {
-                all.remove(&self.from);
-            }
-        }
-    }
 }
 
 /// What a client has to show.
@@ -132,21 +108,28 @@ impl Logins {
         Ok(pass.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 
-    /// Counts a connection until its client is known. 53300 when there are too many from its address.
-    pub fn opening(&self, client: Option<SocketAddr>) -> Result<Opening> {
-        let from = client.map_or(IpAddr::from([0; 4]), |client| client.ip());
-        let mut all = lock(&self.opening);
-        let count = all.entry(from).or_default();
-        if *count >= OPENING_MAX {
-            return Err(Failure::new(
-                SqlState::TooManyConnections,
-                "too many clients are connecting",
-            ));
-        }
-        *count += 1;
-        Ok(Opening {
-            all: self.opening.clone(),
-            from,
+    fn checks(&self) -> Result<Offload> {
+        let mut checks = lock(&self.checks);
+        let started = checks
+            .take()
+            .map_or_else(|| Offload::named("password", PASSWORD_CHECKS_MAX), Ok);
+        let started = started.map_err(|error| {
+            Failure::new(
+                SqlState::InsufficientResources,
+                "no thread to check a password",
+            )
+            .with_detail(error.to_string())
+        })?;
+        Ok(checks.insert(started).clone())
+    }
+
+    fn turn(&self, from: Claimant, user: &str) -> Arc<Turn> {
+        let (mut turns, key) = (lock(&self.turns), (from, user.to_owned()));
+        turns.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let turn = Arc::default();
+            turns.retain(|_, other| other.strong_count() > 0);
+            turns.insert(key, Arc::downgrade(&turn));
+            turn
         })
     }
 
@@ -302,18 +285,20 @@ pub async fn with_password(
     let both = format!("{}:{user}{password}", user.len());
     let known = authenticated(node.shared().logins.secret()?, both.as_bytes());
     let verifier = asked.verifier.clone();
-    if lock(&node.shared().logins.right).get(&known) == Some(&verifier) {
+    let (logins, from) = (&node.shared().logins, claimant_of(origin.client));
+    let is_remembered = || lock(&logins.right).get(&known) == Some(&verifier);
+    if is_remembered() {
         return asked.judged(node, true);
     }
-    // Nobody closes it.
-    let turn = node.shared().logins.checks.acquire().await;
+    let turn = logins.turn(from, user).lock_owned().await;
+    if is_remembered() {
+        return asked.judged(node, true);
+    }
     let (tried, password) = (verifier.clone(), password.to_owned());
-    let fits = move || tried.fits(&password);
-    let is_right = match &node.executor {
-        Some(executor) => executor.compute(fits).await?,
-        None => fits(),
-    };
-    drop(turn);
+    // The turn lasts as long as the computation, also if the client goes.
+    let fits = move || Ok((tried.fits(&password), turn));
+    let account = node.account_in(&node.memory.share_of(from));
+    let (is_right, turn) = logins.checks()?.start(account, fits)?.await?;
     if is_right {
         let mut right = lock(&node.shared().logins.right);
         if right.len() >= REMEMBERED_MAX {
@@ -321,6 +306,7 @@ pub async fn with_password(
         }
         right.insert(known, verifier);
     }
+    drop(turn);
     asked.shown(node, is_right).await
 }
 

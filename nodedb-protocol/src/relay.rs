@@ -5,12 +5,14 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::{BoxFuture, Either, select};
+use futures::future::{BoxFuture, Either, LocalBoxFuture, select};
+use nodedb_bridge::descriptors::{self, Opening};
 use nodedb_control::node::activity::Protocol;
 use nodedb_control::node::{Node, Worker};
 use nodedb_types::{Failure, Result, SqlState};
@@ -19,6 +21,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::admission::{self, Admission};
 use crate::shared::Listening;
 use crate::stream::Stream;
 use crate::{line, native, pgwire, resp};
@@ -100,6 +103,7 @@ pub async fn route(
             if let Either::Left((Ok(Ok(tunnel)), _)) =
                 select(introduced, peers.leader_lost(leader)).await
             {
+                stream.admission.hand_over();
                 return Ok(Some(Upstream { tunnel, leader }));
             }
         }
@@ -133,6 +137,7 @@ async fn introduce(
     })?;
     let length = u16::try_from(introduction.len()).map_err(io::Error::other)?;
     let mut tunnel = peers.dial(leader).await?;
+    descriptors::check(tunnel.get_ref().0.as_fd())?;
     tunnel
         .write_all(&[&length.to_le_bytes(), &introduction[..]].concat())
         .await?;
@@ -194,52 +199,56 @@ async fn copy(
 }
 
 /// For the protocols that cannot say why they close: whether this node serves the client. Otherwise it has relayed the
-/// whole connection, or found no leader. `opening` is dropped before that.
-pub async fn is_served_here<T>(
-    node: &Node,
-    stream: &mut Stream,
-    protocol: Protocol,
-    opening: T,
-) -> Option<T> {
+/// whole connection, or found no leader.
+pub async fn is_served_here(node: &Node, stream: &mut Stream, protocol: Protocol) -> bool {
     if node.cluster().is_none() {
-        return Some(opening);
+        return true;
     }
     let routed = Box::pin(route(node, stream, protocol));
-    let routed = node.shutdown.unless_begun(routed, || true).await;
-    let Some(upstream) = routed?.ok()? else {
-        return Some(opening);
-    };
-    drop(opening);
-    Box::pin(upstream.carry(node, stream)).await;
-    None
+    match node.shutdown.unless_begun(routed, || true).await {
+        Some(Ok(None)) => return true,
+        Some(Ok(Some(upstream))) => Box::pin(upstream.carry(node, stream)).await,
+        Some(Err(_)) | None => {}
+    }
+    false
 }
 
-/// Serves a client that another node relays. `opening` is dropped when that node has shown who it is.
-pub async fn serve<T>(socket: TcpStream, worker: Rc<Worker>, opening: T) {
+/// Serves a client that another node relays. `opening` counts the connection until that node has shown who it is, and
+/// `evicted` ends it before that.
+pub async fn serve(
+    socket: TcpStream,
+    worker: Rc<Worker>,
+    opening: Opening,
+    evicted: BoxFuture<'static, ()>,
+) {
     let node = worker.node.clone();
     let peers = node.shared().peers.get().expect("it has a cluster");
     // reason: the other node may be gone.
     let accepted = timeout(INTRODUCTION_MAX, accept(&node, &**peers, socket));
-    let Some(Ok(Ok((stream, protocol, follower)))) =
-        node.shutdown.unless_begun(accepted, || true).await
-    else {
+    let accepted = tokio::select! {
+        accepted = node.shutdown.unless_begun(accepted, || true) => accepted,
+        () = evicted => None,
+    };
+    let Some(Ok(Ok((mut stream, protocol, follower)))) = accepted else {
         return;
     };
     drop(opening);
-    let served = pin!(async {
-        match protocol {
-            Protocol::Postgres => Box::pin(pgwire::connection::serve(stream, worker)).await,
-            Protocol::Native => Box::pin(native::serve(stream, worker)).await,
-            Protocol::Resp => Box::pin(resp::serve(stream, worker)).await,
-            Protocol::Points => Box::pin(line::tcp::serve(stream, worker)).await,
-            Protocol::Http => {
-                let requests = node.shared().relayed_http.get();
-                // A full queue closes the connection.
-                let _ = requests.map(|requests| requests.try_send(stream));
-            }
+    let eviction;
+    (stream.admission, eviction) = Admission::begin(&node, stream.client());
+    let served: LocalBoxFuture<'_, ()> = match protocol {
+        Protocol::Postgres => Box::pin(pgwire::connection::serve(stream, worker)),
+        Protocol::Native => Box::pin(native::serve(stream, worker)),
+        Protocol::Resp => Box::pin(resp::serve(stream, worker)),
+        Protocol::Points => Box::pin(line::tcp::serve(stream, worker)),
+        Protocol::Http => {
+            let requests = node.shared().relayed_http.get();
+            // A full queue closes the connection.
+            let _ = requests.map(|requests| requests.try_send((stream, eviction)));
+            return;
         }
-    });
+    };
     // The session of a follower that is cut off must not keep its locks.
+    let served = pin!(admission::unless_evicted(eviction, served));
     select(served, peers.node_lost(follower)).await;
 }
 

@@ -2,9 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
+use nodedb_bridge::descriptors::Eviction;
 use nodedb_control::node::Node;
 use tokio::sync::mpsc;
 
+use crate::admission::Connections;
 use crate::buffers::Buffers;
 use crate::login::Logins;
 use crate::relay::Peers;
@@ -19,6 +21,7 @@ use crate::tls::Tls;
 pub struct Shared {
     /// Large messages that connections hold.
     pub buffers: Arc<Buffers>,
+    pub(crate) connections: Connections,
     pub logins: Logins,
     /// The cursors of RESP's `SCAN`.
     pub scans: Cursors,
@@ -33,7 +36,7 @@ pub struct Shared {
     /// Set by the server on a node of a cluster.
     pub peers: OnceLock<Box<dyn Peers>>,
     /// Brings relayed connections to the HTTP listener.
-    pub(crate) relayed_http: OnceLock<mpsc::Sender<Stream>>,
+    pub(crate) relayed_http: OnceLock<mpsc::Sender<(Stream, Eviction)>>,
 }
 
 /// Gives a node its listeners' state.
@@ -46,6 +49,7 @@ impl Listening for Node {
         let shared = self.listeners.get_or_init(|| {
             Box::new(Shared {
                 buffers: Buffers::new(self.memory.limit()),
+                connections: Connections::default(),
                 logins: Logins::default(),
                 scans: Cursors::default(),
                 watches: Arc::default(),

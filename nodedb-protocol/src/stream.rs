@@ -23,6 +23,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::rustls::{CipherSuite, ProtocolVersion};
 use tokio_rustls::server::TlsStream;
 
+use crate::admission::Admission;
 use crate::client_certificate::common_name;
 use crate::relay::{Introduction, Tunnel};
 use crate::tls::Tls;
@@ -39,6 +40,7 @@ pub struct Stream {
     /// The leader whose lease it checks.
     lease: Option<Arc<Replica>>,
     has_read: bool,
+    pub(crate) admission: Admission,
 }
 
 enum Transport {
@@ -56,14 +58,6 @@ enum Transport {
 struct Encrypted {
     stream: TlsStream<TcpStream>,
     certificate_hash: Option<Vec<u8>>,
-}
-
-impl From<TcpStream> for Stream {
-    fn from(socket: TcpStream) -> Stream {
-        // Small answers must not wait for one another.
-        let _ = socket.set_nodelay(true);
-        Stream::over(Transport::Plain(socket))
-    }
 }
 
 impl From<DuplexStream> for Stream {
@@ -92,6 +86,16 @@ impl Stream {
             unread: Bytes::new(),
             lease: None,
             has_read: false,
+            admission: Admission::default(),
+        }
+    }
+
+    pub(crate) fn accepted(socket: TcpStream, admission: Admission) -> Stream {
+        // Small answers must not wait for one another.
+        let _ = socket.set_nodelay(true);
+        Stream {
+            admission,
+            ..Stream::over(Transport::Plain(socket))
         }
     }
 

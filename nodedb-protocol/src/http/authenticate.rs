@@ -18,6 +18,7 @@ use nodedb_types::{DatabaseId, Failure, SqlState, access_token};
 
 use super::listener::Certified;
 use super::{DATABASE_HEADER, Server, failed, problem, routes, sessions};
+use crate::admission::Admission;
 use crate::login::{self, Admitted, Demand};
 
 /// What a client has shown.
@@ -47,6 +48,7 @@ pub(super) async fn authenticate(
     State(server): State<Server>,
     ConnectInfo(origin): ConnectInfo<Origin>,
     Extension(certified): Extension<Certified>,
+    Extension(admission): Extension<Admission>,
     mut request: Request,
     next: Next,
 ) -> Response {
@@ -82,6 +84,9 @@ pub(super) async fn authenticate(
     }
     match admit(&server, headers, origin, certified).await {
         Ok((mut login, how)) => {
+            if let Err(failure) = admission.log_in(&server.node, &login.role) {
+                return failed(&failure);
+            }
             login.origin.database = match database_of(&server.node, headers) {
                 Ok(database) => database,
                 Err(failure) => return failed(&failure),

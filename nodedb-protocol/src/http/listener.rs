@@ -1,6 +1,7 @@
 //! Accepts HTTP connections, plain or with TLS.
 //!
 //! Handshakes run concurrently, so a slow or silent client does not delay the next one. They end when the server stops.
+//! A connection counts as an opening until one of its requests has logged in ([`admission`]).
 //!
 //! A follower relays a connection as a whole, unless its first request asks about this node.
 
@@ -11,9 +12,6 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::ConnectInfo;
-use futures::StreamExt;
-use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -21,16 +19,19 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::io::AsyncReadExt;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
+use crate::admission;
 use crate::login;
 use crate::relay::{self, Upstream};
 use crate::shared::Listening;
 use crate::stream::Stream;
+use nodedb_bridge::descriptors::Eviction;
 use nodedb_control::node::Node;
 use nodedb_control::node::activity::{Origin, Protocol};
+use nodedb_types::limits::HTTP_HEAD_BYTES_MAX;
 
 /// How long a client may take for the head of a request, and be silent between two requests.
 const HEAD_MAX: Duration = Duration::from_secs(60);
@@ -74,10 +75,7 @@ enum Opened {
 pub(super) struct Listener {
     socket: TcpListener,
     node: Arc<Node>,
-    relayed: mpsc::Receiver<Stream>,
-    /// Connections whose client has not sent its first bytes or has not finished its handshake. `None`
-    /// when that has failed.
-    opening: FuturesUnordered<BoxFuture<'static, Option<Opened>>>,
+    relayed: mpsc::Receiver<(Stream, Eviction)>,
 }
 
 impl Listener {
@@ -89,39 +87,26 @@ impl Listener {
             socket,
             node,
             relayed,
-            opening: FuturesUnordered::new(),
         }
     }
 
-    /// The next connection whose client has sent something.
-    async fn accept(&mut self) -> Opened {
-        loop {
-            tokio::select! {
-                (socket, client) = accept(&self.socket) => {
-                    let node = self.node.clone();
-                    self.opening.push(Box::pin(async move {
-                        let _opening = node.shared().logins.opening(Some(client)).ok()?;
-                        let opened = open(&node, socket.into());
-                        // reason: a client that says nothing holds a connection.
-                        tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, opened).await.ok()?
-                    }));
-                }
-                Some(stream) = self.relayed.recv() => {
-                    if let Some(follower) = stream.server() {
-                        return Opened::Here(stream, Scope::Relayed(follower));
-                    }
-                }
-                Some(opened) = self.opening.next() => {
-                    if let Some(opened) = opened {
-                        return opened;
-                    }
-                }
+    /// The next connection, of a client or of a follower.
+    async fn accept(&mut self) -> (Stream, Eviction) {
+        tokio::select! {
+            (socket, admission, eviction) = admission::accept(&self.socket, &self.node) => {
+                (Stream::accepted(socket, admission), eviction)
             }
+            Some(relayed) = self.relayed.recv() => relayed,
         }
     }
 }
 
+/// Does the handshake, and finds out who serves the client. `None` when that fails.
 async fn open(node: &Node, mut stream: Stream) -> Option<Opened> {
+    if stream.is_relayed() {
+        let follower = stream.server()?;
+        return Some(Opened::Here(stream, Scope::Relayed(follower)));
+    }
     let tls = node.shared().tls.get();
     stream.open(tls, Protocol::Http).await.ok()?;
     if node.cluster().is_some_and(|cluster| !cluster.is_leading()) {
@@ -156,65 +141,71 @@ pub(super) async fn serve(
     let (stop, stopping) = watch::channel(());
     let mut stopped = pin!(stopped);
     loop {
-        let opened = tokio::select! {
+        let (stream, eviction) = tokio::select! {
             () = &mut stopped => break,
             accepted = listener.accept() => accepted,
             Some(_) = connections.join_next() => continue,
         };
-        let (stream, scope) = match opened {
-            Opened::Here(stream, scope) => (stream, scope),
-            Opened::Relayed(mut stream, upstream) => {
-                let node = listener.node.clone();
-                connections.spawn(async move { upstream.carry(&node, &mut stream).await });
-                continue;
-            }
-        };
-        let origin = Origin {
-            database: None,
-            protocol: Protocol::Http,
-            client: stream.client(),
-            encryption: stream.encryption(),
-        };
-        let certified = Certified(stream.certified().map(Arc::from));
-        let service = service.clone();
-        let answer = service_fn(move |mut request: Request<Incoming>| {
-            request.extensions_mut().insert(ConnectInfo(origin));
-            request.extensions_mut().insert(certified.clone());
-            request.extensions_mut().insert(scope);
-            service.call(request)
-        });
-        let mut stopping = stopping.clone();
+        let (node, service, stopping) = (listener.node.clone(), service.clone(), stopping.clone());
         connections.spawn(async move {
-            let mut builder = http1::Builder::new();
-            builder
-                .timer(TokioTimer::new())
-                .keep_alive(scope != Scope::Node)
-                .header_read_timeout(HEAD_MAX);
-            let connection = builder.serve_connection(TokioIo::new(stream), answer);
-            let mut connection = pin!(connection.with_upgrades());
-            let ended = tokio::select! {
-                _ = &mut connection => true,
-                // The sender says it by going.
-                _ = stopping.changed() => false,
-            };
-            if !ended {
-                connection.as_mut().graceful_shutdown();
-                // The client may go before it has the answer.
-                let _ = connection.await;
-            }
+            let served = pin!(connection(&node, stream, service, stopping));
+            admission::unless_evicted(eviction, served).await;
         });
     }
     drop((listener, stop));
     while connections.join_next().await.is_some() {}
 }
 
-async fn accept(socket: &TcpListener) -> (TcpStream, SocketAddr) {
-    loop {
-        match socket.accept().await {
-            Ok(accepted) => return accepted,
-            // reason: out of file descriptors, or a client that is gone already; nothing tells when one is
-            // free again.
-            Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
+/// Serves one connection. The sender of `stopping` is dropped when the node stops.
+async fn connection(
+    node: &Node,
+    stream: Stream,
+    service: TowerToHyperService<Router>,
+    mut stopping: watch::Receiver<()>,
+) {
+    // reason: a client that says nothing holds a connection.
+    let opened = tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, Box::pin(open(node, stream)));
+    let opened = tokio::select! {
+        opened = opened => opened.ok().flatten(),
+        _ = stopping.changed() => None,
+    };
+    let (stream, scope) = match opened {
+        Some(Opened::Here(stream, scope)) => (stream, scope),
+        Some(Opened::Relayed(mut stream, upstream)) => {
+            return Box::pin(upstream.carry(node, &mut stream)).await;
         }
+        None => return,
+    };
+    let origin = Origin {
+        database: None,
+        protocol: Protocol::Http,
+        client: stream.client(),
+        encryption: stream.encryption(),
+    };
+    let certified = Certified(stream.certified().map(Arc::from));
+    let admission = stream.admission.clone();
+    let answer = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(ConnectInfo(origin));
+        request.extensions_mut().insert(certified.clone());
+        request.extensions_mut().insert(admission.clone());
+        request.extensions_mut().insert(scope);
+        service.call(request)
+    });
+    let mut builder = http1::Builder::new();
+    builder
+        .timer(TokioTimer::new())
+        .keep_alive(scope != Scope::Node)
+        .max_buf_size(HTTP_HEAD_BYTES_MAX)
+        .header_read_timeout(HEAD_MAX);
+    let connection = builder.serve_connection(TokioIo::new(stream), answer);
+    let mut connection = pin!(connection.with_upgrades());
+    let ended = tokio::select! {
+        _ = &mut connection => true,
+        _ = stopping.changed() => false,
+    };
+    if !ended {
+        connection.as_mut().graceful_shutdown();
+        // The client may go before it has the answer.
+        let _ = connection.await;
     }
 }

@@ -26,6 +26,7 @@ use super::body::Body;
 use super::received::Received;
 use super::request::Query;
 use super::{Server, failed, hex};
+use nodedb_bridge::share::{Claimant, Permit, Shares};
 use nodedb_bridge::trace::SpanContext;
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
@@ -58,7 +59,10 @@ type Token = [u8; 16];
 
 /// The open transactions by their tokens.
 #[derive(Default)]
-pub(super) struct Transactions(Mutex<ByToken>);
+pub(super) struct Transactions {
+    by_token: Mutex<ByToken>,
+    shares: Shares,
+}
 
 /// Each with the role that has begun it.
 type ByToken = HashMap<Token, (RoleId, mpsc::Sender<Job>)>;
@@ -67,6 +71,7 @@ type ByToken = HashMap<Token, (RoleId, mpsc::Sender<Job>)>;
 struct Entered {
     all: Arc<Transactions>,
     token: Token,
+    _permit: Permit,
 }
 
 impl Drop for Entered {
@@ -91,22 +96,32 @@ fn read(text: &[u8]) -> Option<Token> {
 
 impl Transactions {
     fn lock(&self) -> MutexGuard<'_, ByToken> {
-        let Transactions(all) = self;
-        all.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_token.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn enter(self: &Arc<Self>, role: RoleId) -> Result<(Entered, mpsc::Receiver<Job>)> {
+    fn enter(self: &Arc<Self>, role: &Role) -> Result<(Entered, mpsc::Receiver<Job>)> {
         let token: Token = nodedb_control::random::random()?;
         let (jobs, taken) = mpsc::channel(WAITING_MAX);
-        let mut all = self.lock();
-        if all.len() >= HTTP_TRANSACTIONS_MAX {
-            let message =
-                format!("too many open HTTP transactions (at most {HTTP_TRANSACTIONS_MAX})");
-            return Err(Failure::new(SqlState::TooManyConnections, message));
-        }
-        all.insert(token, (role, jobs));
+        let permit = self
+            .shares
+            .take(Claimant::of_role(role), HTTP_TRANSACTIONS_MAX);
+        let _permit = permit.ok_or_else(|| {
+            Failure::new(
+                SqlState::TooManyConnections,
+                "too many open HTTP transactions",
+            )
+            .with_detail(nodedb_bridge::share::exceeded(HTTP_TRANSACTIONS_MAX))
+        })?;
+        self.lock().insert(token, (role.id, jobs));
         let all = self.clone();
-        Ok((Entered { all, token }, taken))
+        Ok((
+            Entered {
+                all,
+                token,
+                _permit,
+            },
+            taken,
+        ))
     }
 
     /// Hands a job to the transaction that a header names, and that the role has begun.
@@ -156,7 +171,7 @@ pub(super) async fn begin(
             .with_hint("Use SET TRANSACTION to choose the isolation level.");
         return failed(&failure);
     }
-    let (entered, jobs) = match server.transactions.enter(role.id) {
+    let (entered, jobs) = match server.transactions.enter(&role) {
         Ok(entered) => entered,
         Err(failure) => return failed(&failure),
     };

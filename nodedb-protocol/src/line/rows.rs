@@ -162,7 +162,7 @@ pub(super) async fn write(
                             flush_others(writers, at).await?;
                         }
                         last = at;
-                        writers[at].put(&mut point, request, line)
+                        writers[at].put(&mut point, request, line).await
                     }
                     Err(unfit) => Err(unfit),
                 }
@@ -367,7 +367,7 @@ impl Writer {
         }
     }
 
-    fn put(
+    async fn put(
         &mut self,
         point: &mut Point<'_>,
         request: &Request,
@@ -379,8 +379,8 @@ impl Writer {
         }
         let filled = self.fill(point, request, line);
         let pushed = match (filled, &mut self.merging) {
-            (Ok(()), None) => self.copy.push(&mut self.values, line)?,
-            (Ok(()), Some(merging)) => merging.push(&mut self.copy, &mut self.values)?,
+            (Ok(()), None) => self.copy.push(&mut self.values, line).await?,
+            (Ok(()), Some(merging)) => merging.push(&mut self.copy, &mut self.values).await?,
             (Err(reason), _) => Err(reason),
         };
         pushed.map_err(|failure| {

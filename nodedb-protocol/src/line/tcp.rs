@@ -91,16 +91,14 @@ async fn run(stream: Stream, worker: &Rc<Worker>, idle: &Cell<bool>) -> Result<(
         stream,
         bytes: Vec::new(),
     };
-    let opening = node.shared().logins.opening(client)?;
     let tls = node.shared().tls.get();
     // Why a handshake has failed is logged there.
     if incoming.stream.open(tls, Protocol::Points).await.is_err() {
         return Ok(());
     }
-    let served_here = relay::is_served_here(node, &mut incoming.stream, Protocol::Points, opening);
-    let Some(opening) = served_here.await else {
+    if !relay::is_served_here(node, &mut incoming.stream, Protocol::Points).await {
         return Ok(());
-    };
+    }
     let origin = Origin {
         database: None,
         protocol: Protocol::Points,
@@ -109,7 +107,7 @@ async fn run(stream: Stream, worker: &Rc<Worker>, idle: &Cell<bool>) -> Result<(
     };
     login::check_encrypted(origin)?;
     let role = known(node, &mut incoming, origin).await?;
-    drop(opening);
+    incoming.stream.admission.log_in(node, &role)?;
     let mut session = Session::new(worker, origin, &role, [], Vec::new())?;
     let target = Target::new("", Precision::NANOSECONDS);
     // Whether there are lines to write.
@@ -159,7 +157,10 @@ async fn known(node: &Node, incoming: &mut Incoming, origin: Origin) -> Result<A
     let demand = login::demand(node, certified.unwrap_or(OWNER), origin, certified)?;
     let line = match &demand {
         // It may have nothing to write for a long time.
-        Demand::Nothing(_) => incoming.first_line().await?,
+        Demand::Nothing(role) => {
+            incoming.stream.admission.log_in(node, role)?;
+            incoming.first_line().await?
+        }
         // reason: a client that does not say who it is holds a connection.
         Demand::Password(_) => {
             let line = tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, incoming.first_line());

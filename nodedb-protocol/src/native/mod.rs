@@ -28,6 +28,7 @@ use nodedb_types::{Collection, Failure, Result, SqlState, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 
+use crate::admission::Admission;
 use crate::buffers::{Buffers, Counted};
 use crate::login::{self, Demand};
 use crate::relay;
@@ -56,10 +57,6 @@ const AT_ONCE_BYTES: usize = 512 << 10;
 /// Serves one client until it goes or breaks the protocol.
 pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
     let client = stream.client();
-    // Too many that say nothing are closed without a word.
-    let Ok(opening) = worker.node.shared().logins.opening(client) else {
-        return;
-    };
     let opened = stream.open(worker.node.shared().tls.get(), Protocol::Native);
     // reason: a client that says nothing holds a connection.
     let opened = tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, opened);
@@ -69,10 +66,7 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
         return;
     }
     // A client of a node that stops is told below.
-    if opened.is_some()
-        && relay::is_served_here(&worker.node, &mut stream, Protocol::Native, opening)
-            .await
-            .is_none()
+    if opened.is_some() && !relay::is_served_here(&worker.node, &mut stream, Protocol::Native).await
     {
         return;
     }
@@ -82,13 +76,14 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
         client,
         encryption: stream.encryption(),
     };
-    let certified = stream.certified();
+    let (certified, admission) = (stream.certified(), stream.admission.clone());
     let (read, write) = tokio::io::split(stream);
     let mut connection = Connection {
         database: None,
         write: BufWriter::new(write),
         origin,
         certified,
+        admission,
         version: 0,
         is_exclusive: false,
         expected: schema::Expected::default(),
@@ -164,6 +159,7 @@ struct Connection {
     origin: Origin,
     /// The user that the client's certificate names.
     certified: Option<String>,
+    admission: Admission,
     /// Of the protocol, once it is agreed on.
     version: u16,
     /// The client does not share its session.
@@ -182,6 +178,7 @@ impl Connection {
         idle: &Cell<bool>,
     ) -> Result<(), End> {
         let role = self.known(read, worker).await?;
+        (self.admission.log_in(&worker.node, &role)).map_err(End::Broken)?;
         let worker = &worker
             .in_database(self.database.as_deref().unwrap_or(DEFAULT_DATABASE))
             .map_err(End::Broken)?;
@@ -267,12 +264,6 @@ impl Connection {
         read: &mut BufReader<ReadHalf<Stream>>,
         worker: &Worker,
     ) -> Result<Arc<Role>, End> {
-        let _opening = worker
-            .node
-            .shared()
-            .logins
-            .opening(self.origin.client)
-            .map_err(End::Broken)?;
         let known = async {
             self.version = self.greet(read).await?;
             self.authenticate(read, worker, self.version).await

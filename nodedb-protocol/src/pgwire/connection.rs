@@ -63,11 +63,7 @@ pub async fn serve(stream: Stream, worker: Rc<Worker>) {
     };
     let mut socket = Socket::new(stream, worker.node.shared().buffers.clone());
     let shutdown = &worker.node.shutdown;
-    let started = in_time(
-        &worker,
-        origin,
-        start(&mut socket, &worker, origin, &secret),
-    );
+    let started = in_time(start(&mut socket, &worker, origin, &secret));
     let started = shutdown.unless_begun(started, || true);
     let end = match started.await {
         Some(Ok(Started::Session(session))) => {
@@ -131,18 +127,8 @@ pub async fn serve(stream: Stream, worker: Rc<Worker>) {
     }
 }
 
-/// Ends a start-up that takes too long, and one more than may be under way.
-async fn in_time<T>(
-    worker: &Worker,
-    origin: Origin,
-    start: impl Future<Output = Result<T, End>>,
-) -> Result<T, End> {
-    let _opening = worker
-        .node
-        .shared()
-        .logins
-        .opening(origin.client)
-        .map_err(End::Broken)?;
+/// Ends a start-up that takes too long.
+async fn in_time<T>(start: impl Future<Output = Result<T, End>>) -> Result<T, End> {
     // reason: a client that says nothing holds a connection.
     let started = tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, start).await;
     started.unwrap_or_else(|_| {
@@ -206,6 +192,8 @@ async fn start(
         &secret[..4]
     };
     let role = authenticate(socket, worker, origin, &parameters).await?;
+    let admitted = socket.stream.admission.log_in(&worker.node, &role);
+    admitted.map_err(End::Broken)?;
     let session = open(worker, origin, &role, &parameters, secret.to_vec());
     let session = session.map_err(End::Broken)?;
     // A follower that was promoted during the login has ended only the sessions that were open by then.

@@ -19,6 +19,7 @@ use super::server::{self, REDIS_VERSION, unknown_part};
 use super::together::{TRIES_MAX, is_in_the_way};
 use super::words::{Call, Seeds, exact_integer, is};
 use super::{large, multi_key, parts, scan, together};
+use crate::admission::Admission;
 use crate::login::{self, Demand};
 use crate::shared::Listening;
 use nodedb_control::node::Worker;
@@ -34,6 +35,7 @@ pub struct Client {
     pub(super) worker: Rc<Worker>,
     origin: Origin,
     certified: Option<String>,
+    admission: Admission,
     pub(super) session: Option<Session>,
     pub(super) databases: Databases,
     pub(super) database: usize,
@@ -100,11 +102,17 @@ fn check(words: &[Bytes]) -> Result<(), Reply> {
 }
 
 impl Client {
-    pub fn new(worker: Rc<Worker>, origin: Origin, certified: Option<String>) -> Client {
+    pub fn new(
+        worker: Rc<Worker>,
+        origin: Origin,
+        certified: Option<String>,
+        admission: Admission,
+    ) -> Client {
         let mut client = Client {
             worker,
             origin,
             certified,
+            admission,
             session: None,
             databases: Databases::default(),
             database: 0,
@@ -125,6 +133,7 @@ impl Client {
         // A client that needs a password sends it with AUTH or HELLO.
         if let Ok(Demand::Nothing(role)) =
             login::demand(&client.worker.node, &user, origin, certified)
+            && client.admission.log_in(&client.worker.node, &role).is_ok()
         {
             client.session = Session::new(&client.worker, origin, &role, [], Vec::new()).ok();
         }
@@ -464,7 +473,12 @@ impl Client {
             }
             b"reset" => {
                 let (worker, origin) = (self.worker.clone(), self.origin);
-                *self = Client::new(worker, origin, self.certified.take());
+                *self = Client::new(
+                    worker,
+                    origin,
+                    self.certified.take(),
+                    self.admission.clone(),
+                );
                 Reply::Status("RESET")
             }
             b"ping" => match words.len() {
@@ -550,6 +564,7 @@ impl Client {
             SqlState::InvalidPassword => refused(),
             _ => error_of(&failure),
         })?;
+        (self.admission.log_in(node, &role)).map_err(|failure| error_of(&failure))?;
         let session = Session::new(&self.worker, self.origin, &role, [], Vec::new());
         self.session = Some(session.map_err(|failure| error_of(&failure))?);
         self.databases = Databases::default();

@@ -64,7 +64,7 @@ use self::connection::Client;
 use self::reply::Reply;
 use self::request::{KNOWN, Parser, REQUEST_BYTES_MAX, UNKNOWN};
 use crate::buffers::{Buffers, Counted};
-use crate::login::{self, Opening};
+use crate::login;
 use crate::relay;
 use crate::shared::Listening;
 use crate::stream::Stream;
@@ -82,9 +82,6 @@ const READ_BYTES: usize = 16 << 10;
 /// Serves one client until it goes or breaks the protocol.
 pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
     let client = stream.client();
-    let Ok(opening) = worker.node.shared().logins.opening(client) else {
-        return;
-    };
     let opened = stream.open(worker.node.shared().tls.get(), Protocol::Resp);
     // reason: a client that says nothing holds a connection.
     let opened = tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, opened);
@@ -92,10 +89,9 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
     if !matches!(opened, Some(Ok(Ok(())))) {
         return;
     }
-    let served_here = relay::is_served_here(&worker.node, &mut stream, Protocol::Resp, opening);
-    let Some(opening) = served_here.await else {
+    if !relay::is_served_here(&worker.node, &mut stream, Protocol::Resp).await {
         return;
-    };
+    }
     let origin = Origin {
         database: None,
         protocol: Protocol::Resp,
@@ -103,37 +99,28 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
         encryption: stream.encryption(),
     };
     Counters::add(&worker.node.counters.connections, 1);
-    let client = Client::new(worker.clone(), origin, stream.certified());
-    let idle = Cell::new(true);
-    let run = run(
-        &mut stream,
-        client,
-        opening,
-        &idle,
-        &worker.node.shared().buffers,
+    let client = Client::new(
+        worker.clone(),
+        origin,
+        stream.certified(),
+        stream.admission.clone(),
     );
+    let idle = Cell::new(true);
+    let run = run(&mut stream, client, &idle, &worker.node.shared().buffers);
     // A client of a node that stops sees the end of the connection, and connects again.
     worker.node.shutdown.unless_begun(run, || idle.get()).await;
     // reason: a client that does not read is not waited for any longer. It may be gone already.
     let _ = tokio::time::timeout(FAREWELL, stream.shutdown()).await;
 }
 
-async fn run(
-    stream: &mut Stream,
-    mut client: Client,
-    opening: Opening,
-    idle: &Cell<bool>,
-    buffers: &Arc<Buffers>,
-) {
-    let mut opening = Some(opening);
+async fn run(stream: &mut Stream, mut client: Client, idle: &Cell<bool>, buffers: &Arc<Buffers>) {
     let (mut parser, mut buffer) = (Parser::default(), BytesMut::new());
     let mut out = Vec::new();
     let mut counted = Counted::new(buffers);
     let begun = tokio::time::Instant::now();
+    let mut is_opening = true;
     loop {
-        if client.is_known() {
-            opening = None;
-        }
+        is_opening &= !client.is_known();
         let limits = if client.is_known() { KNOWN } else { UNKNOWN };
         let (requests, mut broken) = parsed(&mut parser, &mut buffer, limits, client.is_known());
         if let Err(failure) = counted.resize(buffer.len()) {
@@ -165,7 +152,6 @@ async fn run(
                 return;
             }
             idle.set(true);
-            let is_opening = opening.is_some();
             if buffer.capacity() - buffer.len() < READ_BYTES / 4 {
                 buffer.reserve(READ_BYTES);
             }

@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+use nodedb_bridge::descriptors::Opening;
 use nodedb_cluster::{
     ClientAddresses, Cluster, ClusterConfig, Event, Host, Install, SnapshotFiles,
 };
@@ -22,7 +24,7 @@ use nodedb_data::backup::mark::MARK;
 use nodedb_protocol::relay;
 use nodedb_protocol::shared::Listening;
 use nodedb_types::{Failure, Result};
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 
 use super::files::Files;
 use super::ports::Port;
@@ -59,14 +61,19 @@ impl Host for Server {
         let _ = self.messages.send(Some(event));
     }
 
-    fn relay(&self, socket: std::net::TcpStream, opening: OwnedSemaphorePermit) {
+    fn relay(
+        &self,
+        socket: std::net::TcpStream,
+        opening: Opening,
+        evicted: BoxFuture<'static, ()>,
+    ) {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(open) = &*open else { return };
         // A refusal closes the connection, and the follower tries again.
         let _ = open.pool.submit(Box::new(move |worker| {
             Box::pin(async move {
                 if let Ok(socket) = tokio::net::TcpStream::from_std(socket) {
-                    relay::serve(socket, worker, opening).await;
+                    relay::serve(socket, worker, opening, evicted).await;
                 }
             })
         }));

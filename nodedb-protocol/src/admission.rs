@@ -1,0 +1,122 @@
+//! Decides which connections a node keeps (B2). All listeners get their connections from [`accept`].
+//!
+//! 1. A socket whose descriptor lies in the store's reserve is closed at once ([`descriptors`]).
+//! 2. Until its client has logged in, a connection is an *opening*. Their number is limited by the node's descriptors and
+//!    memory. At the limit an old one is evicted, so a new client always gets a chance to log in.
+//! 3. With the login it moves to the share of its role ([`Admission::log_in`]), or is refused with 53300.
+//!
+//! A follower does not count the connections that it relays. The leader does, and its decisions close them on both nodes.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use nodedb_bridge::descriptors::{self, Eviction, Opening, Openings};
+use nodedb_bridge::share::{self, Claimant, Permit, Shares};
+use nodedb_control::node::Node;
+use nodedb_types::limits::{CONNECTIONS_MAX, OPENING_BYTES, OPENINGS_MAX, OPENINGS_MIN};
+use nodedb_types::role::Role;
+use nodedb_types::{Failure, Result, SqlState};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::shared::Listening;
+
+/// The connections of a node.
+#[derive(Default)]
+pub struct Connections {
+    openings: Openings,
+    known: Shares,
+}
+
+/// What a connection counts as. Clones share it. The default counts as nothing, as for the process that embeds the node.
+#[derive(Clone, Default)]
+pub struct Admission(Arc<Mutex<State>>);
+
+#[derive(Default)]
+enum State {
+    #[default]
+    Uncounted,
+    Opening(Opening),
+    Known {
+        _permit: Permit,
+    },
+}
+
+/// The connections for which there are descriptors. A follower needs two for each.
+fn capacity(node: &Node) -> usize {
+    descriptors::for_connections() / if node.cluster().is_some() { 2 } else { 1 }
+}
+
+/// The claimant of a client that has not logged in.
+pub(crate) fn claimant_of(client: Option<SocketAddr>) -> Claimant {
+    Claimant::of_address(client.map_or(IpAddr::from([0; 4]), |client| client.ip()))
+}
+
+impl Admission {
+    /// Counts a new connection as an opening. Its task must end when the [`Eviction`] happens.
+    pub(crate) fn begin(node: &Node, client: Option<SocketAddr>) -> (Admission, Eviction) {
+        let all = &node.shared().connections;
+        let by_memory = (node.memory.limit() / OPENING_BYTES).clamp(OPENINGS_MIN, OPENINGS_MAX);
+        let most = by_memory.min(capacity(node).saturating_sub(all.known.total()));
+        let (opening, eviction) = all.openings.enter(claimant_of(client), most);
+        let state = Mutex::new(State::Opening(opening));
+        (Admission(Arc::new(state)), eviction)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Moves the connection to the share of a role. Only its first login counts. Fails with 53300.
+    pub(crate) fn log_in(&self, node: &Node, role: &Role) -> Result<()> {
+        let mut state = self.state();
+        if !matches!(*state, State::Opening(_)) {
+            return Ok(());
+        }
+        // An eighth is left for openings.
+        let most = (capacity(node) / 8 * 7).min(CONNECTIONS_MAX);
+        let refused = || {
+            let message = "sorry, too many clients already";
+            Failure::new(SqlState::TooManyConnections, message).with_detail(share::exceeded(most))
+        };
+        let known = &node.shared().connections.known;
+        let permit = known.take(Claimant::of_role(role), most);
+        let _permit = permit.ok_or_else(refused)?;
+        let before = std::mem::replace(&mut *state, State::Known { _permit });
+        let stays = match before {
+            State::Opening(opening) => opening.end(),
+            _ => true,
+        };
+        stays.then_some(()).ok_or_else(refused)
+    }
+
+    /// The leader has taken over the connection.
+    pub(crate) fn hand_over(&self) {
+        *self.state() = State::Uncounted;
+    }
+}
+
+/// The next connection of a listener. Dropping the future loses none.
+pub(crate) async fn accept(
+    listener: &TcpListener,
+    node: &Node,
+) -> (TcpStream, Admission, Eviction) {
+    loop {
+        // Evicted connections close their sockets meanwhile.
+        tokio::task::yield_now().await;
+        let Ok((socket, client)) = listener.accept().await else {
+            // reason: out of file descriptors, or a client that is gone already; nothing tells when one is free again.
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            continue;
+        };
+        if let Ok(socket) = descriptors::check(socket) {
+            let (admission, eviction) = Admission::begin(node, Some(client));
+            return (socket, admission, eviction);
+        }
+    }
+}
+
+/// Runs the work of a connection, unless that is evicted first.
+pub(crate) async fn unless_evicted(eviction: Eviction, work: impl Future<Output = ()> + Unpin) {
+    futures::future::select(work, std::pin::pin!(eviction.happened())).await;
+}
