@@ -8,7 +8,6 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -18,10 +17,12 @@ use nodedb_bridge::port::{
     FeedAnswer, FeedPage, FeedRequest, OpenEventLog, ReaderGone, StreamReader, StreamRequest,
     StreamRows, StreamSender, stream_rows,
 };
+use nodedb_bridge::share::{self, Permit, Shares};
 use nodedb_bridge::wake::Wake;
 use nodedb_bridge::wiring::EventEnds;
 use nodedb_types::limits::{
-    CONSUMER_FEEDS_MAX, STREAM_LOG_READERS_MAX, STREAM_LOG_STALL_MS_MAX, STREAM_READERS_MAX,
+    CONSUMER_FEEDS_MAX, STACK_BYTES, STREAM_LOG_READERS_MAX, STREAM_LOG_STALL_MS_MAX,
+    STREAM_READERS_MAX,
 };
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
@@ -65,7 +66,7 @@ pub type LogPermit = OwnedSemaphorePermit;
 pub struct Plane {
     shared: Rc<Shared>,
     requests: mpsc::Receiver<Request>,
-    readers: Arc<AtomicUsize>,
+    readers: Shares,
 }
 
 impl Shared {
@@ -136,32 +137,21 @@ pub struct Opened {
     request: StreamRequest,
     to: StreamSender,
     gone: ReaderGone,
-    slot: ReaderSlot,
-}
-
-/// Counts a reader for as long as it is served.
-struct ReaderSlot(Arc<AtomicUsize>);
-
-impl Drop for ReaderSlot {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
+    slot: Permit,
 }
 
 /// The handle by which streams are read. Clones share the plane.
 #[derive(Clone)]
 pub struct Streams {
     opened: mpsc::Sender<Request>,
-    readers: Arc<AtomicUsize>,
+    readers: Shares,
 }
 
 impl StreamReader for Streams {
     fn open(&self, request: StreamRequest) -> Result<StreamRows> {
-        let taken = self.readers.fetch_add(1, Ordering::Relaxed);
-        let slot = ReaderSlot(self.readers.clone());
-        if taken >= STREAM_READERS_MAX {
-            return Err(full());
-        }
+        let claimant = request.delegate.account.claimant();
+        let slot = self.readers.take(claimant, STREAM_READERS_MAX);
+        let slot = slot.ok_or_else(full)?;
         let (to, gone, rows) = stream_rows();
         let opened = Opened {
             request,
@@ -191,9 +181,8 @@ impl Streams {
 
 fn full() -> Failure {
     let message = "too many change streams are being read";
-    Failure::new(SqlState::TooManyConnections, message).with_detail(format!(
-        "At most {STREAM_READERS_MAX} readers are allowed at a time."
-    ))
+    Failure::new(SqlState::TooManyConnections, message)
+        .with_detail(share::exceeded(STREAM_READERS_MAX))
 }
 
 /// The two ends by which reads are opened.
@@ -201,7 +190,7 @@ fn opening() -> (Streams, mpsc::Receiver<Request>) {
     let (opened, requests) = mpsc::channel(STREAM_READERS_MAX + 2 * CONSUMER_FEEDS_MAX);
     let streams = Streams {
         opened,
-        readers: Arc::new(AtomicUsize::new(0)),
+        readers: Shares::default(),
     };
     (streams, requests)
 }
@@ -245,7 +234,7 @@ impl Plane {
 
     /// Whether a stream is being read, or a live query exists.
     pub fn is_read(&self) -> bool {
-        self.readers.load(Ordering::Relaxed) > 0 || self.shared.live.exists()
+        self.readers.total() > 0 || self.shared.live.exists()
     }
 
     /// Whether a consumer waits for events, or is about to ask for more.
@@ -308,6 +297,8 @@ impl EventPlane {
         let (handle, runtime_handle) = (streams.clone(), runtime.handle().clone());
         let thread = std::thread::Builder::new()
             .name("ndb-event".into())
+            // It drops the expressions of readers, which recurses.
+            .stack_size(STACK_BYTES)
             .spawn(move || {
                 let wake = ends.wake.clone();
                 let plane = Plane::of(ends, clock, log, requests, &handle);

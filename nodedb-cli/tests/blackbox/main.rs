@@ -44,6 +44,7 @@ mod resp;
 mod sdk;
 mod sequences;
 mod server;
+mod shares;
 mod shell;
 mod size;
 mod stop;

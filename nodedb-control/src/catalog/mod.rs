@@ -11,6 +11,7 @@
 //! | [`system`] | the system collections, and the rows of tables, indexes and streams |
 //! | [`object`] | the rows of `sys.objects`: views, and any other kind that is only a definition |
 //! | [`routines`] | looking up functions and procedures, and what calls them |
+//! | [`footprint`] | the memory that definitions take |
 //! | [`dependency`] | what depends on an object |
 //! | [`database`], [`role`], [`namespace`], [`sequence`], `access`, `comment` | the rows of other objects, and their parts |
 //! | [`serial`], [`key_value`] | defaults that call sequences, and the options of key-value tables |
@@ -23,6 +24,7 @@ pub(crate) mod comment;
 pub mod consumer;
 pub mod database;
 pub mod dependency;
+pub mod footprint;
 pub mod group;
 pub mod key_value;
 mod materialized;

@@ -3,16 +3,17 @@
 //! New objects already exist on the cores, under ids that no other session knows. The transaction's session sees the
 //! published catalog with these changes. Other sessions see them after the commit.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::sync::Arc;
 
+use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::clock::Clock;
 use nodedb_bridge::plan::{CommandNumber, SchemaStep};
 use nodedb_types::DatabaseId;
 use nodedb_types::database::Database;
 use nodedb_types::role::Role;
 use nodedb_types::schema::{Namespace, Stream};
-use nodedb_types::{Collection, CollectionId, CommitTs, Index, IndexId};
+use nodedb_types::{Collection, CollectionId, CommitTs, Index, IndexId, Result};
 
 use super::Catalogs;
 use super::object::Object;
@@ -140,6 +141,9 @@ pub struct Pending {
     changes: RefCell<Vec<(CommandNumber, Change)>>,
     /// A published version, a number of these changes, and the catalog that they make of it.
     seen: RefCell<Option<(u64, usize, Arc<Snapshot>)>>,
+    /// The memory of the first changes, one charge for each.
+    charges: RefCell<Vec<Charge>>,
+    account: OnceCell<Arc<MemoryAccount>>,
 }
 
 impl Pending {
@@ -149,6 +153,21 @@ impl Pending {
 
     pub fn note(&self, command: CommandNumber, change: Change) {
         self.changes.borrow_mut().push((command, change));
+    }
+
+    /// Charges the changes that are not charged yet, until they are committed or undone. Fails with 53200.
+    pub fn charge(
+        &self,
+        account: impl FnOnce() -> Arc<MemoryAccount>,
+        bytes: impl Fn(&Change) -> Result<usize>,
+    ) -> Result<()> {
+        let (account, mut charges) = (self.account.get_or_init(account), self.charges.borrow_mut());
+        for (_, change) in self.changes.borrow().iter().skip(charges.len()) {
+            let mut charge = Charge::new(account.clone());
+            charge.add(bytes(change)?)?;
+            charges.push(charge);
+        }
+        Ok(())
     }
 
     /// The changes of the statements from this number on.
@@ -253,6 +272,7 @@ impl Pending {
         };
         all.change(published, next);
         self.seen.take();
+        self.charges.take();
         let changes = self.changes.take();
         let steps = changes
             .iter()
@@ -265,6 +285,7 @@ impl Pending {
         let mut changes = self.changes.borrow_mut();
         let kept = changes.partition_point(|(command, _)| *command < from);
         let undone = changes.split_off(kept);
+        self.charges.borrow_mut().truncate(kept);
         if !undone.is_empty() {
             self.seen.take();
         }

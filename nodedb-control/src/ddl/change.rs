@@ -169,6 +169,7 @@ impl DdlContext {
 
     /// Writes rows of a system collection; gives the number of those that changed.
     pub(crate) async fn write(&self, collection: CollectionId, rows: Vec<RowWrite>) -> Result<u64> {
+        super::quota::charge_pending(self)?;
         write_system(&self.caller, &self.command, collection, rows).await
     }
 

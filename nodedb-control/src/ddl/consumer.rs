@@ -42,9 +42,14 @@ pub async fn create(
     stop: &mut Stop,
 ) -> Result<()> {
     let worker = ddl.worker();
-    if ddl.catalog().all_feeds().count() + tables.len() > CONSUMER_FEEDS_MAX && !tables.is_empty() {
-        let message =
-            format!("all consumers together can read at most {CONSUMER_FEEDS_MAX} tables");
+    let catalog = ddl.catalog();
+    let owner = |table| Some(catalog.collection_by_id(table)?.access.owner);
+    let owners = catalog.all_feeds().map(|feed| owner(feed.collection));
+    let own = tables.first().and_then(|table| owner(*table));
+    if tables.len() > super::quota::room(ddl, CONSUMER_FEEDS_MAX, owners, own) {
+        let message = format!(
+            "all consumers together can read at most {CONSUMER_FEEDS_MAX} tables, and one role its share of them"
+        );
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
     }
     for (index, table) in tables.iter().enumerate() {

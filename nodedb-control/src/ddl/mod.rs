@@ -14,6 +14,7 @@ pub mod namespace;
 pub mod object;
 pub mod owner;
 pub mod policy;
+pub mod quota;
 pub mod role;
 pub mod sequence;
 pub mod statement;

@@ -16,7 +16,7 @@ use super::{grant, locks, owner};
 use crate::catalog::pending::Change;
 use crate::catalog::role::row;
 use crate::catalog::system;
-use crate::execute::bulk;
+use crate::execute::compute::offload;
 use crate::persist::{boot, store};
 use crate::random::random;
 
@@ -137,16 +137,16 @@ async fn verifier(ddl: &DdlContext, password: String) -> Result<Option<Verifier>
         return Ok(None);
     }
     if let Some(verifier) = Verifier::parse(&password) {
-        let not_empty = move || (!verifier.fits("")).then_some(verifier);
-        return bulk::aside(ddl.worker(), not_empty).await;
+        let not_empty = move || Ok((!verifier.fits("")).then_some(verifier));
+        return offload(ddl.worker(), &ddl.caller.limits, not_empty).await;
     }
     let is_digest = |text: &str| text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
     if password.strip_prefix("md5").is_some_and(is_digest) {
         return Err(Failure::unsupported("a password as an MD5 digest"));
     }
     let salt = random()?;
-    let new = move || Some(Verifier::new(&password, salt));
-    bulk::aside(ddl.worker(), new).await
+    let new = move || Ok(Some(Verifier::new(&password, salt)));
+    offload(ddl.worker(), &ddl.caller.limits, new).await
 }
 
 pub(super) async fn write(ddl: &DdlContext, role: Role) -> Result<()> {

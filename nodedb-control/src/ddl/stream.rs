@@ -74,8 +74,8 @@ fn read_options(given: &[(String, String)]) -> Result<(u64, StreamOptions)> {
     for (name, value) in given {
         let invalid = |message| Failure::new(SqlState::InvalidParameterValue, message);
         match (name.as_str(), value.to_lowercase().as_str()) {
-            ("retention_bytes", bytes) if let Ok(bytes @ 1..) = bytes.parse::<u64>() => {
-                retention = bytes
+            ("retention_bytes", bytes) if let Ok(bytes @ 1..) = bytes.parse::<i64>() => {
+                retention = bytes.unsigned_abs()
             }
             ("snapshot", "true" | "on" | "yes" | "1") => options.has_snapshot = true,
             ("snapshot", "false" | "off" | "no" | "0") => options.has_snapshot = false,
@@ -165,6 +165,13 @@ fn define(
     held: &[table::Held],
 ) -> Result<Vec<Stream>> {
     let (retention_bytes, shared) = read_options(&new.options)?;
+    // The log is kept for all tables, so this is disk space of the whole node (B2).
+    if retention_bytes > STREAM_RETENTION_BYTES && !now.authority(by.caller.info.role).is_superuser
+    {
+        let message =
+            format!("must be superuser to set retention_bytes above {STREAM_RETENTION_BYTES}");
+        return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+    }
     let mut streams: Vec<Stream> = Vec::new();
     for (name, written) in &new.tables {
         let table = now.require(name)?;
@@ -219,6 +226,10 @@ pub async fn create(by: &By, new: &NewStream, stop: &mut Stop) -> Result<Outcome
         );
     }
     let mut streams = define(by, &now, new, &held)?;
+    let added: Vec<_> = streams.iter().cloned().map(Arc::new).collect();
+    let after = (added.iter().cloned()).fold(Snapshot::clone(&now), Snapshot::with_stream);
+    let changes: Vec<_> = added.into_iter().map(Change::ChangeStream).collect();
+    super::quota::check(&by.caller, now.clone(), Arc::new(after), &changes).await?;
     if let Err(failure) = start(by, &now, &mut streams).await {
         for stream in &streams {
             sweep(

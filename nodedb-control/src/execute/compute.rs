@@ -7,10 +7,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_query::plan::trigger::PlannedTrigger;
 use nodedb_query::plan::{Cost, Projection};
-use nodedb_types::limits::SCOPE_FREE_BYTES;
-use nodedb_types::{Result, budget};
+use nodedb_types::limits::{SCOPE_FREE_BYTES, TURN_TARGET_US};
+use nodedb_types::{Result, Value, budget};
 
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
@@ -53,6 +54,11 @@ pub struct Computer {
 }
 
 impl StatementContext {
+    /// A new memory account in the share of the statement's role.
+    pub fn account(&self) -> Arc<MemoryAccount> {
+        self.limits.account(&self.worker.node)
+    }
+
     pub fn computer(&self) -> Computer {
         Computer {
             worker: self.worker.clone(),
@@ -62,18 +68,71 @@ impl StatementContext {
 }
 
 impl Computer {
+    pub fn new(worker: Rc<Worker>, limits: Deadline) -> Computer {
+        Computer { worker, limits }
+    }
+
+    /// Runs `work` on the worker, if `cost` allows that and it is short. `None`: the caller must [`offload`] it.
+    ///
+    /// Many short steps add up, so the worker's other tasks run when the steps together have taken a turn.
+    pub async fn attempt<T>(
+        &self,
+        cost: Cost,
+        work: impl FnOnce() -> Result<T>,
+    ) -> Option<Result<T>> {
+        let (runtime, computed_ns) = (&self.worker.runtime, &self.worker.computed_ns);
+        match cost {
+            Cost::Small => return Some(budget::scope(work)),
+            Cost::UnknownWithEffects => return None,
+            Cost::Unknown => {}
+        }
+        let from_ns = runtime.now_ns();
+        let done = budget::attempt(work);
+        computed_ns.update(|ns| ns + (runtime.now_ns() - from_ns));
+        if computed_ns.get() > TURN_TARGET_US * 1000 {
+            computed_ns.set(0);
+            runtime.yield_now().await;
+        }
+        done
+    }
+
+    /// Like [`Computer::run`] for work that borrows its input. `owned` makes a copy of the work for another thread.
+    pub async fn run_or<T: Send + 'static, W: FnOnce() -> Result<T> + Send + 'static>(
+        &self,
+        cost: Cost,
+        work: impl FnOnce() -> Result<T>,
+        owned: impl FnOnce() -> W,
+    ) -> Result<T> {
+        match self.attempt(cost, work).await {
+            Some(done) => done,
+            None => Box::pin(offload(&self.worker, &self.limits, owned())).await,
+        }
+    }
+
+    /// Whether a trigger has no `WHEN`, or that is true for these rows.
+    pub async fn fires(
+        &self,
+        trigger: &PlannedTrigger,
+        old: Option<&[Value]>,
+        new: Option<&[Value]>,
+    ) -> Result<bool> {
+        let Some(cost) = trigger.cost_of_condition() else {
+            return Ok(true);
+        };
+        let owned = || {
+            let (trigger, old, new) = (trigger.clone(), old.map(Vec::from), new.map(Vec::from));
+            move || trigger.applies(old.as_deref(), new.as_deref())
+        };
+        self.run_or(cost, || trigger.applies(old, new), owned).await
+    }
+
     /// Runs `work`, which may be called a second time unless `cost` says that it has effects.
     pub async fn run<T: Send + 'static>(
         &self,
         cost: Cost,
         work: impl Fn() -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let done = match cost {
-            Cost::Small => Some(budget::scope(&work)),
-            Cost::Unknown => budget::attempt(&work),
-            Cost::UnknownWithEffects => None,
-        };
-        match done {
+        match self.attempt(cost, &work).await {
             Some(done) => done,
             None => Box::pin(offload(&self.worker, &self.limits, work)).await,
         }

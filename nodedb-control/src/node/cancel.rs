@@ -13,6 +13,7 @@ use std::task::Poll;
 
 use futures::task::AtomicWaker;
 use nodedb_bridge::account::{MemoryAccount, MemoryPool};
+use nodedb_bridge::share::Claimant;
 use nodedb_bridge::trace::Parent;
 use nodedb_types::{Failure, Result, SqlState};
 
@@ -110,7 +111,8 @@ pub struct Deadline {
     /// Nanoseconds of the monotone clock.
     pub deadline_ns: Option<u64>,
     pub runtime: Rc<dyn Runtime>,
-    /// A smaller pool than that of all statements, for a query that its client can pause.
+    /// The role's share of the statements' memory, or a part of it for a query that its client can pause. `None`: the
+    /// work counts as the node's own.
     pub pool: Option<Arc<MemoryPool>>,
     /// The statement's span, if it is traced.
     pub trace: Option<Arc<Parent>>,
@@ -119,11 +121,12 @@ pub struct Deadline {
 impl Deadline {
     /// An account for the statement.
     pub fn account(&self, node: &Node) -> Arc<MemoryAccount> {
-        let Some(pool) = &self.pool else {
-            return node.account();
-        };
-        let most = pool.limit().min(node.facts.statement_memory_max);
-        Arc::new(MemoryAccount::of(pool.clone(), most))
+        node.account_in(self.pool.as_ref().unwrap_or(&node.memory))
+    }
+
+    /// In whose share the statement runs.
+    pub fn claimant(&self) -> Claimant {
+        (self.pool.as_ref()).map_or(Claimant::Superuser, |pool| pool.claimant())
     }
 
     /// Awaits `work` unless the statement is cancelled or out of time first (57014).

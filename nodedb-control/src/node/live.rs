@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use nodedb_bridge::account::MemoryPool;
 use nodedb_bridge::live::LiveRouter;
 use nodedb_bridge::plan::SchemaStep;
+use nodedb_bridge::share::Shares;
 use nodedb_types::CollectionId;
 use nodedb_types::limits::LIVE_INBOX_SHARE_OF_NODE;
 
@@ -18,6 +19,8 @@ pub struct Live {
     pub router: OnceLock<Arc<dyn LiveRouter>>,
     /// For the changed rows that wait in inboxes.
     pub memory: Arc<MemoryPool>,
+    /// One unit for each table that a live query reads.
+    pub watches: Shares,
     /// Live queries that exist.
     pub queries: AtomicU64,
     /// Runs of whole queries, the first ones included.
@@ -57,6 +60,7 @@ impl Live {
         Live {
             router: OnceLock::new(),
             memory: statements.part(statements.limit() / LIVE_INBOX_SHARE_OF_NODE),
+            watches: Shares::default(),
             queries: AtomicU64::new(0),
             runs: AtomicU64::new(0),
             rows_tested: AtomicU64::new(0),

@@ -48,6 +48,7 @@ use nodedb_types::{
 };
 
 use crate::catalog::Catalogs;
+use crate::catalog::footprint::Footprints;
 use crate::catalog::policy_changes::PolicyChanges;
 use crate::catalog::{Published, audit, stream_history};
 use crate::dispatch::Dispatcher;
@@ -91,6 +92,7 @@ pub struct Node {
     pub kept: Arc<MemoryPool>,
     pub clock: Arc<Clock>,
     pub catalogs: Catalogs,
+    pub footprints: Footprints,
     /// Held by the one schema change that runs.
     pub changes: futures::lock::Mutex<()>,
     pub jobs: Jobs,
@@ -179,6 +181,7 @@ impl Node {
             offload: OnceLock::new(),
             facts,
             catalogs: Catalogs::default(),
+            footprints: Footprints::default(),
             changes: futures::lock::Mutex::new(()),
             jobs: Jobs::default(),
             audit: audit::Log::default(),
@@ -259,10 +262,15 @@ impl Node {
             .is_some_and(|known| known.role() == cluster::Role::Following)
     }
 
-    /// A new memory account for a statement.
+    /// A new memory account for work of the node itself. Work for a client takes [`Deadline::account`].
     pub fn account(&self) -> Arc<MemoryAccount> {
-        let most = self.facts.statement_memory_max;
-        Arc::new(MemoryAccount::of(self.memory.clone(), most))
+        self.account_in(&self.memory)
+    }
+
+    /// A new account that borrows from a part of the statements' memory.
+    pub fn account_in(&self, pool: &Arc<MemoryPool>) -> Arc<MemoryAccount> {
+        let most = pool.limit().min(self.facts.statement_memory_max);
+        Arc::new(MemoryAccount::of(pool.clone(), most))
     }
 }
 
@@ -292,6 +300,8 @@ pub struct WorkerState {
     /// The compiled bodies of routines. Their type belongs to the sessions, which are a higher layer.
     pub routines: std::cell::OnceCell<Box<dyn std::any::Any>>,
     pub batches: Batches,
+    /// Time that computations have taken since one of them last let the other tasks run, nanoseconds.
+    pub computed_ns: std::cell::Cell<u64>,
     pub counted: statistics::Cache,
 }
 
@@ -308,6 +318,7 @@ impl Worker {
             nested_plans: PlanCache::default(),
             routines: std::cell::OnceCell::new(),
             batches: Batches::default(),
+            computed_ns: std::cell::Cell::new(0),
             counted: statistics::Cache::default(),
         });
         Rc::new(Worker { catalog, state })

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use nodedb_bridge::share::{self, Claimant, Permit, Shares};
 use nodedb_query::catalog::Signal;
 use nodedb_types::limits::CONNECTIONS_MAX;
 use nodedb_types::scram::is_same;
@@ -20,6 +21,7 @@ use super::recall::Recalls;
 pub struct Registry {
     last: AtomicU64,
     open: Mutex<HashMap<u64, Entry>>,
+    shares: Shares,
     pub notifications: Queue,
     pub consumers: Consumers,
     /// What the sessions' vector queries have measured.
@@ -42,6 +44,7 @@ pub struct Registered {
     pub activity: Arc<Activity>,
     pub listener: Arc<Listener>,
     registry: Arc<Registry>,
+    _permit: Permit,
 }
 
 impl Registry {
@@ -50,19 +53,21 @@ impl Registry {
     }
 
     /// `secret`: what a cancel request must bring along. `activity`: what the session with this id is
-    /// doing. 53300 when there are too many.
+    /// doing. 53300 when the claimant has its share of the sessions.
     pub fn enter(
         self: &Arc<Self>,
+        claimant: Claimant,
         secret: Vec<u8>,
         activity: impl FnOnce(SessionId) -> Activity,
     ) -> Result<Registered> {
-        let mut open = self.entries();
-        if open.len() >= CONNECTIONS_MAX {
-            return Err(Failure::new(
+        let _permit = self.shares.take(claimant, CONNECTIONS_MAX).ok_or_else(|| {
+            Failure::new(
                 SqlState::TooManyConnections,
                 "sorry, too many clients already",
-            ));
-        }
+            )
+            .with_detail(share::exceeded(CONNECTIONS_MAX))
+        })?;
+        let mut open = self.entries();
         let id = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         let cancel = Arc::new(Cancel::default());
         let activity = Arc::new(activity(SessionId(id)));
@@ -78,6 +83,7 @@ impl Registry {
             cancel,
             activity,
             registry: self.clone(),
+            _permit,
         })
     }
 
@@ -212,7 +218,7 @@ mod tests {
                 logging,
             )
         };
-        let session = registry.enter(vec![1, 2, 3, 4], activity);
+        let session = registry.enter(Claimant::Superuser, vec![1, 2, 3, 4], activity);
         let session = session.expect("there is room");
         let process = session.id.0 as u32;
         registry.cancel(process, &[1, 2, 3]);

@@ -42,7 +42,7 @@ impl Session {
                 plan => {
                     let rows = read::collect(caller.clone(), plan).await;
                     rows.and_then(|rows| {
-                        let mut memory = Charge::new(self.worker.node.account());
+                        let mut memory = Charge::new(self.account());
                         let sizes = rows.iter().map(RecordBatch::get_array_memory_size);
                         memory.add(sizes.sum())?;
                         let columns = columns.clone().unwrap_or_else(|| [].into());

@@ -71,7 +71,10 @@ impl Session {
             cancel: self.place.cancel.clone(),
             deadline_ns: left.map(|ns| self.worker.runtime.now_ns().saturating_add(ns)),
             runtime: self.worker.runtime.clone(),
-            pool: self.is_pausing.then(|| self.kept.cursors.clone()),
+            pool: Some(match self.is_pausing {
+                true => self.kept.cursors.clone(),
+                false => self.kept.statements.clone(),
+            }),
             trace: self.inner.tracing.current(),
         }
     }
@@ -93,8 +96,7 @@ impl Session {
         let result = offload(&self.worker, &limits, measured).await;
         let spent_ns = self.preparing.ns.take() + (runtime.now_ns() - from_ns);
         let (result, bytes) = result?;
-        let mut memory =
-            (bytes > SCOPE_FREE_BYTES).then(|| Charge::new(self.worker.node.account()));
+        let mut memory = (bytes > SCOPE_FREE_BYTES).then(|| Charge::new(self.account()));
         memory.as_mut().map_or(Ok(()), |memory| memory.add(bytes))?;
         self.preparing.ns.set(spent_ns);
         Ok((result, memory))

@@ -16,7 +16,7 @@ use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::{LoadRow, OnConflict, RowAction, RowList, RowWrite, at_line};
 use nodedb_query::catalog::{SessionInfo, Setting};
 use nodedb_query::plan::{Command, WritePlan, WriteSource};
@@ -48,9 +48,6 @@ use nodedb_sql::parse::{self, Parsed};
 use nodedb_sql::statement::copy::{CopyFrom, CopyTo};
 use options::Options;
 pub use options::OutOptions;
-
-/// Time after which the rows of one piece of data let other sessions run, nanoseconds.
-const STRETCH_NS: u64 = 20_000_000;
 
 /// A COPY that receives rows.
 pub struct CopyIn {
@@ -96,13 +93,13 @@ impl Held {
     /// Rows that are handled before other sessions have their turn.
     const ROWS_AT_A_TIME: usize = 2048;
 
-    fn new(worker: &Worker) -> Held {
+    fn new(account: Arc<MemoryAccount>) -> Held {
         Held {
             rows: RowList::default(),
             shards: Vec::new(),
             bytes: 0,
             charged: 0,
-            memory: Charge::new(worker.node.account()),
+            memory: Charge::new(account),
         }
     }
 
@@ -284,7 +281,7 @@ impl Session {
                 positions,
                 options,
             },
-            held: Held::new(&self.worker),
+            held: Held::new(self.account()),
             load: None,
             // A load has no exclusion stage.
             is_held: bound.holds_rows() || has_exclusion,
@@ -425,29 +422,18 @@ impl CopyIn {
         if is_large && (self.is_binary() || data.contains(&b'\n') || data.contains(&b'\r')) {
             Box::pin(self.take_large_row()).await?;
         }
-        let (runtime, computes) = (self.caller.worker.runtime.clone(), !self.takes_cells());
-        let mut pause_ns = runtime.now_ns() + STRETCH_NS;
-        while budget::scope(|| self.take_row(false))? {
-            // Defaults and checks can take any time.
-            if computes && runtime.now_ns() >= pause_ns {
-                runtime.sleep_until(runtime.now_ns() + 1).await;
-                self.caller.limits.check()?;
-                pause_ns = runtime.now_ns() + STRETCH_NS;
-            }
-        }
+        while self.take_row(false).await? {}
         self.send_full().await
     }
 
     /// Adds a row from the values of its columns, which are taken. `line`: where it comes from. The inner failure is
     /// about this row alone, which is left out.
-    pub fn push(
+    pub async fn push(
         &mut self,
-        values: &mut Vec<Value>,
+        values: &mut [Value],
         line: u64,
     ) -> Result<std::result::Result<(), Failure>> {
-        std::mem::swap(&mut self.values, values);
-        let made = self.make_row(line);
-        std::mem::swap(&mut self.values, values);
+        let made = self.make_row(values, line).await;
         match made.map_err(|f| self.redacted(f)) {
             Err(failure) if is_of_row(&failure) => Ok(Err(failure)),
             made => made.map(Ok),
@@ -510,7 +496,7 @@ impl CopyIn {
             return Ok(());
         };
         let load = self.load.insert(load);
-        let held = std::mem::replace(&mut self.held, Held::new(&self.caller.worker));
+        let held = std::mem::replace(&mut self.held, Held::new(self.caller.account()));
         for (at, (shard, held)) in held.iter().enumerate() {
             let row = NewRow {
                 shard,
@@ -534,7 +520,7 @@ impl CopyIn {
             return self.finish().await;
         };
         let written = async {
-            while self.take_row(true)? {}
+            while self.take_row(true).await? {}
             bound = self.renew()?.unwrap_or(bound.clone());
             let rows = || self.held.rows.iter().map(|row| row.row);
             session.copy_with_triggers(&bound, rows, &self.caller).await
@@ -574,7 +560,7 @@ impl CopyIn {
     }
 
     async fn write(&mut self) -> Result<u64> {
-        while self.take_row(true)? {}
+        while self.take_row(true).await? {}
         if self.expects_duplicates && self.load.is_none() {
             self.merge_held().await?;
             if self.held.bytes > self.caller.worker.node.facts.load_bytes_min {
@@ -680,15 +666,20 @@ impl CopyIn {
     }
 
     /// Takes the next row; false when there is none. `is_last`: there is no more data.
-    fn take_row(&mut self, is_last: bool) -> Result<bool> {
+    async fn take_row(&mut self, is_last: bool) -> Result<bool> {
         let row = self.input.next(is_last);
         let read = match row {
             Ok(None) => return self.check_size(self.input.pending_bytes()).map(|()| false),
-            Ok(Some(row)) => self.columns.read(row, &mut self.values),
+            Ok(Some(row)) => budget::scope(|| self.columns.read(row, &mut self.values)),
             Err(failure) => Err(failure),
         };
         let made = match read {
-            Ok(true) => self.make_row(self.input.line()),
+            Ok(true) => {
+                let mut values = std::mem::take(&mut self.values);
+                let made = self.make_row(&mut values, self.input.line()).await;
+                self.values = values;
+                made
+            }
             Ok(false) => Ok(()),
             Err(failure) => Err(failure),
         };
@@ -697,8 +688,9 @@ impl CopyIn {
             .map_err(|failure| at_line(failure, name, self.input.line()))
     }
 
-    fn make_row(&mut self, line: u64) -> Result<()> {
-        let made = self.maker.make(&mut self.values)?;
+    async fn make_row(&mut self, values: &mut [Value], line: u64) -> Result<()> {
+        self.make(values).await?;
+        let made = self.maker.last();
         match &mut self.load {
             Some(load) => load.push(made, line)?,
             None => self.held.push(made, line)?,

@@ -340,7 +340,10 @@ impl Session {
         // The time for a statement is that of each FETCH.
         let own = Deadline {
             deadline_ns: None,
-            pool: (!is_held).then(|| self.kept.cursors.clone()),
+            pool: Some(match is_held {
+                true => self.kept.statements.clone(),
+                false => self.kept.cursors.clone(),
+            }),
             ..limits.clone()
         };
         let (account, memory) = (

@@ -11,6 +11,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::{Charge, MemoryAccount, MemoryPool};
+use nodedb_bridge::offload::Delegate;
+use nodedb_bridge::share::Claimant;
 use nodedb_query::catalog::ResultColumn;
 use nodedb_types::limits::{
     CURSOR_SHARE_OF_SESSION, CURSORS_PER_SESSION_MAX, KEPT_SHARE_OF_SESSION, KEPT_SHARE_OF_TREES,
@@ -24,6 +26,8 @@ use crate::node::plans::Prepared;
 
 pub(super) struct Kept {
     account: Arc<MemoryAccount>,
+    /// The share of the session's role in the statements' memory.
+    pub statements: Arc<MemoryPool>,
     /// For the session's queries that can be paused.
     pub cursors: Arc<MemoryPool>,
     paused: Paused,
@@ -84,12 +88,14 @@ impl KeptStatement {
 }
 
 impl Kept {
-    pub fn new(node: &Node, counted: Counted) -> Kept {
+    pub fn new(node: &Node, claimant: Claimant, counted: Counted) -> Kept {
         let all = node.memory.limit();
-        let account = MemoryAccount::of(node.kept.clone(), all / KEPT_SHARE_OF_SESSION);
+        let account = MemoryAccount::of(node.kept.share_of(claimant), all / KEPT_SHARE_OF_SESSION);
+        let statements = node.memory.share_of(claimant);
         Kept {
             account: Arc::new(account),
-            cursors: node.memory.part(all / CURSOR_SHARE_OF_SESSION),
+            cursors: statements.part(all / CURSOR_SHARE_OF_SESSION),
+            statements,
             paused: Paused::default(),
             counted,
         }
@@ -97,6 +103,24 @@ impl Kept {
 }
 
 impl Session {
+    /// A new memory account in the share of the session's role.
+    pub(crate) fn account(&self) -> Arc<MemoryAccount> {
+        self.worker.node.account_in(&self.kept.statements)
+    }
+
+    /// In whose share the session works.
+    pub(super) fn claimant(&self) -> Claimant {
+        self.kept.statements.claimant()
+    }
+
+    /// For work that goes on beyond the present statement.
+    pub(super) fn delegate(&self) -> Delegate {
+        Delegate {
+            threads: self.worker.node.offload.get().cloned(),
+            account: self.account(),
+        }
+    }
+
     /// Counts one more query that waits for its client. Fails with 54000 when there are too many.
     pub fn pause(&self) -> Result<Paused> {
         if Rc::strong_count(&self.kept.paused.0) > CURSORS_PER_SESSION_MAX {

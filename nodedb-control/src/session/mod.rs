@@ -86,6 +86,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::GetRow;
+use nodedb_bridge::share::Claimant;
 use nodedb_query::catalog::{ResultColumn, SessionInfo};
 use nodedb_query::plan::{self, Environment, Plan, WritePlan};
 use nodedb_query::{BindContext, Bound};
@@ -170,7 +171,8 @@ impl Session {
     ) -> Result<Session> {
         let settings = Settings::new(&role.name, parameters)?;
         let node = &worker.node;
-        let place = node.sessions.enter(secret, |id| {
+        let claimant = Claimant::of_role(role);
+        let place = node.sessions.enter(claimant, secret, |id| {
             let (clock, logging) = (node.clock.clone(), node.facts.logging);
             Activity::new(
                 id,
@@ -226,7 +228,7 @@ impl Session {
                 policies: Cell::new(node.policy_changes.epoch()),
                 is_export: false,
             },
-            kept: kept::Kept::new(node, statistics::Counted::new(worker, origin)),
+            kept: kept::Kept::new(node, claimant, statistics::Counted::new(worker, origin)),
             inner: Rc::default(),
             is_pausing: false,
         };

@@ -62,7 +62,7 @@ impl Session {
     ) -> Result<Execution> {
         calls.notifications.open();
         let mut execution = run.await?;
-        execution.buffer(self.worker.node.account()).await?;
+        execution.buffer(self.account()).await?;
         // A write that has committed by itself has sent them already.
         let all = calls.notifications.take();
         let queue = |outbox: &Outbox, command| outbox.notify(command, all);

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::ddl::{consumer, statement};
+use crate::ddl::{consumer, quota, statement};
 use futures::future::LocalBoxFuture;
 use nodedb_sql::build::cache_key;
 use nodedb_sql::parse::{Parsed, Statement};
@@ -115,6 +115,11 @@ impl Session {
                 let paused = Box::pin(consumer::pause_reassigned(&ddl, &before)).await;
                 changed =
                     paused.map(|paused| Outcome::noted([done.into_notices(), paused].concat()));
+            }
+            if let Ok(Outcome::Done | Outcome::Noted(_)) = &changed
+                && let Err(failure) = Box::pin(quota::check_statement(&ddl, &before)).await
+            {
+                changed = Err(failure);
             }
             if let Ok(Outcome::Done | Outcome::Noted(_)) = &changed
                 && let Err(failure) = by.changed(&within, tag, &before).await

@@ -265,7 +265,7 @@ async fn fold_all(
     let mut writes = Vec::new();
     let mut staged = Staged::default();
     let mut returning = Vec::new();
-    let account = caller.worker.node.account();
+    let account = caller.account();
     let (mut held, mut memory) = (Charge::new(account.clone()), Charge::new(account));
     let mut bytes = 0;
     while let Some(batch) = limits.guard(batches.next()).await? {
@@ -316,7 +316,7 @@ fn done_of(
     affected: u64,
     returning: Option<RecordBatch>,
 ) -> Result<Done> {
-    let mut memory = Charge::new(caller.worker.node.account());
+    let mut memory = Charge::new(caller.account());
     if let Some(rows) = &returning {
         memory.add(rows.get_array_memory_size())?;
     }

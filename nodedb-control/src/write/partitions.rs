@@ -40,7 +40,7 @@ pub(super) async fn write(
     };
     // Triggers write with higher numbers, and leave what later leaves see.
     let _cursor = command.cursor();
-    let memory = Charge::new(caller.worker.node.account());
+    let memory = Charge::new(caller.account());
     let mut writer = Writer {
         pipeline,
         caller,

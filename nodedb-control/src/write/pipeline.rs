@@ -183,7 +183,7 @@ impl Pipeline {
         triggers: &Triggers,
     ) -> Result<()> {
         self.held.push((
-            Charge::new(caller.worker.node.account()),
+            Charge::new(caller.account()),
             command.open.use_tables([table.id]),
         ));
         for event in &triggers.events {

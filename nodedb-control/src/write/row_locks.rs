@@ -102,7 +102,7 @@ async fn attempt(
     most: Option<u64>,
 ) -> Result<Attempt> {
     caller.limits.check()?;
-    let mut memory = Charge::new(caller.worker.node.account());
+    let mut memory = Charge::new(caller.account());
     let mut batches = Vec::new();
     let mut read = 0;
     let mut stream = read::start(caller.clone(), plan.read(most)?).await?;

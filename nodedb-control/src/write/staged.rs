@@ -239,7 +239,7 @@ async fn in_parts(
     let parts: Vec<(Vec<RecordBatch>, u64)> = unless_deadlocked(caller, command, all).await?;
     let affected = parts.iter().map(|(_, rows)| rows).sum();
     let mut batches: Vec<RecordBatch> = parts.into_iter().flat_map(|(b, _)| b).collect();
-    let mut memory = Charge::new(caller.worker.node.account());
+    let mut memory = Charge::new(caller.account());
     let mut shown = Vec::new();
     if let Some(returning) = &target.returning {
         if !keeps_order {

@@ -115,7 +115,7 @@ async fn attempt(
             Plan::Lock(plan) => Box::pin(row_locks::part(caller, command, &plan)).await?,
             plan => {
                 let rows = read::collect(caller.clone(), plan).await?;
-                let mut memory = Charge::new(caller.worker.node.account());
+                let mut memory = Charge::new(caller.account());
                 memory.add(rows.iter().map(RecordBatch::get_array_memory_size).sum())?;
                 Done {
                     affected: 0,

@@ -10,6 +10,9 @@
 //!
 //! The request lists the versions of the table. Each is read from its own collection, with its own columns, and begins
 //! with its `truncate` or `reset` event. These events are not in the WAL.
+//!
+//! The event plane's thread never evaluates a user's expression (B2). Events that a filter or a row policy must test are
+//! rendered on an offload thread, within the reader's share of threads and memory. That work ends with the reader.
 
 mod render;
 
@@ -26,7 +29,7 @@ use nodedb_types::{CommitTs, Result};
 
 use crate::bus::{Next, position};
 use crate::plane::{LogPermit, Shared};
-use render::Render;
+use render::{Piece, Render};
 
 /// Serves one read until it ends, fails, or its reader goes away.
 pub async fn serve(
@@ -55,7 +58,15 @@ pub async fn serve(
             match next {
                 Ok(Some(piece)) if piece.is_empty() => {}
                 Ok(Some(piece)) => {
-                    let mut sent = std::pin::pin!(to.send(Ok(piece)));
+                    let mut sent = std::pin::pin!(async {
+                        match piece.events(&request.delegate).await {
+                            Ok(events) => events.is_empty() || to.send(Ok(events)).await,
+                            Err(failure) => {
+                                to.send(Err(failure)).await;
+                                false
+                            }
+                        }
+                    });
                     if reader.permit.is_some() {
                         let wanted = std::pin::pin!(shared.wanted());
                         match select(sent.as_mut(), wanted).await {
@@ -87,7 +98,7 @@ struct Reader<'a> {
     /// The version of the table that is being read, and the later ones.
     versions: &'a [TableVersion],
     /// For the version that is being read.
-    render: Render,
+    render: Arc<Render>,
     /// The event with which that version begins, until it is sent or skipped.
     table_event: Option<StreamEvent>,
     retention_bytes: u64,
@@ -117,7 +128,7 @@ impl<'a> Reader<'a> {
         Reader {
             shared,
             versions: &request.versions,
-            render: Render::new(version),
+            render: Arc::new(Render::new(version)),
             table_event: render::table_event(version),
             retention_bytes: request.retention_bytes,
             first,
@@ -138,9 +149,9 @@ impl<'a> Reader<'a> {
     }
 
     /// The next piece, which may be empty; `None` at the end. Dropping the future loses nothing.
-    async fn next(&mut self) -> Result<Option<Vec<StreamEvent>>> {
+    async fn next(&mut self) -> Result<Option<Piece>> {
         if !self.ready.is_empty() {
-            return self.render().map(Some);
+            return Ok(Some(self.take()));
         }
         // Those who wait come first.
         self.permit = None;
@@ -166,7 +177,7 @@ impl<'a> Reader<'a> {
                 if !self.shared.drain() {
                     news.await;
                 }
-                return Ok(Some(Vec::new()));
+                return Ok(Some(Piece::new(&self.render, None)));
             }
             Next::Window(batches, next) => {
                 self.ready.extend(batches.into_iter().map(|b| (b, 0)));
@@ -177,7 +188,7 @@ impl<'a> Reader<'a> {
                 let (page, permit) = self.shared.log.page(self.query(before), permit).await?;
                 self.permit = Some(permit);
                 if page.again {
-                    return Ok(Some(Vec::new()));
+                    return Ok(Some(Piece::new(&self.render, None)));
                 }
                 if self.at.is_none() && page.oldest > self.first {
                     // The beginning of this version is not kept, and perhaps none of it.
@@ -185,7 +196,7 @@ impl<'a> Reader<'a> {
                     // The log tells no more than `before`, so even later events may be gone.
                     if page.oldest >= until.min(before) {
                         self.first = page.oldest;
-                        return Ok(Some(Vec::new()));
+                        return Ok(Some(Piece::new(&self.render, None)));
                     }
                 }
                 let batches = page.batches.into_iter().map(|b| (Arc::new(b), 0));
@@ -193,7 +204,7 @@ impl<'a> Reader<'a> {
                 self.at = Some(page.next.unwrap_or(EventPosition::at(before.min(until))));
             }
         }
-        self.render().map(Some)
+        Ok(Some(self.take()))
     }
 
     /// Moves on to the version of the table that a commit belongs to.
@@ -202,7 +213,7 @@ impl<'a> Reader<'a> {
         if passed > 0 {
             self.versions = &self.versions[passed..];
             let version = &self.versions[0];
-            self.render = Render::new(version);
+            self.render = Arc::new(Render::new(version));
             self.table_event = render::table_event(version);
             self.first = self.first.max(version.since);
         }
@@ -241,8 +252,8 @@ impl<'a> Reader<'a> {
     }
 
     /// Takes about a page from what is ready.
-    fn render(&mut self) -> Result<Vec<StreamEvent>> {
-        let mut piece = Vec::from_iter(self.table_event.take());
+    fn take(&mut self) -> Piece {
+        let mut piece = Piece::new(&self.render, self.table_event.take());
         let mut bytes = 0;
         while bytes < STREAM_PAGE_BYTES
             && let Some((batch, next)) = self.ready.front_mut()
@@ -269,16 +280,10 @@ impl<'a> Reader<'a> {
                     self.counted = (event.commit_ts, has_table_event.into());
                 }
                 self.counted.1 += 1;
-                let Some(mut made) = self.render.event(event, self.counted.1)? else {
-                    continue;
-                };
-                made.memory = batch.memory.clone();
-                let image = |image: &Option<String>| image.as_ref().map_or(0, String::len);
-                bytes += image(&made.key) + image(&made.before) + image(&made.after);
-                piece.push(made);
+                bytes += piece.add(batch, *next - 1, self.counted.1);
             }
         }
-        Ok(piece)
+        piece
     }
 }
 
@@ -310,6 +315,7 @@ mod tests {
         wait(async {
             let mut reader = Reader::new(&shared, &request);
             while let Some(piece) = reader.next().await.unwrap() {
+                let piece = piece.events(&request.delegate).await.unwrap();
                 let ordinals = piece.iter().map(|event| i64::from(event.ordinal) - 1);
                 assert!(ordinals.eq(ids(&piece)));
                 got.extend(ids(&piece));

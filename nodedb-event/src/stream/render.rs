@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use nodedb_bridge::account::SharedCharge;
-use nodedb_bridge::event::{EventOp, WriteEvent};
+use nodedb_bridge::event::{EventBatch, EventOp, WriteEvent};
 use nodedb_bridge::expression::RowTest;
+use nodedb_bridge::offload::Delegate;
 use nodedb_bridge::port::{StreamEvent, TableVersion};
 use nodedb_types::row::RowView;
-use nodedb_types::{ActorId, DataType, Failure, Result, SqlState, Value, json, key};
+use nodedb_types::{ActorId, DataType, Failure, Result, SqlState, Value, budget, json, key};
 
 /// The event with which a version of the table begins.
 pub fn table_event(version: &TableVersion) -> Option<StreamEvent> {
@@ -23,9 +24,61 @@ pub fn table_event(version: &TableVersion) -> Option<StreamEvent> {
     })
 }
 
+/// About a page of changes that are not rendered yet.
+pub struct Piece {
+    render: Arc<Render>,
+    table_event: Option<StreamEvent>,
+    /// Each with its position in the batch, and its ordinal.
+    changes: Vec<(Arc<EventBatch>, usize, u32)>,
+}
+
+impl Piece {
+    pub fn new(render: &Arc<Render>, table_event: Option<StreamEvent>) -> Piece {
+        Piece {
+            render: render.clone(),
+            table_event,
+            changes: Vec::new(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.table_event.is_none() && self.changes.is_empty()
+    }
+
+    /// Adds the change at this position of a batch. Returns about how many bytes its text will have.
+    pub fn add(&mut self, batch: &Arc<EventBatch>, at: usize, ordinal: u32) -> usize {
+        self.changes.push((batch.clone(), at, ordinal));
+        let event = &batch.events[at];
+        let images = event.before.iter().chain(&event.after);
+        let bytes = images.map(|row| row.len() + self.render.name_bytes);
+        event.key.len() + bytes.sum::<usize>()
+    }
+
+    /// The events that the reader sees.
+    pub async fn events(self, delegate: &Delegate) -> Result<Vec<StreamEvent>> {
+        match self.render.seen.is_some() && !self.changes.is_empty() {
+            true => delegate.clone().run(move || self.rendered()).await,
+            false => self.rendered(),
+        }
+    }
+
+    fn rendered(self) -> Result<Vec<StreamEvent>> {
+        let mut events = Vec::from_iter(self.table_event);
+        for (batch, at, ordinal) in budget::ticking(self.changes) {
+            if let Some(mut made) = self.render.event(&batch.events[at], ordinal)? {
+                made.memory = batch.memory.clone();
+                events.push(made);
+            }
+        }
+        Ok(events)
+    }
+}
+
 /// Turns changes of one version of a table into rows of a stream.
 pub struct Render {
     names: Vec<String>,
+    /// What the names and their punctuation add to the text of a row.
+    name_bytes: usize,
     /// Positions of the columns that the reader sees.
     shown: Arc<[usize]>,
     types: Vec<DataType>,
@@ -41,6 +94,7 @@ impl Render {
         let collection = &version.collection;
         Render {
             names: collection.columns.iter().map(|c| c.name.clone()).collect(),
+            name_bytes: collection.columns.iter().map(|c| c.name.len() + 6).sum(),
             shown: version.columns.clone(),
             types: collection.types(),
             key: collection.key.clone(),
@@ -51,7 +105,7 @@ impl Render {
     }
 
     /// `None` for a change that is not seen. XX001 when the stored bytes are not of the schema.
-    pub fn event(&self, event: &WriteEvent, ordinal: u32) -> Result<Option<StreamEvent>> {
+    fn event(&self, event: &WriteEvent, ordinal: u32) -> Result<Option<StreamEvent>> {
         let (before, after) = (self.image(&event.before)?, self.image(&event.after)?);
         let op = match (event.op, &before, &after) {
             _ if self.seen.is_none() => event.op,

@@ -283,6 +283,10 @@ pub fn request(since: Option<u64>, follow: bool) -> StreamRequest {
         retention_bytes: 1 << 30,
         since: since.map(CommitTs),
         follow,
+        delegate: nodedb_bridge::offload::Delegate {
+            threads: None,
+            account: Arc::new(nodedb_bridge::account::MemoryAccount::new(1 << 30)),
+        },
     }
 }
 

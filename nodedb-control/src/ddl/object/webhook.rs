@@ -81,8 +81,11 @@ async fn create(
     }
     let source = group::lock_source(ddl, source, stop).await?;
     let id = owned::reserve(ddl, (Kind::Webhook, &name), who.role, stop).await?;
-    if catalog.all_webhooks().count() >= WEBHOOKS_MAX {
-        let message = format!("a database can have at most {WEBHOOKS_MAX} webhooks");
+    let owners = catalog.all_webhooks().map(|webhook| webhook.access.owner);
+    if crate::ddl::quota::room(ddl, WEBHOOKS_MAX, owners, who.role) == 0 {
+        let message = format!(
+            "a database can have at most {WEBHOOKS_MAX} webhooks, and one role its share of them"
+        );
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
     }
     let mut webhook = Webhook {

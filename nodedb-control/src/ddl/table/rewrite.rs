@@ -32,7 +32,7 @@ use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::index::entries::{autocommit, not_unique};
 use crate::ddl::stop::Stop;
 use crate::ddl::{comment, sequence, stream_history};
-use crate::execute::compute::{is_large, offload};
+use crate::execute::compute::{cost_if, is_large};
 use crate::execute::nested::RunAs;
 use crate::execute::read;
 use crate::node::job::Job;
@@ -288,10 +288,9 @@ pub(super) async fn copy(
     let mut batches = read::start(caller.clone(), *read).await?;
     while let Some(batch) = batches.next().await {
         let (batch, sink) = (batch?, sink.clone());
-        let folded = match is_large(&batch) {
-            true => offload(&caller.worker, &caller.limits, move || sink.fold(&batch)).await?,
-            false => sink.fold(&batch)?,
-        };
+        let cost = cost_if(is_large(&batch), sink.cost());
+        let fold = move || sink.fold(&batch);
+        let folded = caller.computer().run(cost, fold).await?;
         let Folded::Writes(rows) = folded else {
             return Err(Failure::internal("a copy that changes rows"));
         };

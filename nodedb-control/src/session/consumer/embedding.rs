@@ -289,8 +289,7 @@ impl Handler for Filler {
             .model_of(&target.embedding)?
             .options
             .texts_max();
-        let (mut rows, mut memory, mut count) =
-            (Vec::new(), Charge::new(session.worker.node.account()), 0);
+        let (mut rows, mut memory, mut count) = (Vec::new(), Charge::new(session.account()), 0);
         while count < events.len().min(texts_max) && memory.bytes() < EMBEDDING_REQUEST_BYTES {
             if let Some(text) = target.read(session, &events[count]).await? {
                 memory.add(text.len())?;

@@ -22,6 +22,7 @@ use super::feeds::{Changed, Feeds, TableChange};
 use super::{Applied, DeadLetter, Handler, OnFailure, dropped};
 use crate::catalog::consumer::Position;
 use crate::catalog::system;
+use crate::execute::compute::Computer;
 use crate::session::Session;
 use crate::transaction::routine_calls::{Invocation, TriggerData};
 
@@ -107,6 +108,13 @@ impl Planned {
     }
 }
 
+async fn fires(session: &Session, trigger: &PlannedTrigger, old: &Row, new: &Row) -> Result<bool> {
+    let computer = Computer::new(session.worker.clone(), session.limits());
+    computer
+        .fires(trigger, old.as_deref(), new.as_deref())
+        .await
+}
+
 fn converted(value: Value, to: &DataType) -> Result<Value> {
     match as_text(&value) {
         Some(text) => budget::scope(|| value.coerce(to).or_else(|_| text::parse(&text, to))),
@@ -154,7 +162,7 @@ impl Handler for AsyncTrigger {
             session.pace(&session.limits()).await?;
             let old = planned.row(&change.table, &event.before)?;
             let new = planned.row(&change.table, &event.after)?;
-            if !trigger.applies(old.as_deref(), new.as_deref())? {
+            if !fires(session, trigger, &old, &new).await? {
                 continue;
             }
             // A core records one actor for a transaction, so all its calls must have the same depth.
@@ -242,7 +250,7 @@ impl Handler for AsyncTrigger {
             Ok(texts.is_array().then_some(values))
         };
         let (old, new) = (row(&payload["old"])?, row(&payload["new"])?);
-        if trigger.applies(old.as_deref(), new.as_deref())? {
+        if fires(session, trigger, &old, &new).await? {
             session.login.event_depth = 1;
             planned.call(session, trigger, old, new).await?;
         }

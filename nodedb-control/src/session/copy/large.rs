@@ -1,13 +1,40 @@
-//! Decodes a large row of a COPY on another thread, so that the worker's other sessions do not wait for it (P5).
+//! Decodes a large row of a COPY, or completes a slow one, on another thread, so that the worker's other sessions do not wait for it (P5).
 
 use nodedb_bridge::plan::at_line;
-use nodedb_types::Result;
+use nodedb_query::plan::Cost;
+use nodedb_types::{Result, Value, budget};
 
 use super::CopyIn;
 use super::columns::Input;
 use crate::execute::compute::offload;
 
 impl CopyIn {
+    /// Makes a row from the values of its columns, which are taken. The maker has it afterwards.
+    pub(super) async fn make(&mut self, values: &mut [Value]) -> Result<()> {
+        if self.takes_cells() {
+            return budget::scope(|| self.maker.make(values).map(drop));
+        }
+        // Defaults and checks can take any time.
+        self.caller.limits.check()?;
+        budget::scope(|| self.maker.begin(values))?;
+        let (computer, complete) = (self.caller.computer(), || {
+            self.maker.complete(values).map(drop)
+        });
+        if let Some(done) = computer.attempt(Cost::Unknown, complete).await {
+            return done;
+        }
+        let mut given: Vec<_> = (values.iter_mut())
+            .map(|value| std::mem::replace(value, Value::Null))
+            .collect();
+        let mut maker = self.maker.take();
+        let complete = move || {
+            maker.complete(&mut given)?;
+            Ok(maker)
+        };
+        self.maker = Box::pin(offload(&self.caller.worker, &self.caller.limits, complete)).await?;
+        Ok(())
+    }
+
     /// Takes the next row, if it has ended. After a failure the COPY cannot go on.
     pub(super) async fn take_large_row(&mut self) -> Result<()> {
         let mut input = std::mem::replace(&mut self.input, Input::new(None));

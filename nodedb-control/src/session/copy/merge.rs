@@ -113,7 +113,7 @@ impl CopyIn {
         if changed.is_empty() {
             return Ok(());
         }
-        let mut held = Held::new(&self.caller.worker);
+        let mut held = Held::new(self.caller.account());
         for (at, (shard, old)) in self.held.iter().enumerate() {
             if let Some(row) = changed.get(&at).map_or(Some(old.row), Option::as_deref) {
                 let (key, values) = (old.key, None);
@@ -170,12 +170,12 @@ impl Merging {
             key_places: key_places.ok_or_else(|| Failure::internal("a merge without a key"))?,
             pending: BTreeMap::new(),
             bytes: 0,
-            memory: Charge::new(session.worker.node.account()),
+            memory: Charge::new(session.account()),
         })
     }
 
     /// Adds a row as [`CopyIn::push`] does.
-    pub fn push(
+    pub async fn push(
         &mut self,
         copy: &mut CopyIn,
         values: &mut [Value],
@@ -188,10 +188,11 @@ impl Merging {
             }
         }
         let merged = values.to_vec();
-        let made = match copy.maker.make(values) {
+        match copy.make(values).await {
             Err(failure) if is_of_row(&failure) => return Ok(Err(failure)),
             made => made?,
-        };
+        }
+        let made = copy.maker.last();
         let bytes = 2 * (key.len() + made.row.len()) + size_of_val(&merged[..]);
         let bytes = bytes + size_of::<(Vec<u8>, Vec<Value>, RowWrite)>();
         self.memory.add(bytes)?;
@@ -226,7 +227,7 @@ impl Merging {
             let written = copy.write_keyed(rows.to_vec()).await;
             written.map_err(|failure| copy.redacted(failure))?;
         }
-        (self.bytes, self.memory) = (0, Charge::new(worker.node.account()));
+        (self.bytes, self.memory) = (0, Charge::new(copy.caller.account()));
         Ok(())
     }
 }

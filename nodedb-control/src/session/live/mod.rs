@@ -64,7 +64,10 @@ impl<'a> LiveQueries<'a> {
             return Err(Failure::new(SqlState::ActiveTransaction, message));
         }
         let node = &session.worker.node;
-        let account = MemoryAccount::of(node.live.memory.clone(), LIVE_INBOX_BYTES_MAX);
+        let account = MemoryAccount::of(
+            node.live.memory.share_of(session.claimant()),
+            LIVE_INBOX_BYTES_MAX,
+        );
         Ok(LiveQueries {
             inbox: Inbox::new(account),
             queries: BTreeMap::new(),

@@ -134,7 +134,7 @@ impl Binding {
                 query,
                 inbox: inbox.clone(),
             };
-            watches.push(Watching::begin(&session.worker, watch).await?);
+            watches.push(Watching::begin(&session.worker, session.claimant(), watch).await?);
         }
         Ok(Binding {
             prepared,
@@ -269,7 +269,7 @@ impl LiveQuery {
             }
         };
         let (mut batches, mut rows) = (Vec::new(), 0);
-        let mut memory = Charge::new(self.node.account());
+        let mut memory = Charge::new(session.account());
         while let Some(batch) = execution.next().await? {
             rows += batch.num_rows();
             check_size(rows)?;
@@ -310,7 +310,7 @@ impl LiveQuery {
             .collect();
         events.extend(rows.into_iter().filter_map(|row| self.result.put(row)));
         check_size(self.result.len())?;
-        let memory = Charge::new(self.node.account());
+        let memory = Charge::new(session.account());
         self.update(session, vec![batch], events, memory).map(Some)
     }
 

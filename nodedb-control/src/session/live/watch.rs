@@ -3,6 +3,8 @@
 use std::rc::Rc;
 
 use nodedb_bridge::live::{Watch, WatchId};
+use nodedb_bridge::share::{self, Claimant, Permit};
+use nodedb_types::limits::LIVE_QUERIES_MAX;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
 use crate::node::Worker;
@@ -13,21 +15,34 @@ pub(super) struct Watching {
     worker: Rc<Worker>,
     collection: CollectionId,
     id: Option<WatchId>,
+    _permit: Permit,
 }
 
 impl Watching {
     /// Once this has returned, a commit is either in the next snapshot or passed to the watch.
-    pub(super) async fn begin(worker: &Rc<Worker>, watch: Watch) -> Result<Watching> {
+    pub(super) async fn begin(
+        worker: &Rc<Worker>,
+        claimant: Claimant,
+        watch: Watch,
+    ) -> Result<Watching> {
         let live = &worker.node.live;
         let router = live.router.get().ok_or_else(|| {
             let message = "live queries are not served by this node";
             Failure::new(SqlState::CannotConnectNow, message)
         })?;
+        let _permit = live
+            .watches
+            .take(claimant, LIVE_QUERIES_MAX)
+            .ok_or_else(|| {
+                Failure::new(SqlState::TooManyConnections, "too many live queries")
+                    .with_detail(share::exceeded(LIVE_QUERIES_MAX))
+            })?;
         let step = live.enter(watch.collection);
         let mut watching = Watching {
             worker: worker.clone(),
             collection: watch.collection,
             id: None,
+            _permit,
         };
         if let Some(step) = step {
             everywhere(worker, &step).await?;

@@ -183,8 +183,7 @@ impl Session {
         let scope = Restricted::enter(self, requests.shared.restricted_to.get())?;
         let mut results = Vec::with_capacity(calls.len());
         // A call is charged for its own result only while it runs.
-        let mut memory =
-            (calls.len() > 1).then(|| Charge::new(scope.session.worker.node.account()));
+        let mut memory = (calls.len() > 1).then(|| Charge::new(scope.session.account()));
         for call in calls {
             let reading = requests.shared.reading();
             let returned = scope.session.invoke(call, limits, reading, false).await?;
@@ -244,7 +243,7 @@ impl StatementContext {
 
 /// All rows of a query, charged to its statement.
 async fn collect(caller: &StatementContext, plan: Plan) -> Result<Done> {
-    let mut memory = Charge::new(caller.worker.node.account());
+    let mut memory = Charge::new(caller.account());
     let (mut rows, mut returning) = (read::start(caller.clone(), plan).await?, Vec::new());
     while let Some(batch) = caller.limits.guard(rows.next()).await?.transpose()? {
         memory.add(batch.get_array_memory_size())?;

@@ -12,6 +12,7 @@ use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, Result, SqlState, Value};
 
+use crate::execute::compute::Computer;
 use crate::session::Session;
 use crate::session::execution::Execution;
 use crate::transaction::routine_calls::Returned;
@@ -73,6 +74,8 @@ impl Session {
     /// The rows of the last statement as values of the result type: all of them for a set, otherwise the first.
     async fn result(&self, callee: &Callee, mut execution: Execution) -> Result<Vec<Value>> {
         let conversion = self.conversion(callee, execution.columns.as_deref())?;
+        let conversion = conversion.map(std::sync::Arc::new);
+        let computer = Computer::new(self.worker.clone(), self.limits());
         let (mut values, mut memory) = (Vec::new(), Charge::new(self.inner.account()?));
         while let Some(batch) = execution.next().await? {
             let rows = match callee.routine.returns_set {
@@ -80,7 +83,7 @@ impl Session {
                 false => batch.slice(0, batch.num_rows().min(1)),
             };
             let rows: RecordBatch = match &conversion {
-                Some(conversion) => conversion.apply(&rows)?,
+                Some(conversion) => computer.project(conversion, rows).await?,
                 None => rows,
             };
             memory.add(rows.get_array_memory_size() + rows.num_rows() * size_of::<Value>())?;

@@ -204,6 +204,7 @@ impl Changes {
                     session.worker.clone(),
                     guard.clone(),
                     version,
+                    session.delegate(),
                 ));
             }
         }

@@ -151,6 +151,7 @@ impl Found {
             retention_bytes: self.stream.retention_bytes,
             since,
             follow,
+            delegate: session.delegate(),
         })
     }
 }

@@ -6,12 +6,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::clock::SnapshotGuard;
+use nodedb_bridge::offload::Delegate;
 use nodedb_bridge::plan::{Order, Output, OutputColumn, SetExpr, SetQuery};
 use nodedb_bridge::port::{StreamEvent, TableVersion};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::Op;
-use nodedb_types::{ActorId, DataType, Failure, Result, Value, json, row};
+use nodedb_types::{ActorId, CommitTs, DataType, Failure, Result, Value, json, row};
 
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::node::Worker;
@@ -26,18 +28,28 @@ const ROWS_AT_A_TIME: usize = 256;
 pub(super) struct TableScan {
     worker: Rc<Worker>,
     snapshot: SnapshotGuard,
-    version: TableVersion,
+    version: Arc<TableVersion>,
+    delegate: Delegate,
+    /// The events that are being made. They are kept here, so that a dropped call of [`TableScan::next`] loses none.
+    rendering: Option<LocalBoxFuture<'static, Result<Vec<StreamEvent>>>>,
     /// `None` until the first rows are asked for.
     readers: Option<Vec<ReplyReader>>,
     rest: Option<RecordBatch>,
 }
 
 impl TableScan {
-    pub fn new(worker: Rc<Worker>, snapshot: SnapshotGuard, version: TableVersion) -> TableScan {
+    pub fn new(
+        worker: Rc<Worker>,
+        snapshot: SnapshotGuard,
+        version: TableVersion,
+        delegate: Delegate,
+    ) -> TableScan {
         TableScan {
             worker,
             snapshot,
-            version,
+            version: Arc::new(version),
+            delegate,
+            rendering: None,
             readers: None,
             rest: None,
         }
@@ -77,6 +89,20 @@ impl TableScan {
 
     /// The next events, which may be none; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Vec<StreamEvent>>> {
+        if self.rendering.is_none() {
+            self.rendering = self.begin_rendering().await?;
+        }
+        let Some(rendering) = &mut self.rendering else {
+            return Ok(None);
+        };
+        let events = rendering.await;
+        self.rendering = None;
+        events.map(Some)
+    }
+
+    async fn begin_rendering(
+        &mut self,
+    ) -> Result<Option<LocalBoxFuture<'static, Result<Vec<StreamEvent>>>>> {
         if self.rest.is_some() {
             self.worker.runtime.yield_now().await;
         } else {
@@ -88,14 +114,35 @@ impl TableScan {
         let count = batch.num_rows().min(ROWS_AT_A_TIME);
         self.rest =
             Some(batch.slice(count, batch.num_rows() - count)).filter(|rest| rest.num_rows() > 0);
+        let renderer = Renderer {
+            version: self.version.clone(),
+            commit_ts: self.snapshot.snapshot(),
+        };
+        let render = move || renderer.events(batch.slice(0, count));
+        // A filter or a row policy can take any time.
+        Ok(Some(match self.version.seen {
+            Some(_) => Box::pin(self.delegate.clone().run(render)),
+            None => Box::pin(std::future::ready(render())),
+        }))
+    }
+}
+
+/// Turns the rows of a scan into events.
+struct Renderer {
+    version: Arc<TableVersion>,
+    commit_ts: CommitTs,
+}
+
+impl Renderer {
+    fn events(&self, batch: RecordBatch) -> Result<Vec<StreamEvent>> {
         let mut types = self.version.collection.types();
         types.push(DataType::Bytea);
-        let rows = parts::values(&[batch.slice(0, count)], &types)?;
+        let rows = parts::values(&[batch], &types)?;
         types.pop();
         let events = rows
             .into_iter()
             .filter_map(|values| self.event(values, &types).transpose());
-        events.collect::<Result<_>>().map(Some)
+        events.collect()
     }
 
     /// `values`: the columns and the key of a row. `None` if the reader does not see it.
@@ -132,7 +179,7 @@ impl TableScan {
         };
         Ok(Some(StreamEvent {
             memory: Default::default(),
-            commit_ts: self.snapshot.snapshot(),
+            commit_ts: self.commit_ts,
             ordinal: 0,
             op: OP,
             key: Some(key),

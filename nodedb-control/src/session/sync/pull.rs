@@ -55,7 +55,7 @@ impl Session {
     pub async fn pull(&mut self, request: &PullRequest) -> Result<String> {
         request.check().map_err(failure_of)?;
         self.confine();
-        let mut memory = Charge::new(self.worker.node.account());
+        let mut memory = Charge::new(self.account());
         let reply = match Box::pin(self.poll(request, &mut memory)).await {
             Ok(Some(reply)) => reply,
             // A schema change has come between. The replica starts over, and logs in again.
@@ -148,7 +148,7 @@ impl Session {
                 .chain([wakeup_of(&request.replica)]);
             let mut wakeups =
                 Vec::from_iter(sources.map(|id| node.sync.writes.wakeups.subscribe(id)));
-            let (began_ns, mut read) = (runtime.now_ns(), Charge::new(node.account()));
+            let (began_ns, mut read) = (runtime.now_ns(), Charge::new(self.account()));
             let modes = Modes {
                 isolation: Some(Isolation::RepeatableRead),
                 is_read_only: Some(true),

@@ -38,7 +38,7 @@ pub(super) fn defer(
     else {
         return Ok(Some(call));
     };
-    let mut memory = Charge::new(caller.worker.node.account());
+    let mut memory = Charge::new(caller.account());
     let rows = [&data.old, &data.new].into_iter().flatten();
     memory.add(size_of::<Queued>() + rows.map(|row| row_bytes(row)).sum::<usize>())?;
     command.open.deferred.push(

@@ -106,7 +106,7 @@ pub(crate) async fn for_statement(
     transitions: &Transitions,
 ) -> Result<()> {
     for trigger in triggers.of(timing, false, event) {
-        if !trigger.applies(None, None)? {
+        if !caller.computer().fires(trigger, None, None).await? {
             continue;
         }
         let mut invocation = invocation(table, trigger);
@@ -187,7 +187,7 @@ pub(super) async fn after(
         );
         for trigger in triggers.of(Timing::After, true, event) {
             caller.limits.check()?;
-            if !trigger.applies(old, new)? {
+            if !caller.computer().fires(trigger, old, new).await? {
                 continue;
             }
             let mut invocation = invocation(table, trigger);

@@ -66,7 +66,7 @@ impl<'a> Write<'a> {
             sink: rows.sink,
             written: HashSet::new(),
             done: Done::default(),
-            memory: Charge::new(caller.worker.node.account()),
+            memory: Charge::new(caller.account()),
             changes: Vec::new(),
         };
         if !is_instead {
@@ -91,7 +91,7 @@ pub(in crate::write) async fn read_all(
     caller: &StatementContext,
     input: Input,
 ) -> Result<(Vec<RecordBatch>, Charge)> {
-    let mut memory = Charge::new(caller.worker.node.account());
+    let mut memory = Charge::new(caller.account());
     let plan = match input {
         Input::Ready(batches) => return Ok((batches, memory)),
         Input::Read(plan) => *plan,
@@ -146,7 +146,8 @@ impl Writer<'_> {
             .of(timing, true, row.event)
             .filter(|_| are_fired(self.caller))
         {
-            if !trigger.applies(row.old.as_deref(), row.new.as_deref())? {
+            let (old, new) = (row.old.as_deref(), row.new.as_deref());
+            if !self.caller.computer().fires(trigger, old, new).await? {
                 continue;
             }
             let mut invocation = invocation(table, trigger);
@@ -167,13 +168,23 @@ impl Writer<'_> {
         Ok(true)
     }
 
+    /// Evaluates checks, generated columns or `RETURNING`, which can take any time.
+    async fn compute<T: Send + 'static>(
+        &self,
+        work: impl Fn() -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        self.caller.computer().run(self.sink.cost(), work).await
+    }
+
     /// A row of a view, which its triggers write.
     async fn instead(&mut self, batch: &RecordBatch, at: usize) -> Result<()> {
         let mut row = self.sink.candidate(batch, at)?;
         if !self.fire(Timing::InsteadOf, &mut row).await? {
             return Ok(());
         }
-        let returning = self.sink.returned(batch, at, row.new.as_deref())?;
+        let (sink, batch) = (self.sink.clone(), batch.clone());
+        let returned = move || sink.returned(&batch, at, row.new.as_deref());
+        let returning = self.compute(returned).await?;
         self.count(1, returning)
     }
 
@@ -189,7 +200,9 @@ impl Writer<'_> {
         if !self.fire(Timing::Before, &mut row).await? {
             return Ok(());
         }
-        match self.sink.fold(batch, at, row.new.as_deref())? {
+        let (sink, batch) = (self.sink.clone(), batch.clone());
+        let fold = move || sink.fold(&batch, at, row.new.as_deref());
+        match self.compute(fold).await? {
             // The statement's own command finds out if a trigger has changed the row since it was read.
             Folded::Staged(staged) if existing.is_some() => self.stage(self.caller, staged).await,
             Folded::Staged(staged) => self.stage(&self.next_command(), staged).await,
@@ -293,11 +306,10 @@ impl Writer<'_> {
                 if !self.fire(Timing::Before, &mut row).await? {
                     return Ok(());
                 }
-                let write = self.sink.upserted(
-                    &old.key,
-                    &row.old.unwrap_or_default(),
-                    row.new.unwrap_or_default(),
-                )?;
+                let (sink, key) = (self.sink.clone(), old.key);
+                let (old, new) = (row.old.unwrap_or_default(), row.new.unwrap_or_default());
+                let upserted = move || sink.upserted(&key, &old, new.clone());
+                let write = self.compute(upserted).await?;
                 (vec![write], self.caller)
             }
             (Some(_), _) => (writes, caller),

@@ -271,7 +271,7 @@ pub async fn attach(
 /// Fails with 23514 unless all rows of a locked table are within its bounds.
 async fn check_rows(ddl: &DdlContext, name: &RelationName, is_default: bool) -> Result<()> {
     let table = ddl.catalog().require(name)?.clone();
-    let check = ddl.bind(|context| PartitionCheck::new(&table, context))?;
+    let check = Arc::new(ddl.bind(|context| PartitionCheck::new(&table, context))?);
     let columns = check
         .columns
         .iter()
@@ -284,11 +284,18 @@ async fn check_rows(ddl: &DdlContext, name: &RelationName, is_default: bool) -> 
         ),
         false => format!("partition constraint of relation \"{name}\" is violated by some row"),
     };
-    entries::for_each_batch(ddl, table.id, columns.collect(), async |batch| match check
-        .holds(&batch)?
-    {
-        true => Ok(()),
-        false => Err(Failure::new(SqlState::CheckViolation, message.clone())),
+    entries::for_each_batch(ddl, table.id, columns.collect(), async |batch| {
+        let (check, batch) = (check.clone(), batch.clone());
+        let holds = move || check.holds(&batch);
+        match ddl
+            .caller
+            .computer()
+            .run(nodedb_query::plan::Cost::Unknown, holds)
+            .await?
+        {
+            true => Ok(()),
+            false => Err(Failure::new(SqlState::CheckViolation, message.clone())),
+        }
     })
     .await
 }

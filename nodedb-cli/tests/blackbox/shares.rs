@@ -1,0 +1,342 @@
+//! One client cannot take what all share (B2).
+//!
+//! No test measures time. Work that would never end must yield to a timeout, and other clients must get their answers
+//! meanwhile.
+
+use std::pin::pin;
+use std::process::{Command, Stdio};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures::SinkExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_postgres::Client;
+
+use crate::http::{SQL, ask, request};
+use crate::server::{Folder, Server, address, serving};
+use crate::users::postgres;
+
+/// A pattern that does not finish on [`TEXT`].
+const ENDLESS: &str = r"'^(a*)*(a*)*\1\2(a|aa)*\3$'";
+const TEXT: &str = "repeat('a', 2000) || '!'";
+
+struct Node {
+    root: Client,
+    eve: Client,
+    server: Server,
+    _folder: Folder,
+}
+
+impl Node {
+    async fn start(name: &str) -> Node {
+        let folder = Folder::new(name);
+        let mut command = serving(folder.path(), &["--shards", "4", "--cores", "1"]);
+        command.args([
+            "--memory",
+            "128MB",
+            "--resp-port",
+            "0",
+            "--points-port",
+            "0",
+        ]);
+        let server = Server::launch(command.stderr(Stdio::null())).expect("starts");
+        let root = server.connect().await;
+        let roles = "CREATE USER eve; CREATE USER bob; CREATE SCHEMA eve AUTHORIZATION eve";
+        run(&root, roles).await;
+        Node {
+            eve: postgres(server.pg, "eve", "").await.expect("eve"),
+            root,
+            server,
+            _folder: folder,
+        }
+    }
+
+    async fn connect(&self, user: &str) -> Client {
+        postgres(self.server.pg, user, "").await.expect(user)
+    }
+
+    fn limit_descriptors(&self, most: usize) {
+        let (pid, limit) = (self.server.pid().to_string(), format!("--nofile={most}:"));
+        let status = Command::new("prlimit")
+            .args(["--pid", &pid, &limit])
+            .status();
+        assert!(status.expect("prlimit").success());
+    }
+
+    /// Starts a statement that does not end in so many sessions of eve, and waits until all have begun.
+    async fn occupy(&self, sessions: i64, statement: &str) {
+        for _ in 0..sessions {
+            let (eve, statement) = (self.connect("eve").await, statement.to_owned());
+            tokio::spawn(async move { eve.batch_execute(&statement).await });
+        }
+        let active =
+            "SELECT count(*) FROM pg_stat_activity WHERE usename = 'eve' AND state = 'active'";
+        while count(&self.root, active).await < sessions {}
+    }
+}
+
+async fn run(client: &Client, statements: &str) {
+    client.batch_execute(statements).await.expect(statements);
+}
+
+async fn count(client: &Client, query: &str) -> i64 {
+    client.query_one(query, &[]).await.expect(query).get(0)
+}
+
+fn code_of(error: &tokio_postgres::Error) -> String {
+    error.code().expect("a SQLSTATE").code().to_owned()
+}
+
+async fn code(client: &Client, statements: &str) -> String {
+    let done = client.batch_execute(statements).await;
+    done.map_or_else(|error| code_of(&error), |()| "00000".to_owned())
+}
+
+/// Enough log for several new segments of the WAL. Returns the first error.
+async fn write_segments(client: &Client) -> String {
+    for _ in 0..30 {
+        match code(client, "INSERT INTO filler VALUES (repeat('x', 400000))").await {
+            done if done == "00000" => {}
+            failed => return failed,
+        }
+    }
+    "00000".to_owned()
+}
+
+#[tokio::test]
+async fn connections_leave_descriptors_to_the_store_and_to_other_roles() {
+    let node = Node::start("shares-connections").await;
+    let server = &node.server;
+    run(&node.root, "CREATE TABLE filler (v text)").await;
+    node.limit_descriptors(160);
+    let mut sessions = Vec::new();
+    let refusal = loop {
+        match postgres(server.pg, "eve", "").await {
+            Ok(session) => sessions.push(session),
+            Err(code) => break code,
+        }
+    };
+    assert_eq!(refusal, "53300");
+    let _bob = node.connect("bob").await;
+
+    run(&node.root, "ALTER ROLE nodedb PASSWORD 'pw'").await;
+    let others = ["resp=", "points="].map(|name| address(&server.ready, name));
+    let mut silent = Vec::new();
+    for port in [server.http, server.pg, server.native]
+        .into_iter()
+        .chain(others)
+    {
+        for _ in 0..40 {
+            let mut socket = TcpStream::connect(port).await.expect("connects");
+            if port == server.http {
+                socket
+                    .write_all(b"GET /healthz HTTP/1.1\r\n")
+                    .await
+                    .expect("sent");
+            }
+            silent.push(socket);
+        }
+        // There is room for fewer, so the oldest is closed.
+        let oldest = silent.len() - 40;
+        assert!(matches!(
+            silent[oldest].read(&mut [0]).await,
+            Ok(0) | Err(_)
+        ));
+    }
+    let root = postgres(server.pg, "nodedb", "pw")
+        .await
+        .expect("a superuser logs in");
+    assert_eq!(write_segments(&root).await, "00000");
+
+    let long = format!("X: {}\r\n", "a".repeat(100_000));
+    let reply = ask(server, "GET /healthz", &long, b"").await;
+    assert!(reply.is_none_or(|reply| reply.status == 431));
+}
+
+#[tokio::test]
+async fn writes_resume_when_there_are_descriptors_again() {
+    let node = Node::start("shares-descriptors").await;
+    run(&node.root, "CREATE TABLE filler (v text)").await;
+    node.limit_descriptors(3);
+    assert_eq!(write_segments(&node.root).await, "53100");
+    node.limit_descriptors(512);
+    assert_eq!(write_segments(&node.root).await, "00000");
+}
+
+#[tokio::test]
+async fn a_role_leaves_threads_to_others() {
+    let node = Node::start("shares-threads").await;
+    let endless = "SELECT count(*) FROM generate_series(1, 1000000000000)";
+    node.occupy(34, endless).await;
+    let join = "SELECT count(*) FROM generate_series(1, 3) a, generate_series(1, 3) b";
+    assert_eq!(count(&node.connect("bob").await, join).await, 9);
+    let end = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = 'eve'";
+    assert_eq!(count(&node.root, end).await, 35);
+    assert_eq!(count(&node.connect("eve").await, join).await, 9);
+}
+
+#[tokio::test]
+async fn a_role_leaves_memory_to_others() {
+    let node = Node::start("shares-memory").await;
+    let hold = |number| {
+        format!(
+            "DECLARE c{number} CURSOR WITH HOLD FOR SELECT repeat('x', 1000) || g FROM generate_series(1, 400) g"
+        )
+    };
+    let mut sessions = Vec::new();
+    // Until a new session of hers cannot keep two such cursors.
+    for _ in 0..100 {
+        let (eve, mut held) = (node.connect("eve").await, 0);
+        while code(&eve, &hold(held)).await == "00000" {
+            held += 1;
+        }
+        sessions.push(eve);
+        if held < 2 {
+            break;
+        }
+    }
+    let bob = node.connect("bob").await;
+    for number in 0..3 {
+        run(&bob, &hold(number)).await;
+    }
+}
+
+/// On a worker, each of these would fail with 54001 after half a second.
+#[tokio::test]
+async fn slow_expressions_of_a_table_leave_the_worker() {
+    let node = Node::start("shares-worker").await;
+    let function =
+        "CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'";
+    run(&node.eve, function).await;
+    let trigger = |table: &str, timing: &str, when: &str| {
+        format!(
+            "CREATE TRIGGER t {timing} INSERT ON {table} FOR EACH ROW {when} EXECUTE FUNCTION pass()"
+        )
+    };
+    let when = format!("WHEN (NEW.s ~ {ENDLESS})");
+    for setup in [
+        "CREATE TABLE a (s text); CREATE TABLE b (s text); CREATE TABLE e (s text)".to_owned(),
+        format!(
+            "CREATE TABLE c (s text CHECK (s ~ {ENDLESS})); CREATE TABLE d (LIKE c INCLUDING ALL)"
+        ),
+        format!("INSERT INTO e VALUES ({TEXT})"),
+        trigger("a", "BEFORE", &when),
+        trigger("b", "AFTER", &when),
+        trigger("c", "BEFORE", ""),
+        "SET statement_timeout = '100ms'".to_owned(),
+    ] {
+        run(&node.eve, &setup).await;
+    }
+    let inserts = ["a", "b", "c"].map(|table| format!("INSERT INTO {table} VALUES ({TEXT})"));
+    let rewrite = format!("ALTER TABLE e ADD m bool GENERATED ALWAYS AS (s ~ {ENDLESS}) STORED");
+    for statement in inserts.into_iter().chain([rewrite]) {
+        assert_eq!(code(&node.eve, &statement).await, "57014", "{statement}");
+    }
+    let copy = async {
+        let mut rows = pin!(node.eve.copy_in("COPY d FROM STDIN").await?);
+        rows.send(Bytes::from("a".repeat(2000) + "!\n")).await?;
+        rows.finish().await
+    };
+    assert_eq!(code_of(&copy.await.expect_err("it does not end")), "57014");
+}
+
+#[tokio::test]
+async fn the_filter_of_a_stream_delays_only_its_reader() {
+    let node = Node::start("shares-streams").await;
+    let large = "greatest(repeat(s, 75000), repeat(s, 75001)) > ''";
+    for setup in [
+        "CREATE TABLE t (id int PRIMARY KEY, s text)".to_owned(),
+        format!("CREATE CHANGE STREAM slow ON t WHERE s ~ {ENDLESS}"),
+        format!("CREATE CHANGE STREAM large ON t WHERE {large}"),
+        "CREATE CHANGE STREAM plain ON t".to_owned(),
+        format!("INSERT INTO t VALUES (1, {TEXT})"),
+    ] {
+        run(&node.eve, &setup).await;
+    }
+    assert_eq!(
+        code(&node.eve, "SELECT op FROM STREAM large").await,
+        "53200"
+    );
+    node.occupy(1, "SELECT op FROM STREAM slow").await;
+    run(&node.root, "SELECT op FROM STREAM plain").await;
+
+    let keep = "CREATE CHANGE STREAM all_log ON eve.t WITH (retention_bytes = 9000000000000000000)";
+    assert_eq!(code(&node.eve, keep).await, "42501");
+    run(&node.root, keep).await;
+}
+
+#[tokio::test]
+async fn definitions_count_for_their_owner() {
+    let node = Node::start("shares-catalog").await;
+    let comment = "x".repeat(450_000);
+    run(
+        &node.eve,
+        &format!("CREATE TABLE first (a int); COMMENT ON COLUMN first.a IS '{comment}'"),
+    )
+    .await;
+    let fill = async |name: &str| {
+        for number in 0..100 {
+            let copy = format!("CREATE TEMP TABLE {name}{number} (LIKE first INCLUDING COMMENTS)");
+            match code(&node.eve, &copy).await {
+                done if done == "00000" => {}
+                failed => return failed,
+            }
+        }
+        "no limit".to_owned()
+    };
+    assert_eq!(fill("t").await, "54000");
+    run(&node.connect("bob").await, "CREATE TEMP TABLE own (a int)").await;
+    run(
+        &node.root,
+        "CREATE TABLE more (LIKE eve.first INCLUDING COMMENTS)",
+    )
+    .await;
+    run(
+        &node.eve,
+        "DROP TABLE t0, t1; CREATE TABLE again (LIKE first INCLUDING COMMENTS)",
+    )
+    .await;
+
+    // A transaction keeps each version of a definition.
+    let versions = "COMMENT ON TABLE first IS 'again';".repeat(60);
+    assert_eq!(
+        code(&node.eve, &format!("BEGIN; {versions}")).await,
+        "53200"
+    );
+}
+
+#[tokio::test]
+async fn an_expensive_password_delays_no_other_user() {
+    let node = Node::start("shares-passwords").await;
+    let key = STANDARD.encode([0; 32]);
+    let verifier = format!("SCRAM-SHA-256$200000:{key}${key}:{key}");
+    run(&node.eve, &format!("ALTER ROLE eve PASSWORD '{verifier}'")).await;
+    run(
+        &node.root,
+        "ALTER ROLE bob PASSWORD 'pw'; ALTER ROLE nodedb PASSWORD 'pw'",
+    )
+    .await;
+    let basic = |both: &str| format!("{SQL}Authorization: Basic {}\r\n", STANDARD.encode(both));
+    let mut waiting = Vec::new();
+    for _ in 0..100 {
+        let mut socket = TcpStream::connect(node.server.http)
+            .await
+            .expect("connects");
+        let (host, wrong) = (node.server.http, basic("eve:wrong"));
+        let head = format!("POST /v1/query HTTP/1.1\r\nHost: {host}\r\n{wrong}\r\n");
+        socket.write_all(head.as_bytes()).await.expect("sent");
+        waiting.push(socket);
+    }
+    let reply = request(
+        &node.server,
+        "POST /v1/query",
+        &basic("bob:pw"),
+        b"SELECT 1",
+    )
+    .await;
+    assert_eq!(reply.status, 200, "{reply:?}");
+    let is_waiting = |socket: &&TcpStream| socket.try_read(&mut [0]).is_err();
+    assert!(waiting.iter().filter(is_waiting).count() > 10);
+}

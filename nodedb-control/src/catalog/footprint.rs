@@ -1,0 +1,138 @@
+//! Estimates the memory that definitions take, by owner (B2).
+//!
+//! The estimate is made from the stored row of a definition, so it needs no upkeep when a definition gets a new part.
+//! Definitions are immutable, so each is measured once.
+
+use std::any::Any;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use nodedb_types::limits::{DEFINITION_BYTES_MIN, DEFINITION_COPIES};
+use nodedb_types::role::Right;
+use nodedb_types::{DatabaseId, Result, RoleId, Value, budget};
+
+use super::object::Object;
+use super::pending::Change;
+use super::{Snapshot, namespace, sequence, stream, system};
+
+/// The database in a row does not change its size.
+const ANY: DatabaseId = DatabaseId::DEFAULT;
+
+type Definition = Arc<dyn Any + Send + Sync>;
+
+/// By the address of a definition, which the weak reference keeps from being used again.
+type Measured = HashMap<usize, (Weak<dyn Any + Send + Sync>, usize)>;
+
+/// The sizes of the definitions that were measured. Clones share them.
+#[derive(Clone, Default)]
+pub struct Footprints(Arc<Mutex<Measured>>);
+
+fn shared(object: &Object) -> Definition {
+    match object {
+        Object::Type(own) => own.clone(),
+        Object::Extension(own) => own.clone(),
+        Object::View(own) => own.clone(),
+        Object::Routine(_, own) => own.clone(),
+        Object::Schedule(own) => own.clone(),
+        Object::Group(own) => own.clone(),
+        Object::Webhook(own) => own.clone(),
+        Object::Graph(own) => own.clone(),
+        Object::Model(own) => own.clone(),
+    }
+}
+
+impl Footprints {
+    fn lock(&self) -> MutexGuard<'_, Measured> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn measure(&self, of: Definition, row: impl FnOnce() -> Result<Vec<Value>>) -> Result<usize> {
+        budget::tick();
+        let address = Arc::as_ptr(&of).addr();
+        if let Some((_, bytes)) = self.lock().get(&address) {
+            return Ok(*bytes);
+        }
+        let stored: usize = row()?.iter().map(nodedb_query::value_bytes).sum();
+        let bytes = DEFINITION_BYTES_MIN + DEFINITION_COPIES * stored;
+        let mut all = self.lock();
+        if all.len() == all.capacity() {
+            all.retain(|_, (known, _)| known.strong_count() > 0);
+            let live = all.len();
+            all.reserve(live);
+        }
+        all.insert(address, (Arc::downgrade(&of), bytes));
+        Ok(bytes)
+    }
+
+    /// Bytes of the definition that a change makes, if it makes one.
+    pub fn of_change(&self, change: &Change) -> Result<usize> {
+        match change {
+            Change::MakeCollection(new) | Change::ChangeCollection(new) => {
+                self.measure(new.clone(), || system::collection_row(new, ANY))
+            }
+            Change::MakeIndex(new) | Change::ChangeIndex(new) => {
+                self.measure(new.clone(), || system::index_row(new))
+            }
+            Change::MakeSequence(new) | Change::AlterSequence { new, .. } => {
+                let new = &new.definition;
+                self.measure(new.clone(), || sequence::sequence_row(new, ANY))
+            }
+            Change::MakeNamespace(new) => self.measure(new.clone(), || namespace::row(new, ANY)),
+            Change::PutObject(new) => self.measure(shared(new), || new.row(ANY)),
+            Change::ChangeStream(new) | Change::PutFeed { feed: new, .. } => {
+                let options = || Ok(stream::options_row(new)?.unwrap_or_default());
+                self.measure(new.clone(), options)
+            }
+            Change::MakeRole(new) => self.measure(new.clone(), || super::role::row(new)),
+            Change::PutDatabase(new) => self.measure(new.clone(), || super::database::row(new)),
+            _ => Ok(0),
+        }
+    }
+
+    /// Bytes of the definitions in these catalogs, for each owner that is no superuser.
+    pub fn by_owner(&self, catalogs: &[Arc<Snapshot>]) -> Result<BTreeMap<RoleId, usize>> {
+        let (mut all, mut is_counted) = (BTreeMap::new(), BTreeMap::new());
+        for catalog in catalogs {
+            for change in definitions(catalog) {
+                budget::tick();
+                let counts = |owner: &RoleId| {
+                    *is_counted.entry(*owner).or_insert_with(|| {
+                        let role = catalog.role_by_id(*owner);
+                        role.is_some_and(|role| !role.has(Right::Superuser))
+                    })
+                };
+                if let Some(owner) = owner(catalog, &change).filter(counts) {
+                    *all.entry(owner).or_default() += self.of_change(&change)?;
+                }
+            }
+        }
+        Ok(all)
+    }
+}
+
+/// All definitions of a catalog that have an owner, as the changes that would make them.
+fn definitions(catalog: &Snapshot) -> impl Iterator<Item = Change> {
+    let tables = catalog.all_collections().cloned();
+    (tables.map(Change::MakeCollection))
+        .chain(catalog.all_indexes().cloned().map(Change::MakeIndex))
+        .chain(catalog.all_sequences().cloned().map(Change::MakeSequence))
+        .chain(catalog.all_objects().cloned().map(Change::PutObject))
+        .chain(catalog.all_streams().cloned().map(Change::ChangeStream))
+        .chain((catalog.all_namespaces().into_iter()).map(Change::MakeNamespace))
+}
+
+/// The owner of the definition that a change makes. Indexes and streams belong to the owner of their table.
+pub fn owner(catalog: &Snapshot, change: &Change) -> Option<RoleId> {
+    let of_table = |id| Some(catalog.collection_by_id(id)?.access.owner);
+    match change {
+        Change::MakeCollection(new) | Change::ChangeCollection(new) => Some(new.access.owner),
+        Change::MakeIndex(new) | Change::ChangeIndex(new) => of_table(new.collection),
+        Change::MakeSequence(new) | Change::AlterSequence { new, .. } => {
+            Some(new.definition.access.owner)
+        }
+        Change::MakeNamespace(new) => Some(new.access.owner),
+        Change::PutObject(new) => Some(new.header().access.owner),
+        Change::ChangeStream(new) => of_table(new.collection),
+        _ => None,
+    }
+}

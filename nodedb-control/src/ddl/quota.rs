@@ -1,0 +1,100 @@
+//! Limits the memory that the definitions of roles take (B2).
+//!
+//! An uncommitted definition is charged to its transaction, like rows that a statement holds. Committed definitions of all
+//! databases share a limit, which is divided among their owners. It is checked by the statement that adds to them, never
+//! when the catalog is loaded (N1). Statements of superusers are not limited, so a dump always loads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use nodedb_bridge::share::{Claimant, allowance};
+use nodedb_query::plan::Cost;
+use nodedb_types::limits::CATALOG_SHARE_OF_NODE;
+use nodedb_types::{Failure, Result, RoleId, SqlState};
+
+use super::change::DdlContext;
+use crate::catalog::pending::Change;
+use crate::catalog::{Snapshot, footprint};
+use crate::transaction::StatementContext;
+
+/// How many more objects of a kind the statement may create for `own`. `owners` has the owner of each that exists.
+pub(super) fn room<T: PartialEq>(
+    ddl: &DdlContext,
+    capacity: usize,
+    owners: impl Iterator<Item = T>,
+    own: T,
+) -> usize {
+    let (total, held) = owners.fold((0, 0), |(total, held), owner| {
+        (total + 1, held + usize::from(owner == own))
+    });
+    allowance(ddl.caller.limits.claimant(), capacity, total, held)
+}
+
+/// Charges the definitions that the transaction has made since the last call. Fails with 53200.
+pub(super) fn charge_pending(ddl: &DdlContext) -> Result<()> {
+    if ddl.caller.limits.claimant() == Claimant::Superuser {
+        return Ok(());
+    }
+    let footprints = &ddl.worker().node.footprints;
+    let bytes = |change: &Change| footprints.of_change(change);
+    (ddl.command.open.schema).charge(|| ddl.caller.account(), bytes)
+}
+
+/// Checks a statement that has made all of its changes. `before`: the catalog that it began with.
+pub async fn check_statement(ddl: &DdlContext, before: &Arc<Snapshot>) -> Result<()> {
+    if ddl.caller.limits.claimant() == Claimant::Superuser {
+        return Ok(());
+    }
+    charge_pending(ddl)?;
+    let (open, number) = (&ddl.command.open, ddl.command.within.command);
+    let changes = open.schema.since(number);
+    check(&ddl.caller, before.clone(), open.catalog(), &changes).await
+}
+
+/// Fails with 54000 if the changes, which lead from `before` to `after`, add to the definitions of an owner beyond its
+/// share.
+pub(super) async fn check(
+    caller: &StatementContext,
+    before: Arc<Snapshot>,
+    after: Arc<Snapshot>,
+    changes: &[Change],
+) -> Result<()> {
+    let owners = changes.iter();
+    let owners: BTreeSet<_> = (owners.filter_map(|new| footprint::owner(&after, new))).collect();
+    if owners.is_empty() || caller.limits.claimant() == Claimant::Superuser {
+        return Ok(());
+    }
+    let node = &caller.worker.node;
+    let (footprints, mut others) = (node.footprints.clone(), node.catalogs.snapshots());
+    others.retain(|other| other.database_id() != after.database_id());
+    let capacity = node.memory.limit() / CATALOG_SHARE_OF_NODE;
+    let check = move || {
+        let with = |own: &Arc<Snapshot>| {
+            footprints.by_owner(&[&others[..], std::slice::from_ref(own)].concat())
+        };
+        let of = |all: &BTreeMap<RoleId, usize>, owner| all.get(&owner).copied().unwrap_or(0);
+        let now = with(&after)?;
+        let total = now.values().sum();
+        for &owner in &owners {
+            let own = of(&now, owner);
+            if allowance(Claimant::Role(owner), capacity, total, own) == 0
+                && own > of(&with(&before)?, owner)
+            {
+                return Err(exceeded(&after, owner, own, capacity));
+            }
+        }
+        Ok(())
+    };
+    caller.computer().run(Cost::Unknown, check).await
+}
+
+fn exceeded(catalog: &Snapshot, owner: RoleId, bytes: usize, capacity: usize) -> Failure {
+    let role = catalog.role_by_id(owner);
+    let name = role.as_ref().map_or("", |role| &role.name);
+    let message = format!("the definitions of role \"{name}\" take too much memory");
+    Failure::new(SqlState::ProgramLimitExceeded, message)
+        .with_detail(format!(
+            "They would take {bytes} bytes, which is more than its share of {capacity} bytes."
+        ))
+        .with_hint("Drop objects that are not needed, or start the server with more --memory.")
+}
