@@ -400,7 +400,7 @@ def subscribers(node, options):
         expect("the counter", run(node, "SELECT hits FROM shared WHERE id = 'total'"), [(added,)])
 
         ada = nodes["ada"]
-        run(ada, "ALTER SUBSCRIPTION s DISABLE", "INSERT INTO shared VALUES ('wrong', NULL, 0, 'bob'), ('large', NULL, 0, NULL)",
+        run(ada, "ALTER SUBSCRIPTION s DISABLE", "INSERT INTO shared VALUES ('wrong', NULL, 0, 'bob')", "INSERT INTO shared VALUES ('large', NULL, 0, NULL)",
             "UPDATE shared SET doc = to_jsonb(repeat('x', 1000000)) WHERE id = 'large'")
         expect("offline", run(ada, "SELECT pending, enabled FROM ndb_subscriptions"), [(3, False)])
         run(ada, "ALTER SUBSCRIPTION s ENABLE")

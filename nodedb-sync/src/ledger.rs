@@ -1,8 +1,10 @@
 //! What the server stores about one replica. It commits with the replica's changes, so each has its effect once.
+//!
+//! It moves by whole transactions (W4). The server holds the parts of one that spans several pushes until the last arrives.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Change, PUSH_CHANGES_MAX, PushRequest, Refusal};
+use crate::{Change, PUSH_CHANGES_MAX, PushReply, PushRequest, Refusal};
 
 /// The length to which the message and the detail of a refusal are cut.
 const TEXT_BYTES_MAX: usize = 512;
@@ -13,20 +15,67 @@ pub struct Ledger {
     pub applied: u64,
     /// Kept until the replica confirms them, because the reply may be lost.
     pub refused: Vec<Refusal>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held: Option<Held>,
+}
+
+/// The beginning of a transaction, which the server has stored and not applied.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Held {
+    transaction: u64,
+    /// Of the last change that has arrived.
+    number: u64,
+    parts: u32,
 }
 
 impl Ledger {
-    /// Begins a push, and returns its changes that are not done yet.
-    pub fn admit<'a>(&mut self, push: &'a PushRequest) -> &'a [Change] {
+    /// Begins a push, and returns its changes that are not done yet, by transactions. The first may continue the held parts,
+    /// and the last may be unfinished.
+    pub fn admit<'a>(&mut self, push: &'a PushRequest) -> Vec<&'a [Change]> {
         self.refused
             .retain(|refusal| refusal.number > push.confirmed);
-        &push.changes[push
+        let new = &push.changes[push
             .changes
-            .partition_point(|change| change.number <= self.applied)..]
+            .partition_point(|change| change.number <= self.applied)..];
+        let Some(first) = new.first() else {
+            return Vec::new();
+        };
+        match (push.after, self.held) {
+            (None, _) => self.held = None,
+            (Some(after), Some(held))
+                if (after, first.transaction()) == (held.number, held.transaction)
+                    && first.number > after => {}
+            // The parts before these are missing. The reply tells the replica where to go on.
+            _ => return Vec::new(),
+        }
+        Vec::from_iter(new.chunk_by(|a, b| a.transaction() == b.transaction()))
     }
 
-    pub fn merged(&mut self, number: u64) {
-        self.applied = number;
+    /// The number of stored parts of the next transaction.
+    pub fn parts(&self) -> u32 {
+        self.held.map_or(0, |held| held.parts)
+    }
+
+    /// Notes that another part is stored, which ends with this change.
+    pub fn hold(&mut self, last: &Change) {
+        self.held = Some(Held {
+            transaction: last.transaction(),
+            number: last.number,
+            parts: self.parts() + 1,
+        });
+    }
+
+    pub fn merged(&mut self, transaction: u64) {
+        (self.applied, self.held) = (transaction, None);
+    }
+
+    pub fn reply(self, now_us: u64) -> PushReply {
+        PushReply {
+            applied: self.applied,
+            refused: self.refused,
+            held: self.held.map(|held| held.number),
+            time_us: now_us,
+        }
     }
 
     pub fn refuse(&mut self, mut refusal: Refusal) {
@@ -40,7 +89,7 @@ impl Ledger {
         if self.refused.len() == PUSH_CHANGES_MAX {
             self.refused.remove(0);
         }
-        self.applied = refusal.number;
+        (self.applied, self.held) = (refusal.number, None);
         self.refused.push(refusal);
     }
 }

@@ -9,7 +9,7 @@
 //! | [`message`] | both | the JSON of requests and replies |
 //! | [`digest`] | both | hashes of rows, and the difference between a copy and the table |
 //! | [`merge`] | the server | the stamps of a row, and what a change does to it |
-//! | [`ledger`] | the server | which changes of a replica are done |
+//! | [`ledger`] | the server | which transactions of a replica are done |
 //! | [`replica`] | a client | the copy, the pending changes, and the records that its host stores |
 //!
 //! Times are microseconds since 1970. Every number of the protocol is at most [`NUMBER_MAX`].
@@ -25,14 +25,14 @@ mod tests;
 use serde::Serialize;
 
 pub use message::*;
-pub use replica::{Edit, Effects, Refused, Replica};
+pub use replica::{Edit, Effects, Refused, Replica, Write};
 
 /// Columns by name.
 pub type Object = serde_json::Map<String, serde_json::Value>;
 
 /// The largest integer that JavaScript holds exactly.
 pub const NUMBER_MAX: u64 = (1 << 53) - 1;
-/// Changes of one push. They are one transaction, which holds their row locks.
+/// Changes of one push. A larger transaction is sent in several pushes.
 pub const PUSH_CHANGES_MAX: usize = 256;
 /// A replica adds no further change to a push of this size.
 pub const PUSH_BYTES: usize = 1 << 20;

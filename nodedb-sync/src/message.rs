@@ -41,9 +41,32 @@ pub struct Change {
     /// The server's version of the row that the writer had. `None` if the row came from its own insert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen: Option<u64>,
+    /// The number of the last change of its transaction, if that is a later one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<u64>,
+    /// The replica's trigger that has made it. A server that has this trigger too skips the change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trigger: Option<Trigger>,
+}
+
+/// Names a trigger.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Trigger {
+    pub table: String,
+    pub name: String,
 }
 
 impl Change {
+    /// The number of the last change of its transaction. It identifies the transaction.
+    pub fn transaction(&self) -> u64 {
+        self.until.unwrap_or(self.number)
+    }
+
+    pub fn ends_transaction(&self) -> bool {
+        self.transaction() == self.number
+    }
+
     /// Fails with 22023 if its parts contradict each other, and with 22008 if its time is too far after `now_us`.
     pub fn check(&self, now_us: u64) -> Result<(), Error> {
         let mut names = self.set.keys().chain(self.add.keys());
@@ -87,6 +110,9 @@ pub struct PushRequest {
     /// Values are strings in PostgreSQL's text format, also those of JSON columns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub text: bool,
+    /// The changes continue the transaction that the server holds up to this number: [`PushReply::held`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after: Option<u64>,
     pub changes: Vec<Change>,
 }
 
@@ -109,13 +135,24 @@ impl PushRequest {
             }
             last = change.number;
         }
-        Ok(())
+        let is_within =
+            |change: &Change| (change.number..=NUMBER_MAX).contains(&change.transaction());
+        let is_continued = |two: &[Change]| {
+            two[0].ends_transaction() || two[0].transaction() == two[1].transaction()
+        };
+        match self.changes.iter().all(is_within) && self.changes.windows(2).all(is_continued) {
+            true => Ok(()),
+            false => Err(Error::invalid(
+                "each transaction must end with the change that \"until\" names",
+            )),
+        }
     }
 }
 
-/// Why a change has had no effect.
+/// Why a transaction has had no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Refusal {
+    /// Of its last change.
     pub number: u64,
     /// The SQLSTATE.
     pub code: String,
@@ -130,6 +167,9 @@ pub struct PushReply {
     pub applied: u64,
     /// All refusals that the replica has not confirmed.
     pub refused: Vec<Refusal>,
+    /// The server holds the changes of an unfinished transaction up to this number. They have had no effect yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held: Option<u64>,
     /// The server's clock.
     pub time_us: u64,
 }
@@ -296,6 +336,16 @@ pub fn is_too_deep(value: &Value) -> bool {
         }
     }
     exceeds(value, VALUE_DEPTH_MAX)
+}
+
+/// The only member of an object that stands for a value which a message cannot hold unchanged. It has the value's JSON
+/// as a string.
+pub const WRAPPED: &str = "$json";
+
+/// The JSON text in a value of the form of [`WRAPPED`].
+pub fn unwrapped(value: &Value) -> Option<&str> {
+    let object = value.as_object().filter(|object| object.len() == 1)?;
+    object.get(WRAPPED)?.as_str()
 }
 
 /// The number of JSON values in a value that is not too deep.

@@ -2,8 +2,8 @@
 //!
 //! Readers see the copy with the pending changes on top. A change has these steps:
 //!
-//! 1. [`Replica::write`] makes it pending.
-//! 2. Each push sends it until a reply acknowledges it. If it was refused, it is taken back by forgetting it.
+//! 1. [`Replica::write_all`] makes it pending, with the other changes of its transaction.
+//! 2. Each push sends it until a reply acknowledges it. A refused transaction is taken back by forgetting its changes.
 //! 3. A pull brings rows that include it, and it is forgotten.
 //!
 //! After each call the host stores [`Effects::records`] atomically. It sends no later request until they are durable.
@@ -19,8 +19,8 @@ use crate::message::{gathered, size};
 use crate::{
     CHANGE_BYTES_MAX, CHANGE_VALUES_MAX, CLOCK_AHEAD_US_MAX, Change, Difference, Error, NUMBER_MAX,
     Object, Op, PULL_WAIT_MS_MAX, PUSH_BYTES, PUSH_CHANGES_MAX, PullReply, PullRequest, PullTable,
-    PushReply, PushRequest, Refusal, Row, Schema, Subscription, check_replica, is_too_deep,
-    key_text, to_json,
+    PushReply, PushRequest, Refusal, Row, Schema, Subscription, Trigger, check_replica,
+    is_too_deep, key_text, to_json,
 };
 
 /// The version of the records.
@@ -37,7 +37,19 @@ pub struct Edit {
     pub add: BTreeMap<String, i64>,
 }
 
-/// A change that was taken back.
+/// One write of a transaction.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Write {
+    /// Its name on the server.
+    pub table: String,
+    pub key: Object,
+    pub edit: Edit,
+    /// The local trigger that has made it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trigger: Option<Trigger>,
+}
+
+/// A change that was taken back, with the refusal of its transaction under its own number.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Refused {
     pub change: Change,
@@ -93,6 +105,8 @@ pub struct Replica {
     pending: BTreeMap<u64, Change>,
     /// Their numbers, by table and key text.
     pending_of: BTreeMap<(String, String), Vec<u64>>,
+    /// [`PushReply::held`] of the last reply.
+    held: Option<u64>,
     position: Option<String>,
     last_request: u64,
     asked: Option<Asked>,
@@ -342,10 +356,7 @@ impl Replica {
             .collect()
     }
 
-    /// Writes a row, and returns the number of the change. An update that sets a counter adds the difference.
-    ///
-    /// Fails with 42P01 for a table without a subscription, with 23505 for an insert of a key that it has, with P0002 for
-    /// another write of a key that it lacks, with 54000 for a change beyond the limits, and with 22023 for a malformed one.
+    /// Writes one row as a transaction of its own. See [`Replica::write_all`].
     pub fn write(
         &mut self,
         table: &str,
@@ -353,6 +364,57 @@ impl Replica {
         edit: Edit,
         now_us: u64,
     ) -> Result<u64, Error> {
+        let write = Write {
+            table: table.to_owned(),
+            key,
+            edit,
+            trigger: None,
+        };
+        self.write_all([(write, now_us)])
+    }
+
+    /// Makes the writes of a transaction, each at its time, and returns the number of the last change. All of them have
+    /// their effect or none, here and on the server (W4). An update that sets a counter adds the difference.
+    ///
+    /// Fails with 42P01 for a table without a subscription, with 23505 for an insert of a key that it has, with P0002 for
+    /// another write of a key that it lacks, with 54000 for a change beyond the limits, and with 22023 for a malformed one.
+    pub fn write_all(
+        &mut self,
+        writes: impl IntoIterator<Item = (Write, u64)>,
+    ) -> Result<u64, Error> {
+        let (first, mut last) = (self.head.last + 1, self.head.last);
+        for (write, now_us) in writes {
+            match self.change_for(write, last, now_us) {
+                Ok(change) => {
+                    last = change.number;
+                    self.enter(change);
+                }
+                Err(error) => {
+                    while let Some((&number, _)) = self.pending.range(first..).next_back() {
+                        self.forget(number);
+                    }
+                    return Err(error);
+                }
+            }
+        }
+        for (number, change) in self.pending.range_mut(first..) {
+            change.until = (*number < last).then_some(last);
+            self.effects
+                .records
+                .push((format!("c{number}"), Some(to_json(change))));
+            let row = (change.table.clone(), key_text(&change.key));
+            self.changed.insert(row, change.key.clone());
+        }
+        self.set_head(Head {
+            last,
+            ..self.head.clone()
+        });
+        Ok(last)
+    }
+
+    /// The change that follows the one with the number `last`.
+    fn change_for(&self, write: Write, last: u64, now_us: u64) -> Result<Change, Error> {
+        let (table, key, edit) = (&*write.table, write.key, write.edit);
         let Some(copy) = self.tables.get(table) else {
             return Err(Error::new(
                 "42P01",
@@ -408,7 +470,7 @@ impl Replica {
             .min(NUMBER_MAX / 2);
         let change = Change {
             // By the clock, so that a store that is restored from a backup does not use a number again.
-            number: now_us.max(self.head.last + 1),
+            number: now_us.max(last + 1),
             table: table.to_owned(),
             key,
             op,
@@ -416,11 +478,12 @@ impl Replica {
             add,
             time_us: latest.map_or(now_us, |latest| now_us.max(latest.saturating_add(1))),
             seen: version.filter(|_| !is_own),
+            until: None,
+            trigger: write.trigger,
         };
         change.check(u64::MAX)?;
-        let (number, record) = (change.number, to_json(&change));
         let values = || change.set.values().chain(change.key.values());
-        if record.len() > CHANGE_BYTES_MAX
+        if to_json(&change).len() > CHANGE_BYTES_MAX
             || values().any(is_too_deep)
             || values().map(size).sum::<usize>() > CHANGE_VALUES_MAX
         {
@@ -429,17 +492,7 @@ impl Replica {
             );
             return Err(Error::new("54000", message));
         }
-        self.effects
-            .records
-            .push((format!("c{number}"), Some(record)));
-        self.changed
-            .insert((table.to_owned(), text), change.key.clone());
-        self.enter(change);
-        self.set_head(Head {
-            last: number,
-            ..self.head.clone()
-        });
-        Ok(number)
+        Ok(change)
     }
 
     fn enter(&mut self, change: Change) {
@@ -467,36 +520,54 @@ impl Replica {
         Some(change)
     }
 
-    /// The oldest changes that are not acknowledged; `None` if there is none.
+    /// The oldest changes that the server has neither acknowledged nor holds; `None` if there is none.
     pub fn push_request(&self) -> Option<PushRequest> {
-        let unsent = self
-            .pending
-            .range(self.head.acknowledged + 1..)
-            .map(|(_, change)| change);
+        let from = |number: u64| self.pending.range(number + 1..).map(|(_, change)| change);
+        let oldest = from(self.head.acknowledged).next()?;
+        let is_of_oldest = |held: &u64| (oldest.number..oldest.transaction()).contains(held);
+        let after = self.held.filter(is_of_oldest);
         let mut bytes = 0;
         let has_room = |change: &&Change| {
             let before = bytes;
             bytes += to_json(change).len();
             before < PUSH_BYTES
         };
-        let changes = Vec::from_iter(unsent.take(PUSH_CHANGES_MAX).take_while(has_room).cloned());
-        let (replica, confirmed) = (self.head.id.clone(), self.head.acknowledged);
-        (!changes.is_empty()).then_some(PushRequest {
-            replica,
-            confirmed,
+        let unsent = from(after.unwrap_or(self.head.acknowledged));
+        let mut changes =
+            Vec::from_iter(unsent.take(PUSH_CHANGES_MAX).take_while(has_room).cloned());
+        // Only a transaction that does not fit a push of its own is split.
+        if let Some(end) = changes.iter().rposition(Change::ends_transaction) {
+            changes.truncate(end + 1);
+        }
+        Some(PushRequest {
+            replica: self.head.id.clone(),
+            confirmed: self.head.acknowledged,
             text: false,
+            after,
             changes,
         })
+    }
+
+    fn take_back(&mut self, refusal: &Refusal) {
+        let before = self.pending.range(..=refusal.number).rev();
+        let own = before.take_while(|(_, change)| change.transaction() == refusal.number);
+        let mut numbers = Vec::from_iter(own.map(|(number, _)| *number));
+        while let Some(change) = numbers.pop().and_then(|number| self.forget(number)) {
+            let refusal = Refusal {
+                number: change.number,
+                ..refusal.clone()
+            };
+            self.effects.refused.push(Refused { change, refusal });
+        }
     }
 
     /// Takes the reply to any push, however late.
     pub fn pushed(&mut self, reply: PushReply, now_us: u64) {
         let applied = reply.applied.min(NUMBER_MAX);
-        for refusal in reply.refused {
-            if let Some(change) = self.forget(refusal.number) {
-                self.effects.refused.push(Refused { change, refusal });
-            }
+        for refusal in &reply.refused {
+            self.take_back(refusal);
         }
+        self.held = reply.held;
         // A small difference may be the delay of the reply. A slow clock is left alone: a correction could overshoot.
         let ahead_us = now_us.saturating_sub(reply.time_us);
         self.set_head(Head {
@@ -575,6 +646,7 @@ impl Replica {
             PushReply {
                 applied,
                 refused: reply.refused,
+                held: self.held,
                 time_us: reply.time_us,
             },
             now_us,

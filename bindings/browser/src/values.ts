@@ -52,6 +52,29 @@ export function checkIntegers(value: unknown) {
   if (typeof value === "object" && value && !ArrayBuffer.isView(value)) Object.values(value).forEach(checkIntegers);
 }
 
+/** The only member of an object that holds, as a string, JSON which a message of sync would change. */
+const WRAPPED = "$json";
+/** The nesting of a value in such a message. */
+const DEPTH_MAX = 100;
+
+function needsWrapping(value: unknown, depth = DEPTH_MAX): boolean {
+  if (typeof value !== "object" || !value) return false;
+  const isReserved = (name: string) => name === WRAPPED || name.startsWith("$serde_json::private::");
+  return !depth || Object.entries(value).some(([name, part]) => isReserved(name) || needsWrapping(part, depth - 1));
+}
+
+/** A row of JSON values as a message of sync has it. */
+export const wrapped = (row: object): Row =>
+  Object.fromEntries(
+    Object.entries(row).map(([name, value]) => [name, needsWrapping(value) ? { [WRAPPED]: toJson(value) } : value]),
+  );
+
+/** The reverse of `wrapped`, for one value. */
+export function unwrapped(value: any): unknown {
+  const text = value?.[WRAPPED];
+  return typeof text === "string" && Object.keys(value).length === 1 ? parseJson(text) : value;
+}
+
 function toBigInt(value: unknown) {
   if (typeof value === "number" && !Number.isSafeInteger(value))
     throw new DatabaseError({

@@ -132,6 +132,48 @@ test("wrong writes fail at once, or are taken back", async () => {
   ]);
 });
 
+test("a transaction is stored and merged whole or not at all", async () => {
+  const { page } = await device();
+  const seen = await page.evaluate(async () => {
+    const large = (title: string) =>
+      replica.transaction((table) => {
+        for (let id = 2; id < 300; id++) table("tasks").insert({ id });
+        table("tasks").insert({ id: 300, title });
+      });
+    await large("first");
+    await replica.sync();
+    const refused = [tasks.current.length, replica.status.current.refused.length];
+    const { code } = await failure(
+      replica.transaction((table) => (table("tasks").delete({ id: 1 }), table("tasks").delete({ id: 9 }))),
+    );
+    await large("last");
+    await replica.sync();
+    return [refused, code, tasks.current.length];
+  });
+  assert.deepEqual(seen, [[1, 299], "P0002", 300]);
+  assert.equal((await stored()).length, 300);
+});
+
+test("documents that a message cannot hold arrive unchanged", async () => {
+  await world.sql("CREATE TABLE papers (id INT PRIMARY KEY, doc JSONB) WITH (sync = true)");
+  const page = await (await world.device()).tab();
+  const texts = [
+    '{"$serde_json::private::RawValue":"1"}',
+    '[{"$serde_json::private::Number":"1"}]',
+    '{"$json":"1"}',
+    "[".repeat(200) + "]".repeat(200),
+  ];
+  const seen = await page.evaluate(async (texts) => {
+    const replica = await sdk.openReplica(db, "papers");
+    const papers = await replica.subscribe("papers");
+    for (const [id, text] of texts.entries()) await papers.insert({ id, doc: JSON.parse(text) });
+    await replica.sync();
+    const { rows } = await db.query("SELECT doc FROM papers ORDER BY id");
+    return [papers.current, rows].map((all) => all.map(({ doc }) => JSON.stringify(doc)));
+  }, texts);
+  assert.deepEqual(seen, [texts, texts]);
+});
+
 test("a subscription selects rows and columns, and can change", async () => {
   await world.sql("INSERT INTO tasks VALUES (2, 'unwanted', 5), (10, 'unwanted too', 6)");
   const { page, proxy } = await device({ where: "votes >= $1", params: [5], columns: ["votes"] });

@@ -10,7 +10,7 @@
 
 use std::cell::RefCell;
 
-use nodedb_sync::{Error, Replica, to_json};
+use nodedb_sync::{Error, Replica, Write, to_json};
 
 thread_local! {
     static BUFFER: RefCell<Vec<u8>> = RefCell::default();
@@ -96,18 +96,13 @@ pub extern "C" fn unsubscribe() -> bool {
     })
 }
 
-/// Takes `[table, key, edit]`, and returns the number of the change.
+/// Takes a transaction as `[{table, key, edit}, …]`, and returns the number of its last change.
 #[unsafe(no_mangle)]
 pub extern "C" fn edit(now_ms: f64) -> bool {
     call(&|replica, text| {
-        let (table, key, edit): (String, _, _) =
-            serde_json::from_str(text).map_err(bad_argument)?;
-        Ok(to_json(&replica.write(
-            &table,
-            key,
-            edit,
-            microseconds(now_ms),
-        )?))
+        let writes: Vec<Write> = serde_json::from_str(text).map_err(bad_argument)?;
+        let timed = writes.into_iter().map(|one| (one, microseconds(now_ms)));
+        Ok(to_json(&replica.write_all(timed)?))
     })
 }
 

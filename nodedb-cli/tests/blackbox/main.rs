@@ -49,6 +49,7 @@ mod size;
 mod stop;
 mod streams;
 mod sums;
+mod sync;
 mod terminal;
 mod tls;
 mod tokens;

@@ -9,6 +9,7 @@
 //! | `s` | a table's first id | the epoch, and the key of a row | the row's stamps, or its tombstone |
 //! | `c` | a table's first id | a timestamp | a [`Conflict`] |
 //! | `l` | 0 | the id of a replica | its owner and its ledger |
+//! | `h` | 0 | the id of a replica, NUL, and a number | a held part of an unfinished transaction |
 //! | `o` | a subscription | a timestamp | a local write that the replica has not taken |
 //! | `r` | a subscription | the name of a record of its replica | the name, NUL, and the record |
 //!
@@ -41,6 +42,7 @@ pub enum Kind {
     Stamps = b's',
     Conflict = b'c',
     Ledger = b'l',
+    Held = b'h',
     Outbox = b'o',
     Record = b'r',
 }
@@ -63,6 +65,7 @@ impl Kind {
             Kind::Stamps,
             Kind::Conflict,
             Kind::Ledger,
+            Kind::Held,
             Kind::Outbox,
             Kind::Record,
         ];

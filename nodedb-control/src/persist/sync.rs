@@ -39,6 +39,8 @@ pub struct Entry {
     pub expires: bool,
     /// Empty if it was not read.
     pub data: Vec<u8>,
+    /// When it was read: the commit timestamp of its transaction.
+    pub commit: u64,
 }
 
 /// Whether a read needs [`Entry::data`].
@@ -55,6 +57,7 @@ impl Entry {
             time_us,
             expires,
             data: nodedb_sync::to_json(data).into(),
+            commit: 0,
         }
     }
 
@@ -78,6 +81,7 @@ impl Entry {
             time_us: time_us as u64,
             expires,
             data,
+            commit: 0,
         })
     }
 
@@ -217,6 +221,7 @@ async fn read(
     data: Data,
 ) -> Result<Vec<Entry>> {
     let width = COLUMNS.len() - usize::from(data == Data::Without);
+    let columns = (0..width).map(OutputColumn::Column);
     let query = SetQuery {
         collection: SYNC,
         shard: Some(ShardId::CATALOG),
@@ -224,7 +229,7 @@ async fn read(
         sources: vec![source],
         order: Order::Key(Direction::Ascending),
         limit,
-        output: Output::Rows((0..width).map(OutputColumn::Column).collect()),
+        output: Output::Rows(columns.chain([OutputColumn::Version]).collect()),
         explain: false,
         hints: Default::default(),
     };
@@ -232,6 +237,14 @@ async fn read(
         .dispatcher
         .send_to(ShardId::CATALOG, statement, Op::Query(Arc::new(query)))
         .await;
-    let rows = parts::values(&worker.dispatcher.batches(reader).await?, &types())?;
-    rows.into_iter().map(Entry::of).collect()
+    let types = [&types()[..width], &[DataType::Int8]].concat();
+    let rows = parts::values(&worker.dispatcher.batches(reader).await?, &types)?;
+    let entry = |mut values: Vec<Value>| match values.pop() {
+        Some(Value::Int8(commit)) => Ok(Entry {
+            commit: commit as u64,
+            ..Entry::of(values)?
+        }),
+        _ => Err(system::corrupt("sys.sync")),
+    };
+    rows.into_iter().map(entry).collect()
 }

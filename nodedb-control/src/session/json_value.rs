@@ -94,8 +94,17 @@ fn array(
     Array::shaped(element, &shape, &items.collect::<Result<Vec<_>>>()?).map(Value::Array)
 }
 
-/// Whether a valid JSON text has a number that a parsed [`Json`] would round.
-pub fn has_long_number(json: &str) -> bool {
+/// A JSON text without the space around it. Fails with 22P02 if it is malformed.
+pub fn validated(json: &str) -> Result<&str> {
+    decode::<&RawValue>(json).map(RawValue::get)
+}
+
+/// How the names begin to which serde_json gives a meaning of its own.
+const RESERVED: &str = "$serde_json::private::";
+
+/// Fails unless a parsed [`Json`] keeps all of a valid JSON text: with 22003 for a number that it would round, and with
+/// 22023 for a member that it would replace.
+pub fn check_exact(json: &str) -> Result<()> {
     let digits = |number: &str| {
         let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
         mantissa
@@ -110,18 +119,34 @@ pub fn has_long_number(json: &str) -> bool {
                 .parse::<serde_json::Number>()
                 .is_ok_and(|parsed| digits(&parsed.to_string()) == digits(number))
     };
-    let (mut at, mut is_quoted) = (0, false);
+    // The name may be written with escapes.
+    let is_reserved = |string: &str| {
+        string[1..].starts_with(['$', '\\'])
+            && decode::<String>(string).is_ok_and(|name| name.starts_with(RESERVED))
+    };
+    let (mut at, mut quote) = (0, None);
     while let Some(byte) = json.as_bytes().get(at) {
         match byte {
             b'\\' => at += 1,
-            b'"' => is_quoted = !is_quoted,
-            b'-' | b'0'..=b'9' if !is_quoted => {
+            b'"' => match quote.take() {
+                None => quote = Some(at),
+                Some(start)
+                    if is_reserved(&json[start..=at])
+                        && json[at + 1..].trim_start().starts_with(':') =>
+                {
+                    let message = format!("the name of a member begins with \"{RESERVED}\"");
+                    return Err(Failure::new(SqlState::InvalidParameterValue, message));
+                }
+                Some(_) => {}
+            },
+            b'-' | b'0'..=b'9' if quote.is_none() => {
                 let length = json[at..]
                     .bytes()
                     .take_while(|byte| b"0123456789+-.eE".contains(byte))
                     .count();
                 if is_rounded(&json[at..at + length]) {
-                    return true;
+                    let message = "a number has too many digits for a sync message";
+                    return Err(Failure::new(SqlState::NumericOutOfRange, message));
                 }
                 at += length - 1;
             }
@@ -129,7 +154,7 @@ pub fn has_long_number(json: &str) -> bool {
         }
         at += 1;
     }
-    false
+    Ok(())
 }
 
 /// Appends a value: int8 as a number, JSON embedded, vectors and arrays as arrays, and what JSON lacks as a string.

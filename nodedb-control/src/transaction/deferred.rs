@@ -53,6 +53,9 @@ struct Entry {
 pub struct Deferred {
     /// Its writes of tables in sync, which pulls look at when it has ended.
     pub(super) synced: RefCell<Option<crate::node::sync::Writing>>,
+    /// The innermost running trigger, if it is one of a subscribed table.
+    pub(crate) firing: RefCell<Option<nodedb_sync::Trigger>>,
+    pub(crate) replay: super::replay::Replay,
     entries: RefCell<Vec<Entry>>,
     modes: RefCell<Vec<Mode>>,
     /// The calls of [`run_due`] in progress. A trigger can run `SET CONSTRAINTS` itself.
@@ -96,6 +99,9 @@ impl Deferred {
 
     /// Whether a foreign key or a constraint trigger is deferred at present.
     pub(crate) fn is_deferred(&self, name: &str, timing: ReferenceTiming) -> bool {
+        if self.replay.is_relaxed.get() {
+            return true;
+        }
         if timing == ReferenceTiming::Always {
             return false;
         }
@@ -120,6 +126,7 @@ impl Deferred {
             .borrow_mut()
             .retain(|(command, _)| *command < from);
         self.messages.undo(from);
+        self.replay.undo(from);
     }
 
     /// Notes that the statement with this number writes a table.

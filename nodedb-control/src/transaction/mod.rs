@@ -14,6 +14,7 @@ pub mod locks;
 pub mod messages;
 pub mod notifications;
 pub mod read_set;
+mod replay;
 pub mod routine_calls;
 pub mod sequence_calls;
 pub mod two_phase;

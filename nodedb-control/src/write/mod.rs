@@ -27,7 +27,7 @@ pub(crate) mod sync;
 pub(crate) mod topic;
 mod tracked;
 pub(crate) mod trigger;
-mod unique;
+pub(crate) mod unique;
 pub mod writable_cte;
 
 use std::rc::Rc;

@@ -1,15 +1,16 @@
 //! The sync stage: records a write in the same transaction.
 //!
-//! In a synced table it stamps the changed fields as the server's. A push replaces these stamps afterwards for the fields
-//! that it has set. In a subscribed table it adds the write to the outbox.
+//! In a synced table it stamps the changed fields with the present time. A push replaces these stamps afterwards for the
+//! fields that it has set. In a subscribed table it adds the write to the outbox.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::expression::{Rewrite, RowRewrite};
 use nodedb_bridge::plan::{Lock, LockRow, LockRows, LockWaiting, Locked, OnConflict, RowWrite};
 use nodedb_query::plan::{Change, Watched};
 use nodedb_sync::merge::Stamps;
-use nodedb_sync::{CHANGE_BYTES_MAX, Edit, Object, Op, to_json};
+use nodedb_sync::{CHANGE_BYTES_MAX, Edit, Op, Trigger, Write, to_json};
 use nodedb_types::limits::SYNC_KEYS_MAX;
 use nodedb_types::properties::Subscribed;
 use nodedb_types::{ActorId, Collection, Failure, Result, SqlState, Value, budget};
@@ -23,15 +24,41 @@ use crate::catalog::system::SYNC;
 use crate::dispatch::route::into_requests;
 use crate::persist::store;
 use crate::persist::sync::{Entry, PAGE_ROWS, now_us};
-use crate::transaction::{Command, StatementContext};
+use crate::transaction::routine_calls::TriggerData;
+use crate::transaction::{Command, StatementContext, Transaction};
 
 /// A row of the outbox. Values are in the text format.
 #[derive(Serialize, Deserialize)]
 pub struct LocalWrite {
-    /// Its name on the server.
-    pub table: String,
-    pub key: Object,
-    pub edit: Edit,
+    #[serde(flatten)]
+    pub write: Write,
+    /// The number of its statement within the transaction.
+    #[serde(default)]
+    pub statement: Option<u32>,
+}
+
+/// Marks the writes of a trigger in the outbox, until it is dropped.
+pub(super) struct Firing {
+    open: Rc<Transaction>,
+    outer: Option<Trigger>,
+}
+
+impl Firing {
+    pub fn enter(caller: &StatementContext, data: Option<&TriggerData>) -> Option<Firing> {
+        let (open, data) = (caller.command.as_ref()?.open.clone(), data?);
+        let subscribed = data.table.properties.subscribed.as_ref();
+        let outer = open.deferred.firing.replace(subscribed.map(|own| Trigger {
+            table: own.remote.clone(),
+            name: data.definition.name.to_string(),
+        }));
+        Some(Firing { open, outer })
+    }
+}
+
+impl Drop for Firing {
+    fn drop(&mut self) {
+        self.open.deferred.firing.replace(self.outer.take());
+    }
 }
 
 /// Whether the write is a subscription's own. Its rows have passed the foreign keys of the server.
@@ -163,7 +190,7 @@ pub(super) async fn record(
         for steps in steps.chunks(PAGE_ROWS) {
             match subscribed {
                 Some(subscribed) => {
-                    let row = |step| queued(caller, table, subscribed, step);
+                    let row = |step| queued(caller, command, (table, subscribed), step);
                     put(
                         caller,
                         command,
@@ -183,6 +210,8 @@ pub(super) async fn record(
 struct Stamping {
     op: Op,
     columns: Vec<usize>,
+    /// The replica whose push has caused it. Its later changes are not concurrent with this write.
+    replica: Option<String>,
     role: u32,
     now_us: u64,
 }
@@ -199,7 +228,8 @@ impl Stamping {
             Op::Update => {}
         }
         if self.op != Op::Delete {
-            stamps.write(&self.columns, None, self.role, self.now_us);
+            let pushed = self.replica.as_deref().map(|id| (id, self.now_us));
+            stamps.write(&self.columns, pushed, self.role, self.now_us);
         }
         stamps_entry(key, &stamps)
     }
@@ -226,6 +256,7 @@ async fn stamp(
         let stamping = Stamping {
             op: step.op,
             columns: step.columns.clone(),
+            replica: command.open.deferred.replay.replica.borrow().clone(),
             role,
             now_us: now_us(worker),
         };
@@ -257,8 +288,8 @@ pub(crate) fn as_text(value: &Value) -> serde_json::Value {
 
 fn queued(
     caller: &StatementContext,
-    table: &Collection,
-    subscribed: &Subscribed,
+    command: &Command,
+    (table, subscribed): (&Collection, &Subscribed),
     step: &Step<'_>,
 ) -> Result<RowWrite> {
     let (worker, values) = (&caller.worker, &step.row.values);
@@ -273,9 +304,13 @@ fn queued(
         add: Default::default(),
     };
     let write = LocalWrite {
-        table: subscribed.remote.clone(),
-        key: table.key.iter().map(member).collect(),
-        edit,
+        write: Write {
+            table: subscribed.remote.clone(),
+            key: table.key.iter().map(member).collect(),
+            edit,
+            trigger: command.open.deferred.firing.borrow().clone(),
+        },
+        statement: Some(command.within.command),
     };
     let data = to_json(&write).into_bytes();
     if data.len() > CHANGE_BYTES_MAX {
@@ -292,8 +327,8 @@ fn queued(
     Entry {
         key,
         time_us: now_us(worker),
-        expires: false,
         data,
+        ..Entry::default()
     }
     .put()
 }

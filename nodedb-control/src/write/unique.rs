@@ -65,6 +65,11 @@ async fn update(
             .map(|values| Ok((key::of_all(&values)?.into(), values)))
             .transpose()
     };
+    let (replay, number) = (&command.open.deferred.replay, command.within.command);
+    // A trigger may count on the failure of its own statement.
+    let postpones = replay.is_relaxed.get() && caller.trigger_depth == 0;
+    let named =
+        |entry: &[u8], row: &Watched| (table.id, index.id, entry.into(), row.key[..].into());
     for change in changes {
         let (before, after) = (entry(&change.before)?, entry(&change.after)?);
         let key = |row: &Option<Watched>| row.as_ref().map(|row| row.key.clone());
@@ -73,23 +78,55 @@ async fn update(
         {
             continue;
         }
-        if let Some((before, _)) = before {
+        if let (Some((before, _)), Some(row)) = (before, &change.before)
+            && !replay.withdraw(number, || named(&before, row))
+        {
             old.push(store::deletion(shard_of(caller, &before), before));
         }
         if let (Some((after, mut values)), Some(row)) = (after, &change.after) {
             key::check_length(&after)?;
             values.push(Value::Bytea(row.key.to_vec()));
-            new.push(RowWrite {
+            let insert = RowWrite {
                 shard: shard_of(caller, &after),
                 key: after,
                 action: RowAction::Insert {
                     row: row::encode(&values, &types)?.into(),
                     on_conflict: OnConflict::Fail,
                 },
-            });
+            };
+            match postpones {
+                true => replay.postpone(number, named(&insert.key, row), insert),
+                false => new.push(insert),
+            }
         }
     }
-    for writes in [old, new] {
+    write_entries(caller, command, (table, index, &entries), [old, new]).await
+}
+
+/// Ends a relaxed replay, and inserts the entries that it has postponed.
+pub(crate) async fn write_postponed(caller: &StatementContext, command: &Command) -> Result<()> {
+    let catalog = command.open.catalog();
+    for ((table, id), new) in command.open.deferred.replay.finish() {
+        // A trigger may have dropped the index.
+        if let Some(table) = catalog.collection_by_id(table)
+            && let Some(index) = catalog.indexes_of(table.id).find(|index| index.id == id)
+            && let Some(entries) = index.entries(table)
+        {
+            write_entries(caller, command, (table, index, &entries), [Vec::new(), new]).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes entries and then inserts others. Fails with 23505 for a duplicate.
+async fn write_entries(
+    caller: &StatementContext,
+    command: &Command,
+    (table, index, entries): (&Collection, &Index, &Collection),
+    old_and_new: [Vec<RowWrite>; 2],
+) -> Result<()> {
+    let columns = index.entry_columns();
+    for writes in old_and_new {
         let written = put(caller, command, entries.id, writes).await;
         written.map_err(|failure| match failure.code() {
             SqlState::UniqueViolation => {

@@ -12,7 +12,7 @@ use futures::future::LocalBoxFuture;
 use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
-use nodedb_control::session::json_value::has_long_number;
+use nodedb_control::session::json_value::check_exact;
 use nodedb_control::shutdown::{Stage, stopping};
 use nodedb_sync::{CHANGE_BYTES_MAX, PullRequest, PushRequest, to_json};
 use nodedb_types::role::Role;
@@ -50,22 +50,19 @@ pub(super) async fn pull(
     answer(server, (origin, role), request, pull).await
 }
 
-/// Fails with 22003 instead of rounding a number, which as a key would name another row.
+/// Fails instead of changing a value, which as a key would name another row.
 fn message<T: DeserializeOwned>(body: &RawValue) -> Result<T> {
-    let message = serde_json::from_str(body.get()).map_err(|error| {
+    check_exact(body.get()).map_err(|failure| {
+        failure.with_hint(
+            "Send the value's JSON as a string in {\"$json\": …}, or use the text format.",
+        )
+    })?;
+    serde_json::from_str(body.get()).map_err(|error| {
         Failure::new(
             SqlState::InvalidParameterValue,
             format!("invalid request body: {error}"),
         )
-    })?;
-    match has_long_number(body.get()) {
-        false => Ok(message),
-        true => Err(Failure::new(
-            SqlState::NumericOutOfRange,
-            "a number has too many digits for a sync message",
-        )
-        .with_hint("Send a numeric as a string, or use the text format.")),
-    }
+    })
 }
 
 async fn answer<T: DeserializeOwned + Send + 'static>(

@@ -2,7 +2,7 @@
 
 use super::hub::Hub;
 use super::*;
-use crate::{Replica, Subscription};
+use crate::{Replica, Subscription, Write};
 
 fn replica() -> Replica {
     let mut replica = Replica::new("r").unwrap();
@@ -118,4 +118,52 @@ fn wrong_writes_and_records_are_refused() {
             .map(|error| error.code),
         Some("XX001")
     );
+}
+
+/// Inserts 600 rows, which take three pushes. The last has this value.
+fn write_large(replica: &mut Replica, first: i64, value: i64) -> Result<u64, crate::Error> {
+    let write = |at: i64| Write {
+        table: TABLE.into(),
+        key: key(first + at),
+        edit: edit(
+            Op::Insert,
+            json!({ "a": if at == 599 { value } else { 0 } }),
+        ),
+        trigger: None,
+    };
+    replica.write_all((0..600).map(|at| (write(at), START_US)))
+}
+
+#[test]
+fn a_large_transaction_is_whole_or_absent() {
+    let (mut replica, mut hub) = (replica(), Hub::new());
+    write_large(&mut replica, 0, FORBIDDEN).unwrap();
+    write_large(&mut replica, 1000, 1).unwrap();
+    let overlapping = write_large(&mut replica, 500 + 200, 1);
+    assert_eq!(overlapping.unwrap_err().code, "23505");
+    assert_eq!(replica.pending(), 1200);
+    let mut earlier = Vec::new();
+    while let Some(request) = replica.push_request() {
+        // Each reply is lost once, and an old request arrives again.
+        hub.push(&request);
+        replica.pushed(hub.push(&request), hub.now_us);
+        if earlier.len() == 4 {
+            hub.push(&earlier[3]);
+        }
+        earlier.push(request);
+        assert!([0, 600].contains(&hub.rows.len()));
+    }
+    assert_eq!(replica.take_effects().refused.len(), 600);
+    assert_eq!(pull(&mut replica, &mut hub), 600);
+    assert_eq!((replica.rows(TABLE).len(), replica.pending()), (600, 0));
+}
+
+#[test]
+fn parts_that_the_server_has_lost_are_sent_again() {
+    let (mut replica, mut hub) = (replica(), Hub::new());
+    write_large(&mut replica, 0, 1).unwrap();
+    replica.pushed(hub.push(&replica.push_request().unwrap()), hub.now_us);
+    let mut restored = Hub::new();
+    push(&mut replica, &mut restored);
+    assert_eq!(restored.rows.len(), 600);
 }

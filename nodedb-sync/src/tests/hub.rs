@@ -16,6 +16,8 @@ pub struct Hub {
     pub rows: BTreeMap<i64, Values>,
     pub stamps: BTreeMap<i64, Stamps>,
     pub ledgers: BTreeMap<String, Ledger>,
+    /// The held parts of each replica.
+    pub held: BTreeMap<String, Vec<Vec<Change>>>,
     /// What was sent, and the length of `log` then.
     pub positions: BTreeMap<String, (Sent, usize)>,
     pub last_position: u64,
@@ -87,11 +89,24 @@ impl Hub {
     pub fn push(&mut self, request: &PushRequest) -> PushReply {
         request.check().unwrap();
         let mut ledger = self.ledgers.remove(&request.replica).unwrap_or_default();
-        for change in ledger.admit(request) {
-            let number = change.number;
-            match self.apply(&request.replica, change) {
+        for part in ledger.admit(request) {
+            let last = part.last().unwrap();
+            let parts = self.held.entry(request.replica.clone()).or_default();
+            parts.truncate(ledger.parts() as usize);
+            parts.push(part.to_vec());
+            if !last.ends_transaction() {
+                ledger.hold(last);
+                continue;
+            }
+            let (changes, number) = (parts.concat(), last.number);
+            let before = (changes.len() > 1).then(|| self.clone());
+            let mut each = changes.iter();
+            match each.try_for_each(|change| self.apply(&request.replica, change)) {
                 Ok(()) => ledger.merged(number),
                 Err(code) => {
+                    if let Some(before) = before {
+                        *self = before;
+                    }
                     self.refused.push((request.replica.clone(), number));
                     ledger.refuse(Refusal {
                         number,
@@ -103,11 +118,7 @@ impl Hub {
             }
         }
         self.ledgers.insert(request.replica.clone(), ledger.clone());
-        PushReply {
-            applied: ledger.applied,
-            refused: ledger.refused,
-            time_us: self.now_us,
-        }
+        ledger.reply(self.now_us)
     }
 
     pub fn pull(&mut self, request: &PullRequest) -> PullReply {
@@ -148,7 +159,9 @@ impl Hub {
         self.last_position += 1;
         self.positions
             .insert(self.last_position.to_string(), (sent, self.log.len()));
-        let Ledger { applied, refused } = self
+        let Ledger {
+            applied, refused, ..
+        } = self
             .ledgers
             .get(&request.replica)
             .cloned()

@@ -25,6 +25,8 @@ fn changes(drafts: Vec<Draft>, seen: u64) -> Vec<Change> {
             add: [("n".into(), amount)].into(),
             time_us,
             seen: Some(seen),
+            until: None,
+            trigger: None,
         };
         if kind == 0 {
             (change.op, change.set, change.add) = (Op::Delete, Object::new(), Default::default());
@@ -58,7 +60,7 @@ proptest! {
         let all = Vec::from_iter(drafts.into_iter().map(|drafts| changes(drafts, seen)));
         let push = |hub: &mut Hub, at: usize, count: usize| {
             let changes = all[at].iter().take(count).cloned().collect();
-            hub.push(&PushRequest { replica: format!("r{at}"), confirmed: 0, text: false, changes });
+            hub.push(&PushRequest { replica: format!("r{at}"), confirmed: 0, text: false, after: None, changes });
         };
         let (mut forward, mut mixed) = (start.clone(), start);
         (0..all.len()).for_each(|at| push(&mut forward, at, usize::MAX));

@@ -189,6 +189,8 @@ impl World {
             add,
             time_us: 0,
             seen: Some(u64::MAX),
+            until: None,
+            trigger: None,
         };
         if self.hub.apply("", &change).is_ok() {
             let time_us = self.hub.stamps[&id].version();

@@ -12,6 +12,8 @@ import type { Connection } from "./types.js";
 const WAIT_MS = 25_000;
 /** A request fails if nothing arrives for this long, beyond its wait. */
 const SILENCE_MS_MAX = 60_000;
+/** More time for each earlier push of a round: the last push of a transaction applies all of its parts. */
+const PART_MS_MAX = 10_000;
 
 /** Runs `work` on the current engine, and returns when its effects are durable. */
 export type Step = <T>(work: (engine: Engine) => T) => Promise<T>;
@@ -142,9 +144,10 @@ export class Exchange {
   #pushAll(): Promise<void> {
     const push = async () => {
       const hadFailed = this.#pushError !== undefined;
+      let parts = 0;
       try {
         for (let request: string; (request = await this.#step((engine) => engine.call("push_request")));) {
-          const reply = await this.#post("push", request, 0, this.#stop.signal);
+          const reply = await this.#post("push", request, parts++ * PART_MS_MAX, this.#stop.signal);
           await this.#step((engine) => engine.call("pushed", reply));
         }
       } catch (error) {

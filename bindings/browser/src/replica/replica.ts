@@ -11,12 +11,12 @@
 import type { Client } from "../client.js";
 import { asDatabaseError, DatabaseError, type Problem } from "../error.js";
 import { Observable } from "../observable.js";
-import { checkIntegers, parameters, parseJson, randomHex, toJson, type Row } from "../values.js";
+import { checkIntegers, parameters, parseJson, randomHex, toJson, wrapped, type Row } from "../values.js";
 import { compile, Engine } from "./engine.js";
 import { Exchange } from "./exchange.js";
 import { Leadership } from "./leadership.js";
 import { Store } from "./store.js";
-import { keyOf, Table, type Edit } from "./table.js";
+import { keyOf, Table, type Edit, type Writer } from "./table.js";
 import type { Connection, Refusal, ReplicaStatus, Schema, Subscription } from "./types.js";
 
 /** Beyond this many refusals that are not dismissed, the oldest are dropped. */
@@ -67,6 +67,19 @@ const schemasOf = (tables: string) =>
   new Map(parseJson<[{ table: string }, Schema | null][]>(tables).map(([{ table }, schema]) => [table, schema]));
 
 const closed = () => new DatabaseError({ code: "08003", message: "the replica is closed" });
+
+interface Write {
+  table: string;
+  row: Row;
+  edit: Edit;
+}
+
+/** Copies its arguments, which the caller may change while the write waits. */
+function writeOf(table: string, row: object, edit: Edit): Write {
+  checkIntegers([row, edit]);
+  [row, edit] = parseJson<[Row, Edit]>(toJson([row, edit]));
+  return { table, row: wrapped(row), edit: { ...edit, set: edit.set && wrapped(edit.set) } };
+}
 
 function storeName({ http }: Client, name: string) {
   if (!name) throw new DatabaseError({ code: "22023", message: "a replica needs a name" });
@@ -137,7 +150,8 @@ export class Replica {
 
   /** A table by the name that its subscription has. It is empty without one. `R` is not checked against the rows. */
   table<R extends object = Row>(name: string): Table<R> {
-    if (!this.#tables.has(name)) this.#tables.set(name, new Table((row, edit) => this.#write(name, row, edit)));
+    if (!this.#tables.has(name))
+      this.#tables.set(name, new Table(async (row, edit) => this.#write([writeOf(name, row, edit)])));
     return this.#tables.get(name)!;
   }
 
@@ -150,6 +164,25 @@ export class Replica {
     await this.#change(({ engine }) => engine.call("subscribe", text));
     this.#exchange?.pullAgain();
     return this.table(table);
+  }
+
+  /**
+   * Stores the writes that `collect` makes as one transaction. All of them have their effect or none, here and on the
+   * server. They are not visible before it returns.
+   */
+  async transaction(collect: (table: <R extends object = Row>(name: string) => Writer<R>) => unknown): Promise<void> {
+    const writes: Write[] = [];
+    let isOpen = true;
+    const add = (name: string, row: object, edit: Edit) => {
+      if (!isOpen) throw new DatabaseError({ code: "25P01", message: "the transaction has ended" });
+      return Promise.resolve(writes.push(writeOf(name, row, edit)));
+    };
+    try {
+      await collect((name) => new Table<any>((row, edit) => add(name, row, edit)));
+    } finally {
+      isOpen = false;
+    }
+    if (writes.length > 0) await this.#write(writes);
   }
 
   /** Discards the local rows of a table. Its unsent changes are still pushed. */
@@ -206,16 +239,17 @@ export class Replica {
     this.status.publish({ ...old, connection, error });
   }
 
-  async #write(table: string, row: object, edit: Edit): Promise<number> {
-    // The caller may change its objects while the write waits.
-    checkIntegers([row, edit]);
-    [row, edit] = parseJson<[Row, Edit]>(toJson([row, edit]));
+  async #write(writes: Write[]): Promise<number> {
     const attempt = () =>
       this.#change(({ engine }) => {
-        const schema = schemasOf(engine.call("tables")).get(table);
-        if (schema === undefined)
-          throw new DatabaseError({ code: "42P01", message: `the replica has no subscription to "${table}"` });
-        return schema && Number(engine.call("edit", toJson([table, keyOf(schema, row), edit])));
+        const schemas = schemasOf(engine.call("tables"));
+        const keyed = writes.map(({ table, row, edit }) => {
+          const schema = schemas.get(table);
+          if (schema === undefined)
+            throw new DatabaseError({ code: "42P01", message: `the replica has no subscription to "${table}"` });
+          return schema && { table, key: keyOf(schema, row), edit };
+        });
+        return keyed.includes(null) ? null : Number(engine.call("edit", toJson(keyed)));
       });
     // Only the server knows the key columns.
     for (;;) {

@@ -2,7 +2,7 @@
 
 import { DatabaseError } from "../error.js";
 import { Observable } from "../observable.js";
-import { decoderOf, toJson, type Row } from "../values.js";
+import { decoderOf, toJson, unwrapped, type Row } from "../values.js";
 import type { Refusal, Schema } from "./types.js";
 
 export interface Edit {
@@ -13,6 +13,11 @@ export interface Edit {
 
 /** Stores an edit of the row whose key is in `row`. Returns the number of the change. */
 type Write = (row: object, edit: Edit) => Promise<number>;
+
+/** The writes of a table within a transaction of a replica. */
+export type Writer<R extends object = Row> = {
+  [Name in "insert" | "update" | "increment" | "delete"]: (...parts: Parameters<Table<R>[Name]>) => void;
+};
 
 /** The key columns of a row. Fails with 23502 if one has no value. */
 export function keyOf(schema: Schema, row: object): Row {
@@ -100,7 +105,7 @@ export class Table<R extends object = Row> extends Observable<readonly R[]> {
   #decode(row: Row): Row {
     const entries = Object.entries(row).map(([name, value]) => {
       try {
-        return [name, this.#decoders.get(name)!(value)];
+        return [name, this.#decoders.get(name)!(unwrapped(value))];
       } catch {
         // A pending change can have any column and value, until the server refuses it.
         return [name, value];

@@ -18,7 +18,7 @@ export interface Schema {
   counters: string[];
 }
 
-/** A change that the server has refused, and that the replica has taken back. Its values are those that were sent. */
+/** A change whose transaction the server has refused, and that the replica has taken back. Its values are those that were sent. */
 export interface Refusal {
   /** What the write has returned. */
   number: number;

@@ -16,7 +16,7 @@ use nodedb_sync::{Change, Op, to_json};
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, budget, json, key};
 
 use super::values::{Format, row_at};
-use super::{column, has_key, position_of};
+use super::{column, failure_of, has_key, may_write, position_of};
 use crate::catalog::sync::{Conflict, Kind, stamps_key};
 use crate::execute::nested::RunAs;
 use crate::persist::sync::{self, Data, Entry, now_us};
@@ -211,20 +211,44 @@ impl Typed {
 }
 
 impl Session {
+    /// Checks the values of a change and the privileges for it. Nothing but its table is locked.
+    async fn typed(&mut self, change: &Change, format: Format) -> Result<Typed> {
+        change.check(now_us(&self.worker)).map_err(failure_of)?;
+        let typed = Typed::new(self.entered_table(&change.table).await?, change, format)?;
+        let hints = Vec::from_iter(typed.parameters().iter().map(Value::data_type_hint));
+        self.prepare(&Arc::new(typed.statement(change.op).statement()?), &hints)
+            .await?;
+        Ok(typed)
+    }
+
+    /// Fails if the role could not make the change, whatever the rows are.
+    pub(super) async fn check_change(&mut self, change: &Change, format: Format) -> Result<()> {
+        self.typed(change, format).await.map(drop)
+    }
+
+    /// Whether the change is the work of a trigger that fires here too.
+    fn is_repeated(&self, change: &Change) -> bool {
+        change.trigger.as_ref().is_some_and(|theirs| {
+            self.synced_table(&theirs.table).is_ok_and(|table| {
+                let mut own = table.triggers.iter();
+                own.any(|own| *own.name == theirs.name && own.state.fires())
+                    && may_write(&self.who(), &table)
+            })
+        })
+    }
+
     pub(super) async fn merge_change(
         &mut self,
         replica: &str,
         change: &Change,
         format: Format,
     ) -> Result<()> {
-        let mut typed = Typed::new(self.entered_table(&change.table).await?, change, format)?;
+        if self.is_repeated(change) {
+            return Ok(());
+        }
+        let mut typed = self.typed(change, format).await?;
         let (table, row_key) = (typed.table.clone(), key::of_all(&typed.key)?);
         key::check_length(&row_key)?;
-        // Binding checks the privileges, before anything is locked or recorded.
-        let hints = Vec::from_iter(typed.parameters().iter().map(Value::data_type_hint));
-        self.prepare(&Arc::new(typed.statement(change.op).statement()?), &hints)
-            .await?;
-
         let stamps_key = stamps_key(self.worker.database(), &table, &row_key);
         let (mut stored, before) = self.locked_row(&typed, &row_key, &stamps_key).await?;
         // The role must not learn more of a row that it cannot see than SQL would tell it.
@@ -269,7 +293,7 @@ impl Session {
             if !matches!(tag, Tag::Changed(_, 1..)) {
                 return Err(typed.no_row());
             }
-            // The statement has stamped all that it changed as the server's, which stays right for what triggers did.
+            // The statement has stamped all that it changed with the present time, which stays right for what triggers did.
             let (mut stamps, now_us) = (self.stamps(&stamps_key).await?, now_us(&self.worker));
             if op == Op::Insert && !stamps.is_deleted() {
                 stamps.insert(now_us);

@@ -55,7 +55,7 @@ fn lifetime_seconds(owners: &Owners, entry: &Entry) -> Option<u64> {
     let table = owners.get(&database).and_then(|all| all.get(&object));
     let synced = table.and_then(|table| table.properties.synced.as_ref());
     let has_owner = match kind {
-        Kind::Ledger => owners.contains_key(&database),
+        Kind::Ledger | Kind::Held => owners.contains_key(&database),
         Kind::Stamps => synced.is_some_and(|own| rest.starts_with(&own.epoch.to_be_bytes())),
         Kind::Conflict | Kind::Outbox | Kind::Record => table.is_some(),
     };

@@ -5,7 +5,7 @@
 //!
 //! These writes are the node's own: they fire no triggers, pass no foreign keys, and do not enter the outbox.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use nodedb_bridge::plan::RowWrite;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
-use nodedb_sync::{Column, Difference, Object, Replica, Subscription, key_text, to_json};
+use nodedb_sync::{Column, Difference, Object, Op, Replica, Subscription, key_text, to_json};
 use nodedb_types::limits::SYNC_LOCK_WAIT_MS;
 use nodedb_types::properties::Subscribed;
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value, budget, json};
@@ -49,6 +49,21 @@ pub(super) fn tables_of(worker: &Worker, id: CollectionId) -> Vec<Arc<Collection
 
 fn subscribed(table: &Collection) -> impl Iterator<Item = &Subscribed> {
     table.properties.subscribed.iter()
+}
+
+/// Orders the writes of one statement. Its cascades have run after all of its own writes, and so must those of the server.
+fn move_deletions_last(writes: &mut [(LocalWrite, u64)]) {
+    let row = |own: &LocalWrite| (own.write.table.clone(), key_text(&own.write.key));
+    let is_deletion = |own: &LocalWrite| own.write.edit.op == Op::Delete;
+    if !writes.iter().any(|(own, _)| is_deletion(own)) {
+        return;
+    }
+    let inserts = writes
+        .iter()
+        .filter(|(own, _)| own.write.edit.op == Op::Insert);
+    let inserted = BTreeSet::from_iter(inserts.map(|(own, _)| row(own)));
+    // The writes of one key keep their order.
+    writes.sort_by_cached_key(|(own, _)| is_deletion(own) && !inserted.contains(&row(own)));
 }
 
 pub(super) struct Local {
@@ -294,35 +309,47 @@ impl Local {
         Ok(done)
     }
 
-    /// Returns the rows whose writes the replica has not accepted, and which must be taken back.
+    /// Gives the transactions of the outbox to the replica, in the order of their commits. Returns the rows of those that it
+    /// has not accepted, which must be taken back.
     async fn take_outbox(&mut self) -> Result<Vec<(String, Object)>> {
-        let (mut after, mut failed) = (Vec::new(), Vec::new());
+        let (mut after, mut transactions) = (Vec::new(), BTreeMap::<u64, Vec<_>>::new());
         loop {
             let (entries, mut rows) = (self.outbox(&after).await?, Vec::new());
-            let Some(last) = entries.last() else {
-                return Ok(failed);
-            };
+            let Some(last) = entries.last() else { break };
             after.clone_from(&last.key);
             for entry in entries {
-                let LocalWrite { table, key, edit } = entry.parse()?;
-                if let Err(error) =
-                    self.replica
-                        .write(&table, key.clone(), edit.clone(), entry.time_us)
-                {
-                    rows.extend(self.refusal(
-                        &table,
-                        [&key, &edit.set],
-                        entry.time_us,
-                        format!("{error} ({})", error.code),
-                    )?);
-                    failed.push((table, key));
-                }
+                let own = transactions.entry(entry.commit).or_default();
+                own.push((entry.parse::<LocalWrite>()?, entry.time_us));
                 rows.push(sync::delete(entry.key)?);
             }
             self.put(rows).await?;
-            let records = self.replica.take_effects().records;
-            self.store(records).await?;
         }
+        let (mut failed, mut rows) = (Vec::new(), Vec::new());
+        for mut writes in transactions.into_values() {
+            writes
+                .chunk_by_mut(|(a, _), (b, _)| a.statement.is_some() && a.statement == b.statement)
+                .for_each(move_deletions_last);
+            let each = writes
+                .iter()
+                .map(|(own, time_us)| (own.write.clone(), *time_us));
+            let Err(error) = self.replica.write_all(each) else {
+                continue;
+            };
+            for (LocalWrite { write, .. }, time_us) in writes {
+                let why = format!("{error} ({})", error.code);
+                rows.extend(self.refusal(
+                    &write.table,
+                    [&write.key, &write.edit.set],
+                    time_us,
+                    why,
+                )?);
+                failed.push((write.table, write.key));
+            }
+        }
+        self.put(rows).await?;
+        let records = self.replica.take_effects().records;
+        self.store(records).await?;
+        Ok(failed)
     }
 
     fn refusal(
@@ -366,8 +393,8 @@ impl Local {
             Entry {
                 key,
                 time_us: now_us(worker),
-                expires: false,
                 data: format!("{name}\0{record}").into(),
+                ..Entry::default()
             }
             .put()
         };

@@ -70,6 +70,19 @@ fn may_read(who: &Authority, table: &Collection, at: usize) -> bool {
             .has(Privilege::Select)
 }
 
+/// Whether a role may write anything in a table.
+fn may_write(who: &Authority, table: &Collection) -> bool {
+    let of_columns = table
+        .shown()
+        .map(|(at, _)| table.access.allows_part(Part::Column(at), who));
+    let mut all = of_columns.chain([table.access.allows(ObjectKind::Table, who)]);
+    all.any(|own| {
+        [Privilege::Insert, Privilege::Update, Privilege::Delete]
+            .iter()
+            .any(|one| own.has(*one))
+    })
+}
+
 impl Session {
     /// The context of a new statement in the session's transaction.
     fn next_command(&self) -> StatementContext {

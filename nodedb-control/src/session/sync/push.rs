@@ -1,10 +1,15 @@
-//! A push: one transaction with the rights of the session, and a savepoint for each change.
+//! A push: one transaction with the rights of the session, and a savepoint for each transaction of the replica.
 //!
 //! It locks the ledger of its replica first and moves it last. So pushes of one replica run one after another, and a change
 //! has its effect exactly if the ledger says so.
+//!
+//! A replica's transaction is applied whole or not at all (W4). The parts of a large one are held in `sys.sync` until the
+//! last one arrives. If its changes fail in their order, they are tried again as a relaxed replay, which checks the
+//! constraints between rows only at the end.
+
+use std::borrow::Cow;
 
 use nodedb_bridge::plan::OnConflict;
-use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
 use nodedb_sync::ledger::Ledger;
 use nodedb_sync::{Change, PushReply, PushRequest, Refusal};
@@ -19,6 +24,7 @@ use crate::persist::store;
 use crate::persist::sync::{self, Data, Entry, now_us};
 use crate::session::Session;
 use crate::session::authority::redacted;
+use crate::write;
 
 /// Runs of a push that meets deadlocks or schema changes.
 const TRIES_MAX: u32 = 8;
@@ -26,8 +32,6 @@ const SAVEPOINT: &str = "\0sync";
 /// Classes of SQLSTATEs, and single ones, that say nothing about the change. The replica sends it again later. What a
 /// routine raises is never among them.
 const TRANSIENT: [&str; 8] = ["25006", "40", "53", "55006", "55P03", "57", "58", "XX"];
-/// Passes over the changes that have failed a foreign key, which a later change may have mended.
-const FURTHER_PASSES: usize = 3;
 
 /// The data of a replica's row.
 #[derive(Serialize, Deserialize)]
@@ -36,6 +40,21 @@ pub(super) struct Account {
     /// Until then the row is not stored, so a role that can write nothing takes no space.
     has_merged: bool,
     pub ledger: Ledger,
+}
+
+/// The changes of one transaction that one push has brought.
+#[derive(Serialize, Deserialize)]
+struct Part<'a> {
+    is_text: bool,
+    changes: Cow<'a, [Change]>,
+}
+
+impl Part<'_> {
+    fn format(&self) -> Format {
+        Format {
+            is_text: self.is_text,
+        }
+    }
 }
 
 fn is_transient(failure: &Failure) -> bool {
@@ -52,51 +71,26 @@ pub(super) fn wakeup_of(replica: &str) -> CollectionId {
 impl Session {
     /// Merges the changes of a replica that are new. Fails with 42501 if the replica is another role's.
     ///
-    /// After a failure nothing has changed. A change that cannot succeed is no failure, but is listed in the reply.
+    /// After a failure nothing has changed. A transaction that cannot succeed is no failure, but is listed in the reply.
     pub async fn push(&mut self, request: &PushRequest) -> Result<PushReply> {
         request.check().map_err(failure_of)?;
-        let (mut tries, mut is_immediate) = (1, false);
+        let mut tries = 1;
         loop {
             self.begin_block(Modes {
                 isolation: Some(Isolation::ReadCommitted),
                 ..Modes::default()
             })?;
-            let failure = match Box::pin(self.merge_all(request, is_immediate)).await {
+            let failure = match Box::pin(self.merge_all(request)).await {
                 Err(failure) => failure,
-                Ok(Account {
-                    has_merged: false,
-                    ledger: Ledger { applied, refused },
-                    ..
-                }) => {
+                Ok(account) if !account.has_merged => {
                     self.roll_back_block().await;
-                    return Ok(PushReply {
-                        applied,
-                        refused,
-                        time_us: now_us(&self.worker),
-                    });
+                    return Ok(account.ledger.reply(now_us(&self.worker)));
                 }
-                Ok(Account {
-                    ledger: Ledger { applied, refused },
-                    ..
-                }) => match self.commit_block().await {
+                Ok(account) => match self.commit_block().await {
                     Ok(()) => {
-                        self.worker
-                            .node
-                            .sync
-                            .writes
-                            .wakeups
-                            .wake(wakeup_of(&request.replica));
-                        return Ok(PushReply {
-                            applied,
-                            refused,
-                            time_us: now_us(&self.worker),
-                        });
-                    }
-                    // A deferred check does not say which change has failed it.
-                    Err(failure) if !is_transient(&failure) && !is_immediate => {
-                        is_immediate = true;
-                        self.roll_back_block().await;
-                        continue;
+                        let wakeups = &self.worker.node.sync.writes.wakeups;
+                        wakeups.wake(wakeup_of(&request.replica));
+                        return Ok(account.ledger.reply(now_us(&self.worker)));
                     }
                     Err(failure) => failure,
                 },
@@ -148,7 +142,7 @@ impl Session {
         )
     }
 
-    async fn merge_all(&mut self, request: &PushRequest, is_immediate: bool) -> Result<Account> {
+    async fn merge_all(&mut self, request: &PushRequest) -> Result<Account> {
         self.check_writable("a push")?;
         let replica = &request.replica;
         let new = self.account_entry(replica, &self.account_of(replica).await?);
@@ -157,76 +151,109 @@ impl Session {
             .await?;
         self.write_system(SYNC, vec![lock]).await?;
         let mut account = self.account_of(replica).await?;
-        if is_immediate {
-            self.run_built(&sql!("SET CONSTRAINTS ALL IMMEDIATE"), &[])
-                .await?;
+        let open = self.next_command().require_command()?.open.clone();
+        open.deferred.replay.replica.replace(Some(replica.clone()));
+        let stored = account.ledger.parts();
+        // The oldest part expires first. The reply then tells the replica to begin again.
+        if stored > 0 && self.held_part(replica, 0, Data::Without).await?.is_none() {
+            account.ledger.held = None;
         }
-        let changes = account.ledger.admit(request);
-        for (change, failure) in changes.iter().zip(self.merge_each(request, changes).await?) {
-            account.has_merged |= failure.is_none();
-            match failure {
-                None => account.ledger.merged(change.number),
-                Some(failure) => account.ledger.refuse(Refusal {
-                    number: change.number,
-                    code: failure.sqlstate().to_owned(),
-                    message: failure.message().to_owned(),
-                    detail: failure.detail().map(str::to_owned),
-                }),
-            }
+        let transactions = account.ledger.admit(request);
+        if account.ledger.parts() == 0 {
+            self.discard_parts(replica, stored).await?;
+        }
+        for changes in transactions {
+            let part = Part {
+                is_text: request.text,
+                changes: changes.into(),
+            };
+            self.take_part(replica, &mut account, &part).await?;
         }
         self.write_system(SYNC, vec![self.account_entry(replica, &account).put()?])
             .await?;
         Ok(account)
     }
 
-    /// Why each change is refused, if it is. One statement of a replica may have written a row before the one it refers to.
-    async fn merge_each(
-        &mut self,
-        request: &PushRequest,
-        changes: &[Change],
-    ) -> Result<Vec<Option<Failure>>> {
-        let (mut failures, mut todo) =
-            (vec![None; changes.len()], Vec::from_iter(0..changes.len()));
-        for _ in 0..=FURTHER_PASSES {
-            for at in &todo {
-                failures[*at] = match self.merge_or_undo(request, &changes[*at]).await {
-                    Err(failure) if is_transient(&failure) => return Err(failure),
-                    merged => merged.err(),
-                };
-                self.notices().take();
-            }
-            let is_last_of_row = |at: usize| {
-                !changes[at + 1..]
-                    .iter()
-                    .any(|later| later.table == changes[at].table && later.key == changes[at].key)
-            };
-            let has_merged = todo.iter().any(|at| failures[*at].is_none());
-            todo.retain(|at| {
-                has_merged
-                    && failures[*at]
-                        .as_ref()
-                        .is_some_and(|failure: &Failure| failure.sqlstate() == "23503")
-                    && is_last_of_row(*at)
-            });
-            todo.reverse();
-        }
-        Ok(failures)
+    fn part_key(&self, replica: &str, number: u32) -> Vec<u8> {
+        let rest = [replica.as_bytes(), &[0], &number.to_be_bytes()].concat();
+        Kind::Held.key(self.worker.database(), CollectionId(0), &rest)
     }
 
-    async fn merge_or_undo(&mut self, request: &PushRequest, change: &Change) -> Result<()> {
-        change.check(now_us(&self.worker)).map_err(failure_of)?;
-        let format = Format {
-            is_text: request.text,
+    /// `None` if it has expired.
+    async fn held_part(&self, replica: &str, number: u32, data: Data) -> Result<Option<Entry>> {
+        let (statement, _snapshot) = self.next_command().snapshot();
+        let keys = [self.part_key(replica, number)];
+        Ok(sync::get(&self.worker, &statement, &keys, data)
+            .await?
+            .pop())
+    }
+
+    async fn discard_parts(&mut self, replica: &str, count: u32) -> Result<()> {
+        for number in 0..count {
+            let deletion = sync::delete(self.part_key(replica, number))?;
+            self.write_system(SYNC, vec![deletion]).await?;
+        }
+        Ok(())
+    }
+
+    /// Holds a part, or applies or refuses its transaction, and moves the ledger.
+    async fn take_part(
+        &mut self,
+        replica: &str,
+        account: &mut Account,
+        part: &Part<'_>,
+    ) -> Result<()> {
+        let (ledger, Some(last)) = (&mut account.ledger, part.changes.last()) else {
+            return Ok(());
         };
+        let held = ledger.parts();
+        let done = match last.ends_transaction() {
+            true => Box::pin(self.merge_transaction(replica, held, part)).await,
+            // A role that can write nothing must take no space.
+            false => self.check_change(last, part.format()).await,
+        };
+        self.notices().take();
+        match done {
+            Err(failure) if is_transient(&failure) => return Err(failure),
+            Err(failure) => {
+                let failure = redacted(&self.catalog(), self.info.role, failure);
+                ledger.refuse(Refusal {
+                    number: last.transaction(),
+                    code: failure.sqlstate().to_owned(),
+                    message: failure.message().to_owned(),
+                    detail: failure.detail().map(str::to_owned),
+                });
+            }
+            Ok(()) if last.ends_transaction() => {
+                ledger.merged(last.number);
+                account.has_merged = true;
+            }
+            Ok(()) => {
+                ledger.hold(last);
+                account.has_merged = true;
+                let entry = Entry::new(
+                    self.part_key(replica, held),
+                    now_us(&self.worker),
+                    true,
+                    part,
+                );
+                return self.write_system(SYNC, vec![entry.put()?]).await.map(drop);
+            }
+        }
+        self.discard_parts(replica, held).await
+    }
+
+    /// Applies so many held parts and the last one. After a failure none has an effect.
+    async fn merge_transaction(&mut self, replica: &str, held: u32, last: &Part<'_>) -> Result<()> {
+        let is_single = held == 0 && last.changes.len() == 1;
         self.savepoint(SAVEPOINT)?;
-        let mut merged = Box::pin(self.merge_change(&request.replica, change, format)).await;
+        let mut merged = self.replay(replica, held, last, false).await;
         // A key without a row cannot be locked. If another transaction has inserted it meanwhile, the two are merged now.
-        if merged
-            .as_ref()
-            .is_err_and(|failure| failure.code() == SqlState::UniqueViolation)
-        {
+        if merged.as_ref().is_err_and(|failure| {
+            !is_transient(failure) && (!is_single || failure.code() == SqlState::UniqueViolation)
+        }) {
             self.roll_back_to(SAVEPOINT).await?;
-            merged = Box::pin(self.merge_change(&request.replica, change, format)).await;
+            merged = self.replay(replica, held, last, !is_single).await;
         }
         if merged.is_err() {
             self.roll_back_to(SAVEPOINT).await?;
@@ -234,4 +261,42 @@ impl Session {
         self.release_savepoint(SAVEPOINT)?;
         merged
     }
+
+    /// Merges the changes of a transaction, and runs the checks that its commit would run.
+    async fn replay(
+        &mut self,
+        replica: &str,
+        held: u32,
+        last: &Part<'_>,
+        is_relaxed: bool,
+    ) -> Result<()> {
+        let open = self.next_command().require_command()?.open.clone();
+        open.deferred.replay.is_relaxed.set(is_relaxed);
+        for number in 0..held {
+            let entry = self.held_part(replica, number, Data::With).await?;
+            self.merge_part(replica, &entry.ok_or_else(expired)?.parse()?)
+                .await?;
+        }
+        self.merge_part(replica, last).await?;
+        let caller = self.next_command();
+        write::unique::write_postponed(&caller, caller.require_command()?).await?;
+        drop(caller);
+        let limits = self.limits();
+        Box::pin(self.run_deferred(true, &limits)).await
+    }
+
+    async fn merge_part(&mut self, replica: &str, part: &Part<'_>) -> Result<()> {
+        for change in part.changes.iter() {
+            Box::pin(self.merge_change(replica, change, part.format())).await?;
+            self.notices().take();
+        }
+        Ok(())
+    }
+}
+
+fn expired() -> Failure {
+    Failure::new(
+        SqlState::SerializationFailure,
+        "the first parts of the transaction have expired",
+    )
 }

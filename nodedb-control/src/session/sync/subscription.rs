@@ -28,7 +28,9 @@ const SECOND_NS: u64 = 1_000_000_000;
 const PULL_WAIT_MS: u32 = 25_000;
 /// After this time without an answer the connection counts as lost.
 const REQUEST_NS_MAX: u64 = 300 * SECOND_NS;
-/// The same for a pull with a position, which has little to do but wait.
+/// More time for each unsent change: the last push of a transaction applies all of it.
+const CHANGE_NS_MAX: u64 = SECOND_NS / 20;
+/// The limit for a pull with a position, which has little to do but wait.
 const POLL_NS_MAX: u64 = 60 * SECOND_NS;
 /// The pause after a failure doubles between these.
 const PAUSE_NS: [u64; 2] = [SECOND_NS / 10, 5 * SECOND_NS];
@@ -251,20 +253,20 @@ impl Connection {
         if local.has_outbox().await? {
             local.change_rows(|_| ()).await?;
         }
+        let timeout_ns = REQUEST_NS_MAX + local.replica.unsent() as u64 * CHANGE_NS_MAX;
         while let Some(request) = local.replica.push_request() {
             let request = PushRequest {
                 text: true,
                 ..request
             };
-            let reply: PushReply = match self.post("push", &to_json(&request), REQUEST_NS_MAX).await
-            {
+            let reply: PushReply = match self.post("push", &to_json(&request), timeout_ns).await {
                 Ok(reply) => reply,
                 Err(failure) => return Ok(Some(failure)),
             };
             if request
                 .changes
                 .iter()
-                .any(|change| change.number > reply.applied)
+                .any(|change| change.number > reply.held.unwrap_or(0).max(reply.applied))
             {
                 return Err(Failure::new(
                     SqlState::ProtocolViolation,

@@ -1,7 +1,9 @@
 //! Values in messages: JSON as `/v1/query` has it, or strings in the text format, which are exact for every type.
+//!
+//! JSON that the parser of messages would change is sent as a string in a [`WRAPPED`] object (W4).
 
 use arrow::array::RecordBatch;
-use nodedb_sync::{Object, is_too_deep};
+use nodedb_sync::{Object, WRAPPED, is_too_deep, unwrapped};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, budget, text};
 use serde_json::Value as Json;
@@ -23,11 +25,14 @@ impl Format {
             _ => {
                 let mut written = String::new();
                 json_value::write(value, &mut written);
-                // A document that no message can hold is sent as its text.
-                serde_json::from_str(&written)
-                    .ok()
-                    .filter(|json| !is_too_deep(json))
-                    .unwrap_or(Json::String(written))
+                let is_plain = |json: &Json| {
+                    !json.is_null() && !is_too_deep(json) && unwrapped(json).is_none()
+                };
+                let parsed = json_value::check_exact(&written).ok();
+                parsed
+                    .and_then(|()| serde_json::from_str(&written).ok())
+                    .filter(is_plain)
+                    .unwrap_or_else(|| serde_json::json!({ WRAPPED: written }))
             }
         }
     }
@@ -35,6 +40,10 @@ impl Format {
     pub fn read(self, json: &Json, data_type: &DataType) -> Result<Value> {
         budget::scope(|| match json {
             Json::String(text) if self.is_text => text::parse(text, data_type),
+            _ if let Some(written) = unwrapped(json) => match data_type.is_json() {
+                true => text::parse(written, data_type),
+                false => json_value::read(json_value::validated(written)?, data_type),
+            },
             // What was pulled must be the same when it is pushed.
             _ => json_value::read(&json.to_string(), data_type),
         })

@@ -96,6 +96,15 @@ async fn run(
     reference: &Reference,
     queued: &Queued,
 ) -> Result<()> {
+    // Most new references hold, and the search for their rows may have to read the whole table.
+    if queued.removed_from.is_none()
+        && let Ok(keys) = bytes_of(command, reference, &queued.keys)
+    {
+        match present(caller, command, of, reference, keys).await {
+            Err(failure) if failure.code() == SqlState::ForeignKeyViolation => {}
+            present => return present,
+        }
+    }
     let keys = still(caller, command, of, reference, &queued.keys).await?;
     match present(caller, command, of, reference, keys).await {
         // The message names the statement's own side of the foreign key.
@@ -149,6 +158,22 @@ fn values_of(
         Ok(values)
     });
     decoded.collect()
+}
+
+/// The reverse of [`values_of`].
+fn bytes_of(
+    command: &Command,
+    reference: &Reference,
+    keys: &[Vec<Value>],
+) -> Result<BTreeSet<Box<[u8]>>> {
+    let catalog = command.open.catalog();
+    let to = target(&catalog, reference)?;
+    let (_, order) = referred(&catalog, &to, reference)?;
+    let encoded = keys.iter().map(|values| {
+        let ordered = Vec::from_iter(order.iter().map(|at| values[*at].clone()));
+        Ok(key::of_all(&ordered)?.into())
+    });
+    encoded.collect()
 }
 
 /// Those of some keys that rows refer to now.

@@ -9,7 +9,7 @@
 
 mod deferred;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{Lock, LockRow, LockRows, LockWaiting, Locked};
@@ -85,7 +85,10 @@ pub(super) async fn enforce(
                 }
                 ReferenceAction::Restrict => {
                     let keys = removed.into_iter().map(|removed| removed.before).collect();
-                    Box::pin(check(caller, command, unused(keys))).await?;
+                    match command.open.deferred.replay.is_relaxed.get() {
+                        true => checks.push(unused(keys)),
+                        false => Box::pin(check(caller, command, unused(keys))).await?,
+                    }
                 }
                 _ => {
                     // The default may be the removed key itself.
@@ -182,7 +185,7 @@ pub(super) fn referred(
         return Ok((to.id, order(&to.key)));
     }
     let unique = catalog.indexes_of(to.id).find_map(|index| {
-        let is_meant = index.is_key() && reference.is_to(&index.columns);
+        let is_meant = nodedb_query::is_referable(index) && reference.is_to(&index.columns);
         let unique = index.unique.filter(|_| is_meant)?;
         Some((unique.entries, order(&index.columns)))
     });
@@ -450,7 +453,11 @@ async fn present(
     let dispatcher = &caller.worker.dispatcher;
     let statement = &caller.within_statement();
     let facts = &caller.worker.node.facts;
-    let rows = keys.into_iter().map(|key| {
+    let mut wanted = BTreeMap::new();
+    for key in keys {
+        wanted.insert(stored_key(&catalog, &to, collection, key.clone())?, key);
+    }
+    let rows = wanted.keys().cloned().map(|key| {
         let shard = match collection == to.id {
             true => to.shard_of(&key, facts.key_seed, facts.shards),
             false => shard_of(caller, &key),
@@ -484,7 +491,7 @@ async fn present(
         return Ok(());
     };
     let mut values = vec![Value::Null; order.len()];
-    let mut rest = &missing[..];
+    let mut rest = &wanted[&missing][..];
     for at in order {
         let column = &to.columns[reference.to_columns[at]];
         let (value, used) = key::decode(rest, &column.data_type)?;
@@ -492,6 +499,30 @@ async fn present(
         rest = &rest[used..];
     }
     Err(not_present(of, reference, &to, &values))
+}
+
+/// A referenced key as the collection that [`referred`] names has it. The entries of an index with `NULLS NOT DISTINCT` have
+/// keys of their own form.
+fn stored_key(
+    catalog: &Snapshot,
+    to: &Collection,
+    collection: CollectionId,
+    bytes: Box<[u8]>,
+) -> Result<Box<[u8]>> {
+    let Some(index) = catalog.indexes_of(to.id).find(|index| {
+        index
+            .unique
+            .is_some_and(|own| own.entries == collection && own.nulls_are_equal)
+    }) else {
+        return Ok(bytes);
+    };
+    let (mut values, mut rest) = (Vec::new(), &bytes[..]);
+    for at in &index.columns {
+        let (value, used) = key::decode(rest, &to.columns[*at].data_type)?;
+        values.push(value);
+        rest = &rest[used..];
+    }
+    Ok(key::of_all(&index.entry(values)?.unwrap_or_default())?.into())
 }
 
 fn violation(message: String, of: &Collection, reference: &Reference) -> Failure {

@@ -91,6 +91,7 @@ async fn call(caller: &StatementContext, mut call: Invocation) -> Result<Option<
         let message = "could not serialize access due to a concurrent change of a trigger";
         Failure::new(SqlState::SerializationFailure, message).without_retry()
     })?;
+    let _firing = super::sync::Firing::enter(caller, call.trigger.as_ref());
     match routines.invoke(call).await? {
         Returned::Trigger(row) => Ok(row),
         _ => Err(Failure::internal("a trigger function has returned no row")),

@@ -1,7 +1,7 @@
 //! The tools of the MCP endpoint. Each runs SQL with the client's rights, and its result is cut to fit a model's context.
 
 use nodedb_control::session::Session;
-use nodedb_control::session::json_value::has_long_number;
+use nodedb_control::session::json_value::check_exact;
 use nodedb_sql::statement::Class;
 use nodedb_types::{Failure, Result, SqlState};
 use serde::Deserialize;
@@ -270,7 +270,7 @@ async fn rows(
 fn cell(json: &str) -> Json {
     let parsed = serde_json::from_str(json).ok();
     parsed
-        .filter(|_| !has_long_number(json))
+        .filter(|_| check_exact(json).is_ok())
         .unwrap_or_else(|| json.into())
 }
 

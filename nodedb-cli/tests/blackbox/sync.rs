@@ -1,0 +1,161 @@
+//! A node that subscribes to another: its transactions arrive whole or not at all (W4).
+
+use serde_json::json;
+use tokio_postgres::Client;
+
+use crate::http::request;
+use crate::server::{Folder, Server, Start};
+use crate::streams::texts;
+
+const TABLES: &str = "CREATE TABLE boxes (id int PRIMARY KEY, place int UNIQUE, items int DEFAULT 0, label text); \
+    CREATE TABLE items (id int PRIMARY KEY, box int REFERENCES boxes ON DELETE CASCADE, \
+        after int REFERENCES items ON DELETE RESTRICT, spare int REFERENCES boxes ON DELETE SET NULL DEFERRABLE); \
+    CREATE FUNCTION counted() RETURNS trigger LANGUAGE plpgsql AS \
+        'BEGIN UPDATE boxes SET items = items + 1 WHERE id = NEW.box; RETURN NULL; END'; \
+    CREATE TRIGGER counted AFTER INSERT ON items FOR EACH ROW EXECUTE FUNCTION counted()";
+const SYNCED: &str = "ALTER TABLE boxes SET (sync = true, sync_counters = 'items'); \
+    ALTER TABLE items SET (sync = true); ALTER TABLE items ADD CHECK (id <> 666)";
+const ROWS: &str = "SELECT b::text FROM boxes b UNION ALL SELECT i::text FROM items i ORDER BY 1";
+
+fn start(folder: &Folder, name: &str) -> Server {
+    let start = Start {
+        cores: 1,
+        io: "auto",
+    };
+    Server::start(&folder.path().join(name), start)
+}
+
+async fn run(client: &Client, sql: &str) {
+    client.batch_execute(sql).await.expect(sql);
+}
+
+async fn value(client: &Client, sql: &str) -> String {
+    texts(client, sql)
+        .await
+        .remove(0)
+        .remove(0)
+        .unwrap_or_default()
+}
+
+/// The server, and a replica that is offline.
+async fn pair(folder: &Folder) -> [(Server, Client); 2] {
+    let (home, away) = (start(folder, "home"), start(folder, "away"));
+    let (server, replica) = (home.connect().await, away.connect().await);
+    run(&server, TABLES).await;
+    run(&server, SYNCED).await;
+    run(&replica, TABLES).await;
+    let subscribe = format!(
+        "CREATE SUBSCRIPTION s CONNECTION 'http://{}' FOR TABLE boxes, items; ALTER SUBSCRIPTION s DISABLE",
+        home.http
+    );
+    run(&replica, &subscribe).await;
+    [(home, server), (away, replica)]
+}
+
+/// Goes online until no change is pending.
+async fn exchange(replica: &Client) {
+    run(replica, "ALTER SUBSCRIPTION s ENABLE").await;
+    let state = "SELECT concat(pending, last_error) FROM ndb_subscriptions";
+    loop {
+        let state = value(replica, state).await;
+        assert!(state.parse::<u32>().is_ok(), "{state}");
+        if state == "0" {
+            return;
+        }
+    }
+}
+
+#[tokio::test]
+async fn what_a_replica_has_done_arrives_in_any_order() {
+    let folder = Folder::new("sync-order");
+    let [(_home, server), (away, replica)] = pair(&folder).await;
+    for transaction in [
+        "INSERT INTO boxes SELECT n, n FROM generate_series(1, 5) n",
+        "UPDATE boxes SET place = place % 5 + 1",
+        "INSERT INTO items SELECT n, 1, nullif(n + 1, 9) FROM generate_series(1, 8) n",
+        "DELETE FROM items WHERE id < 6",
+        "INSERT INTO items VALUES (20, 2, NULL, 3), (21, 4, NULL, NULL)",
+        "DELETE FROM boxes WHERE id = 3; UPDATE items SET spare = 1 WHERE id = 20",
+        "WITH gone AS (DELETE FROM boxes WHERE id = 4) UPDATE items SET box = 5 WHERE id = 21",
+        "UPDATE boxes SET items = 100 WHERE id = 1",
+    ] {
+        run(&replica, transaction).await;
+    }
+    // The transaction that writes first commits last.
+    run(
+        &replica,
+        "BEGIN; SET CONSTRAINTS ALL DEFERRED; INSERT INTO items (id, spare) VALUES (30, 9)",
+    )
+    .await;
+    run(&away.connect().await, "INSERT INTO boxes VALUES (9, 9)").await;
+    run(&replica, "COMMIT").await;
+    let done = texts(&replica, ROWS).await;
+    exchange(&replica).await;
+    assert_eq!(
+        value(&replica, "SELECT max(detail) FROM ndb_sync_conflicts").await,
+        ""
+    );
+    assert_eq!(texts(&server, ROWS).await, done);
+    assert_eq!(texts(&replica, ROWS).await, done);
+}
+
+#[tokio::test]
+async fn a_transaction_of_several_pushes_is_whole_or_absent() {
+    let folder = Folder::new("sync-whole");
+    let [(_home, server), (_away, replica)] = pair(&folder).await;
+    for transaction in [
+        // Two of these rows fill a push.
+        "INSERT INTO boxes (id, label) SELECT generate_series(11, 13), repeat('x', 530000); INSERT INTO items VALUES (666)",
+        "INSERT INTO boxes (id, label) SELECT generate_series(1, 3), repeat('x', 530000)",
+    ] {
+        run(&replica, transaction).await;
+    }
+    exchange(&replica).await;
+    for side in [&server, &replica] {
+        let boxes = "SELECT concat(count(*), ' to ', max(id)) FROM boxes";
+        assert_eq!(value(side, boxes).await, "3 to 3");
+    }
+    let refused = "SELECT count(*) FROM ndb_sync_conflicts WHERE detail LIKE '%(23514)%'";
+    assert_eq!(value(&replica, refused).await, "4");
+}
+
+#[tokio::test]
+async fn a_pulled_document_is_the_same_when_it_is_pushed() {
+    let folder = Folder::new("sync-documents");
+    let home = start(&folder, "home");
+    let server = home.connect().await;
+    let table = r#"CREATE TABLE d (id int PRIMARY KEY, pulled jsonb, pushed jsonb) WITH (sync = true);
+        INSERT INTO d VALUES (1, '{"$serde_json::private::RawValue": "1"}'), (2, 'null'), (3, '{"$json": "1"}'),
+        (4, (repeat('[', 200) || repeat(']', 200))::jsonb), (5, '[100000000000000000001]'), (6, '"[1]"')"#;
+    run(&server, table).await;
+    let post = async |route: &str, body: String| {
+        let (what, kind) = (
+            format!("POST /v1/sync/{route}"),
+            "Content-Type: application/json\r\n",
+        );
+        request(&home, &what, kind, body.as_bytes()).await
+    };
+    let pulled = post(
+        "pull",
+        json!({"replica": "r", "tables": [{"table": "d"}]}).to_string(),
+    )
+    .await
+    .json();
+    let rows = pulled["tables"][0]["rows"].as_array().expect("rows");
+    let changes = Vec::from_iter((1..).zip(rows).map(|(number, row)| {
+        json!({"number": number, "table": "d", "key": row["key"], "op": "update", "time_us": 1, "seen": row["version"],
+            "set": {"pushed": row["values"]["pulled"]}})
+    }));
+    post(
+        "push",
+        json!({"replica": "r", "changes": changes}).to_string(),
+    )
+    .await;
+    assert_eq!(
+        value(&server, "SELECT count(*) FROM d WHERE pulled = pushed").await,
+        "6"
+    );
+    let raw = r#"{"replica": "r", "changes": [{"number": 9, "table": "d", "key": {"id": 9}, "op": "insert", "time_us": 1,
+        "set": {"pushed": {"\u0024serde_json::private::RawValue": "1"}}}]}"#;
+    post("push", raw.to_owned()).await.refused(400, "22023");
+}

@@ -1,0 +1,64 @@
+//! The state of a transaction that applies the changes of a replica.
+//!
+//! A replica sends rows, not statements. One of its statements may have written a row before the row that it refers to,
+//! or exchanged unique values. So a replay can be *relaxed*: all constraints between rows are then checked at its end.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+
+use nodedb_bridge::plan::{CommandNumber, RowWrite};
+use nodedb_types::{CollectionId, IndexId};
+
+/// An entry of a unique index: the table, the index, the key of the entry, and the key of its row.
+pub(crate) type Entry = (CollectionId, IndexId, Box<[u8]>, Box<[u8]>);
+/// What statements have done to an entry: its insert, or `None` if they have removed it.
+type Steps = Vec<(CommandNumber, Option<RowWrite>)>;
+
+#[derive(Default)]
+pub(crate) struct Replay {
+    /// The replica's id. It is also the writer of all that cascades and triggers change.
+    pub replica: RefCell<Option<String>>,
+    pub is_relaxed: Cell<bool>,
+    postponed: RefCell<BTreeMap<Entry, Steps>>,
+}
+
+impl Replay {
+    /// Keeps the insert of an entry for the end of a relaxed replay.
+    pub fn postpone(&self, command: CommandNumber, entry: Entry, insert: RowWrite) {
+        let mut all = self.postponed.borrow_mut();
+        all.entry(entry).or_default().push((command, Some(insert)));
+    }
+
+    /// Removes an entry if its insert is postponed. Returns false if the index has it.
+    pub fn withdraw(&self, command: CommandNumber, entry: impl FnOnce() -> Entry) -> bool {
+        if !self.is_relaxed.get() {
+            return false;
+        }
+        match self.postponed.borrow_mut().get_mut(&entry()) {
+            Some(steps) if matches!(steps.last(), Some((_, Some(_)))) => {
+                steps.push((command, None));
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Ends a relaxed replay. Returns the postponed inserts by their tables and indexes.
+    pub fn finish(&self) -> BTreeMap<(CollectionId, IndexId), Vec<RowWrite>> {
+        self.is_relaxed.set(false);
+        let mut all = BTreeMap::<_, Vec<_>>::new();
+        for ((table, index, ..), mut steps) in self.postponed.take() {
+            let insert = steps.pop().and_then(|(_, insert)| insert);
+            all.entry((table, index)).or_default().extend(insert);
+        }
+        all
+    }
+
+    /// Undoes the statements from this number on.
+    pub(super) fn undo(&self, from: CommandNumber) {
+        self.postponed.borrow_mut().retain(|_, steps| {
+            steps.retain(|(command, _)| *command < from);
+            !steps.is_empty()
+        });
+    }
+}
