@@ -234,6 +234,9 @@ pub trait Files: Send + Sync {
     /// columns.
     fn table(&self, path: &str) -> Result<Arc<dyn VirtualTable>>;
 
+    /// The same for an import. Reading fails for a time with nanoseconds, which [`Files::table`] cuts off.
+    fn exact_table(&self, path: &str) -> Result<Arc<dyn VirtualTable>>;
+
     /// Begins a file with rows of these columns, in the format that the path's ending names. A file that is there
     /// stays as it is until the new one is finished. Fails with 42501 where it may not be written, 58030 for other
     /// troubles with it, 0A000 for formats and columns that cannot be written.

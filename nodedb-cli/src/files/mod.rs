@@ -18,18 +18,20 @@ use nodedb_server::text_file::sample::{Sample, Source, place_of};
 use nodedb_server::{FileWriter, Files, Pieces, ResultColumn, VirtualTable};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
+use crate::load::parquet_values::Nanoseconds;
 use crate::load::source::{FileFormat, by_ending};
 
 /// The files that the server's process can read.
 pub struct LocalFiles;
 
-impl Files for LocalFiles {
-    fn table(&self, path: &str) -> Result<Arc<dyn VirtualTable>> {
+impl LocalFiles {
+    fn open(path: &str, nanos: Nanoseconds) -> Result<Arc<dyn VirtualTable>> {
         let files = matching(path)?;
         let (format, is_compressed) = format_of(&files[0])?;
         let format = Format {
             format,
             is_compressed,
+            nanos,
         };
         for file in &files {
             if format_of(file)? != (format.format, format.is_compressed) {
@@ -44,6 +46,16 @@ impl Files for LocalFiles {
             columns,
             count,
         }))
+    }
+}
+
+impl Files for LocalFiles {
+    fn table(&self, path: &str) -> Result<Arc<dyn VirtualTable>> {
+        LocalFiles::open(path, Nanoseconds::Truncated)
+    }
+
+    fn exact_table(&self, path: &str) -> Result<Arc<dyn VirtualTable>> {
+        LocalFiles::open(path, Nanoseconds::Refused)
     }
 
     fn create(&self, path: &str, columns: &[ResultColumn]) -> Result<Box<dyn FileWriter>> {
@@ -65,6 +77,7 @@ impl Files for LocalFiles {
 struct Format {
     format: FileFormat,
     is_compressed: bool,
+    nanos: Nanoseconds,
 }
 
 /// Names and types of a table's columns.
@@ -131,7 +144,7 @@ impl Format {
 
     fn read(self, path: &Path, columns: &Columns, wanted: &Arc<[usize]>) -> Result<Pieces> {
         let pieces = match self.format {
-            FileFormat::Parquet => parquet::read(open(path)?, columns, wanted),
+            FileFormat::Parquet => parquet::read(open(path)?, columns, wanted, self.nanos),
             _ => text::read(self.lines(path)?, self.format, columns, wanted),
         };
         let path = path.to_owned();

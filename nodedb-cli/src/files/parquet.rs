@@ -145,7 +145,12 @@ fn common_type(a: DataType, b: DataType) -> Option<DataType> {
 }
 
 /// The wanted columns, by their positions in `columns`. No other column is decoded.
-pub(super) fn read(file: File, columns: &Columns, wanted: &Arc<[usize]>) -> Result<Pieces> {
+pub(super) fn read(
+    file: File,
+    columns: &Columns,
+    wanted: &Arc<[usize]>,
+    nanos: Nanoseconds,
+) -> Result<Pieces> {
     let builder = builder(file)?;
     let (names, own): (Vec<_>, Vec<_>) = parquet_values::columns(&builder).into_iter().unzip();
     let places = places(columns, wanted, &names)?;
@@ -179,7 +184,7 @@ pub(super) fn read(file: File, columns: &Columns, wanted: &Arc<[usize]>) -> Resu
         let batch = batch?;
         let arrays = ranks.iter().map(|at| batch.column(*at)).zip(&types);
         let arrays = arrays.map(|(array, (name, data_type))| {
-            converted(array, data_type).map_err(|failure| {
+            converted(array, data_type, nanos).map_err(|failure| {
                 let message = format!("column \"{name}\": {}", failure.message());
                 Failure::new(failure.code(), message)
             })
@@ -295,8 +300,8 @@ fn texts(array: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
     Ok(Arc::new(texts.finish()))
 }
 
-/// An array as values of `data_type` travel. Times lose their nanoseconds.
-fn converted(array: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
+/// An array as values of `data_type` travel.
+fn converted(array: &ArrayRef, data_type: &DataType, nanos: Nanoseconds) -> Result<ArrayRef> {
     // Arrow converts these without a loss, and much faster than value by value.
     let array = &match (array.data_type(), data_type) {
         (own, DataType::Text(_)) if is_string(own) => {
@@ -321,7 +326,7 @@ fn converted(array: &ArrayRef, data_type: &DataType) -> Result<ArrayRef> {
     }
     let mut builder = BatchBuilder::new(&[(String::new(), *data_type)]);
     for row in 0..array.len() {
-        let value = parquet_values::read(array, row, data_type, Nanoseconds::Truncated)?;
+        let value = parquet_values::read(array, row, data_type, nanos)?;
         builder.push_value(0, &value)?;
         builder.end_row();
     }

@@ -107,10 +107,10 @@ impl Scan {
                 let Some(members) = next_object(lines, line)? else {
                     return Ok(false);
                 };
-                let mut found = vec!["null"; self.names.len()];
+                let mut found = vec![None; self.names.len()];
                 for (at, (name, value)) in members.into_iter().enumerate() {
                     match position(&self.names, &name, at) {
-                        Some(place) => found[place] = value,
+                        Some(place) => ndjson::place(&mut found[place], &name, value)?,
                         // A statement that reads all columns would lose it.
                         None if chosen.len() == self.names.len() && value != "null" => {
                             let message = format!("field \"{name}\" is not in the first rows");
@@ -120,8 +120,8 @@ impl Scan {
                     }
                 }
                 push_cells(batch, chosen, |at, data_type| match found[places[at]] {
-                    "null" => Ok(Value::Null),
-                    value => {
+                    None | Some("null") => Ok(Value::Null),
+                    Some(value) => {
                         check_suits(Written::of_json(value), data_type)?;
                         ndjson::value_of(value, data_type)
                     }

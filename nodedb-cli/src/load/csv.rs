@@ -32,7 +32,7 @@ struct Table<R> {
 }
 
 impl<R: BufRead> Rows for Table<R> {
-    fn next(&mut self, loader: &Loader<'_>) -> Result<Option<Vec<Value>>> {
+    fn next(&mut self, loader: &Loader<'_>) -> Result<Option<Vec<Option<Value>>>> {
         let row = || format!("row {}", loader.row_number());
         let Some(record) = self
             .records
@@ -49,7 +49,7 @@ impl<R: BufRead> Rows for Table<R> {
         record
             .into_iter()
             .enumerate()
-            .map(cell)
+            .map(|field| cell(field).map(Some))
             .collect::<Result<_>>()
             .map(Some)
     }

@@ -1,6 +1,6 @@
 //! Imports CSV, NDJSON, Parquet and `.npy` into a collection, for `ndb import` and the demo.
 //!
-//! Columns are matched by name, and text is cast to the column's type. Each batch of rows is one `INSERT`; the next
+//! Columns are matched by name, and text is cast to the column's type if that keeps its value (W4). Each batch of rows is one `INSERT`; the next
 //! batch is read while the server works. After a bad row, the error names it and all rows before it are committed.
 //!
 //! Each format provides [`Rows`]: [`csv`], [`ndjson`], [`parquet`], [`npy`]. [`source`] detects the format and opens the file.
@@ -20,9 +20,9 @@ use anyhow::{Context, Result, anyhow, bail};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use nodedb_client::{Client, DataType, Failure, Row, SqlState, Value};
 use nodedb_server::schedule;
+use nodedb_server::text_file::exact;
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::DOCUMENT;
-use nodedb_types::text;
 use tokio::task::JoinHandle;
 
 pub use self::parquet::parquet;
@@ -35,11 +35,27 @@ const BATCH_ROWS: usize = 150;
 const BATCH_BYTES: usize = 4 << 20;
 const PARAMETERS_MAX: usize = 30_000;
 
+/// The columns of a relation that have a type modifier, and the part of it that is the precision of a time.
+const PRECISIONS: &str = "SELECT a.attname::pg_catalog.text, greatest(a.atttypmod, t.typtypmod) & 65535 \
+    FROM pg_catalog.pg_attribute a JOIN pg_catalog.pg_type t ON t.oid = a.atttypid \
+    WHERE a.attrelid = pg_catalog.to_regclass($1) AND greatest(a.atttypmod, t.typtypmod) >= 0";
+
 /// Names and types of a collection's columns, as the server tells them.
 pub async fn columns_of(client: &Client, collection: &str) -> Result<Vec<(String, DataType)>> {
     let sql = format!("SELECT * FROM {} LIMIT 0", quoted_relation(collection));
     let mut rows = client.sql(&sql, &[]).await?;
-    Ok(rows.columns().await?.to_vec())
+    let mut columns = rows.columns().await?.to_vec();
+    // The times of a result have no precision.
+    let name = [Value::Text(quoted_relation(collection))];
+    for row in client.sql(PRECISIONS, &name).await?.collect().await? {
+        if let [Value::Text(name), Value::Int4(digits)] = row.values()
+            && let Some((_, of)) = columns.iter_mut().find(|(own, _)| own == name)
+            && let Ok(digits) = u8::try_from(*digits)
+        {
+            *of = of.with_precision(digits).unwrap_or(*of);
+        }
+    }
+    Ok(columns)
 }
 
 /// Whether a collection takes objects with any fields.
@@ -67,29 +83,38 @@ pub struct Loader<'a> {
     /// Positions in `columns` of the source's columns.
     chosen: Vec<usize>,
     batch_rows: usize,
-    pending: Vec<Value>,
+    pending: Cells,
     pending_rows: usize,
     pending_bytes: usize,
     under_way: Option<Batch>,
-    /// The last one, for so many rows.
-    statement: (usize, Arc<str>),
+    /// The last one, with its [`Cells::are_given`].
+    statement: (Vec<bool>, Arc<str>),
     committed: u64,
     progress: Arc<Progress>,
     bar: ProgressBar,
 }
 
+/// The cells of some rows, row by row.
+#[derive(Default)]
+struct Cells {
+    /// False for a cell that gets its default.
+    are_given: Vec<bool>,
+    /// Of those that are given.
+    values: Vec<Value>,
+}
+
 /// Rows as a format reads them.
 trait Rows {
-    /// The next row, its values in the order of the source's columns. An error names the row at
-    /// fault.
-    fn next(&mut self, loader: &Loader<'_>) -> Result<Option<Vec<Value>>>;
+    /// The next row, its values in the order of the source's columns. `None` for one that is omitted. An
+    /// error names the row at fault.
+    fn next(&mut self, loader: &Loader<'_>) -> Result<Option<Vec<Option<Value>>>>;
 }
 
 /// Rows that the server is writing.
 struct Batch {
     rows: usize,
     /// Gives the values back, with the number of rows committed.
-    answer: JoinHandle<(Vec<Value>, nodedb_client::Result<u64>)>,
+    answer: JoinHandle<(Cells, nodedb_client::Result<u64>)>,
 }
 
 impl<'a> Loader<'a> {
@@ -139,11 +164,11 @@ impl<'a> Loader<'a> {
             columns,
             chosen,
             batch_rows: BATCH_ROWS,
-            pending: Vec::new(),
+            pending: Cells::default(),
             pending_rows: 0,
             pending_bytes: 0,
             under_way: None,
-            statement: (0, "".into()),
+            statement: (Vec::new(), "".into()),
             committed: 0,
             progress: progress.clone(),
             bar,
@@ -163,7 +188,7 @@ impl<'a> Loader<'a> {
 
     /// Casts text to the type of the source's column `at`.
     fn cast(&self, at: usize, cell: &str) -> Result<Value> {
-        text::parse(cell, self.data_type(at)).map_err(|failure| self.fault(at, &failure))
+        exact::parse(cell, self.data_type(at)).map_err(|failure| self.fault(at, &failure))
     }
 
     fn fault(&self, at: usize, failure: &Failure) -> anyhow::Error {
@@ -172,12 +197,15 @@ impl<'a> Loader<'a> {
     }
 
     /// Adds a row, its values in the order of the source's columns.
-    pub async fn add(&mut self, row: Vec<Value>) -> Result<()> {
+    async fn add(&mut self, row: Vec<Option<Value>>) -> Result<()> {
         schedule::yield_point();
-        self.pending_bytes += row.iter().map(weight).sum::<usize>();
-        self.pending.extend(row);
+        for cell in row {
+            self.pending_bytes += cell.as_ref().map_or(0, weight);
+            self.pending.are_given.push(cell.is_some());
+            self.pending.values.extend(cell);
+        }
         self.pending_rows += 1;
-        let parameters = self.pending.len() + self.chosen.len() > PARAMETERS_MAX;
+        let parameters = self.pending.are_given.len() + self.chosen.len() > PARAMETERS_MAX;
         if self.pending_rows >= self.batch_rows || self.pending_bytes >= BATCH_BYTES || parameters {
             self.flush().await?;
         }
@@ -188,19 +216,24 @@ impl<'a> Loader<'a> {
     async fn flush(&mut self) -> Result<()> {
         self.land().await?;
         let rows = std::mem::take(&mut self.pending_rows);
-        let values = std::mem::take(&mut self.pending);
+        let cells = std::mem::take(&mut self.pending);
         self.pending_bytes = 0;
         if rows > 0 {
-            if self.statement.0 != rows {
-                let sql = insert(&self.collection, &self.columns, &self.chosen, rows);
-                self.statement = (rows, sql.into());
+            if self.statement.0 != cells.are_given {
+                let sql = insert(
+                    &self.collection,
+                    &self.columns,
+                    &self.chosen,
+                    &cells.are_given,
+                );
+                self.statement = (cells.are_given.clone(), sql.into());
             }
             let sql = self.statement.1.clone();
             let (client, progress) = (self.client.clone(), self.progress.clone());
             let answer = tokio::spawn(async move {
-                let done = client.execute(&sql, &values).await;
+                let done = client.execute(&sql, &cells.values).await;
                 progress.add(done.as_ref().map_or(0, |rows| *rows));
-                (values, done)
+                (cells, done)
             });
             self.under_way = Some(Batch { rows, answer });
         }
@@ -212,7 +245,7 @@ impl<'a> Loader<'a> {
         let Some(Batch { rows, answer }) = self.under_way.take() else {
             return Ok(());
         };
-        let (values, done) = answer.await.context("the import was aborted")?;
+        let (cells, done) = answer.await.context("the import was aborted")?;
         let failure = match done {
             Ok(committed) => {
                 self.committed += committed;
@@ -221,10 +254,10 @@ impl<'a> Loader<'a> {
             }
             Err(failure) => failure,
         };
-        self.pending.clear();
+        self.pending = Cells::default();
         (self.pending_rows, self.pending_bytes) = (0, 0);
         let failure = match is_of_a_row(&failure) {
-            true => self.up_to_the_fault(&values, rows).await,
+            true => self.up_to_the_fault(&cells, rows).await,
             false => Err((rows, failure)),
         };
         let Err((rows, failure)) = failure else {
@@ -247,8 +280,8 @@ impl<'a> Loader<'a> {
         self.land().await
     }
 
-    async fn insert(&mut self, values: &[Value], rows: usize) -> nodedb_client::Result<()> {
-        let sql = insert(&self.collection, &self.columns, &self.chosen, rows);
+    async fn insert(&mut self, are_given: &[bool], values: &[Value]) -> nodedb_client::Result<()> {
+        let sql = insert(&self.collection, &self.columns, &self.chosen, are_given);
         let committed = self.client.execute(&sql, values).await?;
         self.committed += committed;
         self.progress.add(committed);
@@ -260,16 +293,19 @@ impl<'a> Loader<'a> {
     /// a row, and why. All of them may be accepted now.
     async fn up_to_the_fault(
         &mut self,
-        mut values: &[Value],
+        cells: &Cells,
         rows: usize,
     ) -> std::result::Result<(), (usize, Failure)> {
         let width = self.chosen.len();
+        let (mut are_given, mut values) = (&cells.are_given[..], &cells.values[..]);
         let (mut left, mut piece) = (rows, rows.div_ceil(2));
         while left > 0 {
             piece = piece.min(left);
-            match self.insert(&values[..piece * width], piece).await {
+            let (first, rest) = are_given.split_at(piece * width);
+            let count = first.iter().filter(|is_given| **is_given).count();
+            match self.insert(first, &values[..count]).await {
                 Ok(()) => {
-                    values = &values[piece * width..];
+                    (are_given, values) = (rest, &values[count..]);
                     left -= piece;
                 }
                 Err(failure) if piece > 1 && is_of_a_row(&failure) => piece /= 2,
@@ -339,17 +375,19 @@ fn insert(
     collection: &str,
     columns: &[(String, DataType)],
     chosen: &[usize],
-    rows: usize,
+    are_given: &[bool],
 ) -> String {
     let names: Vec<String> = chosen.iter().map(|&c| quoted(&columns[c].0)).collect();
-    let tuple = |row: usize| {
-        let first = row * chosen.len() + 1;
-        let marks: Vec<String> = (first..first + chosen.len())
-            .map(|n| format!("${n}"))
-            .collect();
-        format!("({})", marks.join(","))
+    let mut count = 0;
+    let mut mark = |is_given: &bool| {
+        count += usize::from(*is_given);
+        match is_given {
+            true => format!("${count}"),
+            false => "DEFAULT".to_owned(),
+        }
     };
-    let tuples: Vec<String> = (0..rows).map(tuple).collect();
+    let tuple = |row: &[bool]| format!("({})", Vec::from_iter(row.iter().map(&mut mark)).join(","));
+    let tuples: Vec<String> = are_given.chunks(chosen.len().max(1)).map(tuple).collect();
     format!(
         "INSERT INTO {} ({}) VALUES {}",
         quoted_relation(collection),
@@ -368,10 +406,10 @@ mod tests {
             ("a.x".to_owned(), DataType::Int4),
             ("b".to_owned(), DataType::Bool),
         ];
-        let sql = insert("s.C", &columns, &[1, 0], 2);
+        let sql = insert("s.C", &columns, &[1, 0], &[true, false, true, true]);
         assert_eq!(
             sql,
-            "INSERT INTO s.\"C\" (b,\"a.x\") VALUES ($1,$2),($3,$4)"
+            "INSERT INTO s.\"C\" (b,\"a.x\") VALUES ($1,DEFAULT),($2,$3)"
         );
     }
 }

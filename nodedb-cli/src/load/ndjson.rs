@@ -1,4 +1,4 @@
-//! NDJSON: an object per line, its members are columns, or fields of a document.
+//! NDJSON: an object per line, its members are columns, or fields of a document. An omitted column gets its default.
 //!
 //! Values stay as they are written until their column's type is known, so no number loses digits.
 
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use nodedb_client::{Client, Value};
-use nodedb_server::text_file::ndjson::{members, value_of};
+use nodedb_server::text_file::ndjson::{check_document, members, place, value_of};
 use nodedb_server::text_file::{Lines, utf8};
 use nodedb_types::schema::DOCUMENT;
 
@@ -50,7 +50,7 @@ struct Objects<R> {
 }
 
 impl<R: BufRead> Rows for Objects<R> {
-    fn next(&mut self, loader: &Loader<'_>) -> Result<Option<Vec<Value>>> {
+    fn next(&mut self, loader: &Loader<'_>) -> Result<Option<Vec<Option<Value>>>> {
         let row = || format!("row {}", loader.row_number());
         let text = loop {
             self.line.clear();
@@ -68,9 +68,12 @@ impl<R: BufRead> Rows for Objects<R> {
             }
         };
         if self.is_document {
-            return Ok(Some(vec![loader.cast(0, text)?]));
+            check_document(text, &loader.columns)
+                .map_err(plain)
+                .with_context(row)?;
+            return Ok(Some(vec![Some(loader.cast(0, text)?)]));
         }
-        let mut written = vec!["null"; self.names.len()];
+        let mut written = vec![None; self.names.len()];
         for (name, value) in members(text).map_err(plain).with_context(row)? {
             let Some(at) = self.names.iter().position(|known| *known == name) else {
                 let collection = &loader.collection;
@@ -79,10 +82,15 @@ impl<R: BufRead> Rows for Objects<R> {
                     row()
                 );
             };
-            written[at] = value;
+            place(&mut written[at], &name, value)
+                .map_err(plain)
+                .with_context(row)?;
         }
-        let cell = |(at, written): (usize, &str)| {
-            value_of(written, loader.data_type(at)).map_err(|failure| loader.fault(at, &failure))
+        let cell = |(at, written): (usize, Option<&str>)| {
+            let value = written.map(|written| value_of(written, loader.data_type(at)));
+            value
+                .transpose()
+                .map_err(|failure| loader.fault(at, &failure))
         };
         let values = written.into_iter().enumerate().map(cell);
         values.collect::<Result<_>>().map(Some)

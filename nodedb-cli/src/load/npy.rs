@@ -305,7 +305,7 @@ impl Cells {
 }
 
 impl Rows for Cells {
-    fn next(&mut self, loader: &Loader<'_>) -> Result<Option<Vec<Value>>> {
+    fn next(&mut self, loader: &Loader<'_>) -> Result<Option<Vec<Option<Value>>>> {
         if !self.advance()? {
             return Ok(None);
         }
@@ -329,6 +329,6 @@ impl Rows for Cells {
         let size = self.header.value_bytes;
         let bytes = &self.slab[place as usize * size..][..size];
         row[count] = cast(count, self.header.value(bytes))?;
-        Ok(Some(row))
+        Ok(Some(row.into_iter().map(Some).collect()))
     }
 }

@@ -44,7 +44,7 @@ struct Batches {
 }
 
 impl Rows for Batches {
-    fn next(&mut self, loader: &Loader<'_>) -> Result<Option<Vec<Value>>> {
+    fn next(&mut self, loader: &Loader<'_>) -> Result<Option<Vec<Option<Value>>>> {
         let batch = loop {
             match &self.batch {
                 Some(batch) if self.next < batch.num_rows() => break batch,
@@ -65,6 +65,7 @@ impl Rows for Batches {
                 loader.data_type(at),
                 Nanoseconds::Refused,
             )
+            .map(Some)
             .map_err(|failure| loader.fault(at, &failure))
         };
         let values = batch.columns().iter().enumerate().map(cell);

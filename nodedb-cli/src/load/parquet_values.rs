@@ -10,7 +10,7 @@
 //! | structs, maps, and lists of anything nested | `jsonb` |
 //!
 //! A value that the wanted type cannot hold is an error, as its text would be: a fraction as an integer, a time of day
-//! as a date. Numbers are rounded only where the type declares that: to a `real`, to the scale of a `numeric(p, s)`.
+//! as a date. Only a fraction is rounded, and only to a float.
 
 use std::sync::Arc;
 
@@ -21,6 +21,7 @@ use arrow::array::types::{
 };
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef, Schema, TimeUnit};
+use nodedb_server::text_file::exact as exactly;
 use nodedb_types::datetime::{DAY_US, check_timestamp, is_finite};
 use nodedb_types::limits::VECTOR_DIMENSIONS_MAX;
 use nodedb_types::numeric::{DIGITS_MAX, Numeric};
@@ -160,7 +161,7 @@ pub fn read(array: &dyn Array, row: usize, to: &DataType, nanos: Nanoseconds) ->
         write_json(array, row, &mut written)?;
         return match to {
             DataType::Text(_) => Value::Text(json::canonical(&written)?).coerce(to),
-            _ => text::parse(&written, &DataType::Jsonb)?.coerce(to),
+            _ => exactly::parse(&written, &DataType::Jsonb)?.coerce(to),
         };
     }
     let value = plain(array, row)?;
@@ -339,10 +340,10 @@ pub(super) fn exact(value: Value, to: &DataType) -> Result<Value> {
     };
     let is_integer = matches!(to, DataType::Int2 | DataType::Int4 | DataType::Int8);
     let is_kept = match (&value, to) {
-        (Value::Text(cell), to) => return text::parse(cell, to),
+        (Value::Text(cell), to) => return exactly::parse(cell, to),
         // A cast would keep 15 digits.
-        (Value::Float4(_) | Value::Float8(_), DataType::Numeric(_)) => {
-            return text::parse(&shown(&value), to);
+        (Value::Float4(_) | Value::Float8(_), DataType::Numeric(_) | DataType::WideNumeric(..)) => {
+            return exactly::parse(&shown(&value), to);
         }
         (Value::Bytea(bytes), DataType::Uuid) => match <[u8; 16]>::try_from(&bytes[..]) {
             Ok(uuid) => return Ok(Value::Uuid(uuid)),
@@ -353,23 +354,15 @@ pub(super) fn exact(value: Value, to: &DataType) -> Result<Value> {
         (Value::Numeric(v), _) if is_integer => {
             Numeric::new(v.round_to_integer(), 0).is_ok_and(|whole| whole == *v)
         }
-        (Value::Int8(_) | Value::Numeric(_), DataType::Float8)
-            if shown(&value)
-                .parse::<i128>()
-                .is_ok_and(|whole| whole as f64 as i128 != whole) =>
-        {
-            let message = format!(
-                "type double precision cannot hold all digits of {}",
-                shown(&value)
-            );
-            return Err(Failure::new(SqlState::NumericOutOfRange, message));
-        }
         (Value::Timestamp(us) | Value::TimestampTz(us), DataType::Date) => {
             us % DAY_US == 0 || !is_finite(*us)
         }
         _ => true,
     };
     if is_kept {
+        if value.data_type_hint() != Some(*to) && exactly::may_change(to) {
+            exactly::check(&shown(&value), to)?;
+        }
         return value.coerce(to);
     }
     let (code, kind) = match to {
@@ -433,7 +426,7 @@ mod tests {
             (Value::Float8(f64::INFINITY), DataType::Int8, "22P02"),
             (Value::Float8(1e19), DataType::Int8, "22003"),
             (Value::Float8(1e300), DataType::Float4, "22003"),
-            (Value::Int8((1 << 53) + 1), DataType::Float8, "22003"),
+            (Value::Int8((1 << 53) + 1), DataType::Float8, "22000"),
             (Value::Int8(70_000), DataType::Int2, "22003"),
             (numeric("7.01"), DataType::Int4, "22P02"),
             (Value::Timestamp(DAY_US + 1), DataType::Date, "22007"),

@@ -6,9 +6,12 @@
 //! 2. Each table is created with its columns and its primary key, loaded, and counted on both sides.
 //! 3. Everything else follows: defaults, constraints, indexes, views and triggers.
 //!
+//! Generated columns, and the views of another dialect, are compared with the source's ([`digest`]).
+//!
 //! A statement that fails is tried again after the others, which settles dependencies. What fails in the end is
 //! reported, and does not stop the rest.
 
+mod digest;
 mod postgres;
 mod sqlite;
 mod target;
@@ -20,7 +23,11 @@ use anyhow::{Result, bail};
 
 use crate::embedded::Embedded;
 use crate::shell::Exit;
+use digest::Fractions;
 use target::{Loader, Target};
+
+/// How long each side may take for a view that is compared.
+const VIEW_SECONDS: u64 = 20;
 
 /// One statement for the target.
 struct Step {
@@ -66,6 +73,8 @@ struct Plan {
     before: Vec<Step>,
     tables: Vec<Table>,
     after: Vec<Step>,
+    /// The names in the target of the views whose rows are to be compared.
+    views: Vec<String>,
     report: Report,
 }
 
@@ -83,7 +92,16 @@ trait Source {
 
     async fn count(&self, table: usize) -> Result<u64>;
 
-    async fn read(&self, table: usize, columns: &[usize], into: &mut Loader<'_>) -> Result<()>;
+    async fn read(&self, table: usize, columns: &[usize], into: &mut impl Sink) -> Result<()>;
+
+    /// Reads one of [`Plan::views`]. It may fail after `VIEW_SECONDS`.
+    async fn read_view(&self, view: usize, into: &mut impl Sink) -> Result<()>;
+}
+
+/// Takes rows in the text format of `COPY`.
+trait Sink {
+    /// Adds a piece of the rows. A line feed ends a row.
+    async fn add(&mut self, piece: &[u8]) -> Result<()>;
 }
 
 fn is_url(source: &str) -> bool {
@@ -119,6 +137,7 @@ async fn copy(mut source: impl Source, target: &Target) -> Result<Exit> {
         before,
         tables,
         after,
+        views,
         mut report,
     } = source.plan().await?;
     for table in &tables {
@@ -148,7 +167,9 @@ async fn copy(mut source: impl Source, target: &Target) -> Result<Exit> {
         let (expected, failure) = match source.count(at).await {
             Ok(expected) => (
                 expected,
-                load(&source, at, &made, expected, target).await.err(),
+                fill(&source, (at, made), expected, target, &mut report)
+                    .await
+                    .err(),
             ),
             Err(error) => (0, Some(error)),
         };
@@ -165,6 +186,18 @@ async fn copy(mut source: impl Source, target: &Target) -> Result<Exit> {
     }
     left.extend(after);
     target.finish(left, &mut report).await?;
+    for (at, view) in views.iter().enumerate() {
+        if target.has(view).await? {
+            let why = match has_same_rows(&source, (at, view), target).await {
+                Ok(true) => continue,
+                Ok(false) => "it has other rows here".to_owned(),
+                Err(error) => format!("its rows cannot be compared: {error:#}"),
+            };
+            report
+                .missing
+                .push(format!("the meaning of view {view}: {why}"));
+        }
+    }
     writeln!(
         out,
         "{complete} of {} tables are complete, with {all_rows} rows in all",
@@ -182,6 +215,59 @@ async fn copy(mut source: impl Source, target: &Target) -> Result<Exit> {
         true => Exit::Good,
         false => Exit::StatementFailed,
     })
+}
+
+async fn has_same_rows(
+    source: &impl Source,
+    (at, view): (usize, &str),
+    target: &Target,
+) -> Result<bool> {
+    let query = format!("SELECT * FROM {view}");
+    let (ours, mut theirs) = target
+        .digest(&query, Fractions::Closely, VIEW_SECONDS)
+        .await?;
+    source.read_view(at, &mut theirs).await?;
+    Ok(ours == theirs)
+}
+
+/// Loads a table. If the target does not compute a generated column as the source does, its values are copied instead.
+async fn fill(
+    source: &impl Source,
+    (at, mut table): (usize, Table),
+    rows: u64,
+    target: &Target,
+    report: &mut Report,
+) -> Result<()> {
+    let loaded = load(source, at, &table, rows, target).await;
+    let mut lost = Vec::new();
+    for (place, column) in table.columns.iter_mut().enumerate() {
+        if column.generated.is_none() {
+            continue;
+        }
+        let name = format!("{}.{}", table.name, column.name);
+        let why = match &loaded {
+            Err(error) => format!("{error:#}"),
+            Ok(()) => {
+                let query = format!("SELECT {} FROM {}", column.name, table.name);
+                let (ours, mut theirs) = target.digest(&query, Fractions::Exactly, 0).await?;
+                source.read(at, &[place], &mut theirs).await?;
+                if ours == theirs {
+                    continue;
+                }
+                "it computes other values here".to_owned()
+            }
+        };
+        column.generated = None;
+        lost.push(format!(
+            "the expression of {name}, whose values are copied: {why}"
+        ));
+    }
+    if lost.is_empty() {
+        return loaded;
+    }
+    report.missing.extend(lost);
+    target.replace(&table).await?;
+    load(source, at, &table, rows, target).await
 }
 
 async fn load(

@@ -12,8 +12,8 @@ use tokio_postgres::config::{Host, SslMode};
 use tokio_postgres::{Client, Config, NoTls};
 use tokio_rustls::rustls;
 
-use super::target::{Loader, count};
-use super::{Column, Plan, Source, Step, Table};
+use super::target::count;
+use super::{Column, Plan, Sink, Source, Step, Table};
 use crate::dump::{Row, ask, configured, told};
 
 const PORT: u16 = 5432;
@@ -187,7 +187,7 @@ impl Source for Postgres {
         self.go_on(count(&self.client, &only).await).await
     }
 
-    async fn read(&self, table: usize, columns: &[usize], into: &mut Loader<'_>) -> Result<()> {
+    async fn read(&self, table: usize, columns: &[usize], into: &mut impl Sink) -> Result<()> {
         let table = &self.tables[table];
         let names: Vec<&str> = columns.iter().map(|at| &*table.columns[*at].name).collect();
         let sql = format!(
@@ -204,5 +204,9 @@ impl Source for Postgres {
             Ok(())
         };
         self.go_on(copied.await).await
+    }
+
+    async fn read_view(&self, _: usize, _: &mut impl Sink) -> Result<()> {
+        bail!("the views of PostgreSQL have the same meaning here, and are not compared")
     }
 }

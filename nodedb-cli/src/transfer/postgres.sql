@@ -132,6 +132,8 @@ SELECT 'roles, owners and privileges are not copied; the importing role owns eve
 WHERE EXISTS (SELECT 1 FROM relations WHERE relacl IS NOT NULL) OR (SELECT count(DISTINCT relowner) FROM relations) > 1;
 SELECT format('routine %s is SECURITY DEFINER, and now runs as the importing role', name)
 FROM routines WHERE prosecdef ORDER BY oid;
+SELECT format('materialized view %s is computed again from the copied rows', name)
+FROM relations WHERE relkind = 'm' AND relispopulated ORDER BY oid;
 
 -- # missing
 SELECT 'foreign table ' || name FROM relations WHERE relkind = 'f' ORDER BY oid;

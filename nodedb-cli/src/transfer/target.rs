@@ -2,11 +2,13 @@
 
 use anyhow::{Result, anyhow};
 use bytes::Bytes;
-use futures::SinkExt;
+use futures::{SinkExt, TryStreamExt};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
+use nodedb_types::DataType;
 use tokio_postgres::Client;
 
-use super::{Column, Report, Step, Table};
+use super::digest::{Digest, Fractions};
+use super::{Column, Report, Sink, Step, Table};
 use crate::dump::{ask, connect, literal, told};
 
 /// Bytes of rows in one `COPY`, about: each is a statement that must fit the server's memory.
@@ -52,6 +54,44 @@ impl Target {
 
     pub async fn count(&self, table: &str) -> Result<u64> {
         count(&self.0, table).await
+    }
+
+    /// The digest of a query's rows, and an empty one for those of the source. `seconds`: its time limit, or 0.
+    pub async fn digest(
+        &self,
+        query: &str,
+        fractions: Fractions,
+        seconds: u64,
+    ) -> Result<(Digest, Digest)> {
+        let failed = |error| anyhow!(told(&error).replace("\n  ", "; "));
+        let prepared = self.0.prepare(query).await.map_err(failed)?;
+        let types = prepared
+            .columns()
+            .iter()
+            .map(|own| DataType::from_oid(own.type_().oid()));
+        let empty = Digest::new(types.collect(), fractions);
+        ask(&self.0, &format!("SET statement_timeout = '{seconds}s'")).await?;
+        let read = async {
+            let (sql, mut digest) = (format!("COPY ({query}) TO STDOUT"), empty.clone());
+            let mut rows = std::pin::pin!(self.0.copy_out(&sql).await.map_err(failed)?);
+            while let Some(piece) = rows.try_next().await.map_err(failed)? {
+                digest.add(&piece).await?;
+            }
+            anyhow::Ok(digest)
+        };
+        let read = read.await;
+        ask(&self.0, "SET statement_timeout = 0").await?;
+        Ok((read?, empty))
+    }
+
+    /// Drops a table that the import has just created, and creates it with this definition.
+    pub async fn replace(&self, table: &Table) -> Result<()> {
+        for sql in [format!("DROP TABLE {}", table.name), definition(table)] {
+            if let Some(why) = self.refusal(&sql).await? {
+                return Err(anyhow!(why));
+            }
+        }
+        Ok(())
     }
 
     /// Runs steps until no more succeed. Gives the others, each with the reason.
@@ -215,15 +255,6 @@ impl<'a> Loader<'a> {
         })
     }
 
-    /// Adds a piece of the rows. A line feed ends a row.
-    pub async fn add(&mut self, piece: &[u8]) -> Result<()> {
-        self.batch.extend_from_slice(piece);
-        match self.batch.len() >= COPY_BYTES && piece.ends_with(b"\n") {
-            true => self.flush().await,
-            false => Ok(()),
-        }
-    }
-
     /// Commits the rows that were added.
     pub async fn flush(&mut self) -> Result<()> {
         let mut batch = Bytes::from(std::mem::take(&mut self.batch));
@@ -240,5 +271,15 @@ impl<'a> Loader<'a> {
             .map_err(|error| anyhow!(told(&error).replace("\n  ", "; ")))?;
         self.bar.inc(rows);
         Ok(())
+    }
+}
+
+impl Sink for Loader<'_> {
+    async fn add(&mut self, piece: &[u8]) -> Result<()> {
+        self.batch.extend_from_slice(piece);
+        match self.batch.len() >= COPY_BYTES && piece.ends_with(b"\n") {
+            true => self.flush().await,
+            false => Ok(()),
+        }
     }
 }

@@ -10,6 +10,7 @@ use arrow::array::{
 };
 use parquet::arrow::ArrowWriter;
 
+use crate::http::request;
 use crate::load::rows;
 use crate::server::{Folder, Server, Start};
 
@@ -220,6 +221,113 @@ async fn parquet_values_that_do_not_fit_are_errors() {
         let place = format!("row 2, column \"{column}\": ");
         assert!(said.contains(&place) && said.contains(message), "{said}");
         assert_eq!(count, 1, "{said}");
+    }
+}
+
+/// Imports NDJSON into `t` with the tool or as an upload. Returns the error.
+async fn import_objects(
+    server: &Server,
+    folder: &Folder,
+    is_upload: bool,
+    lines: &str,
+) -> Option<String> {
+    if !is_upload {
+        let arguments = ["import", "-", "--format", "ndjson", "--into", "t"];
+        let done = fed(ndb(server, folder.path(), &arguments), lines.as_bytes());
+        return (!done.status.success()).then(|| text(&done.stderr));
+    }
+    let (file, json) = (
+        "Content-Type: application/octet-stream\r\n",
+        "Content-Type: application/json\r\n",
+    );
+    let mut reply = request(
+        server,
+        "POST /v1/uploads?format=ndjson",
+        file,
+        lines.as_bytes(),
+    )
+    .await
+    .json();
+    if let Some(id) = reply["id"].as_str() {
+        let what = format!("POST /v1/uploads/{id}/import");
+        reply = request(server, &what, json, br#"{"table": "t"}"#)
+            .await
+            .json();
+    }
+    reply["message"].as_str().map(str::to_owned)
+}
+
+#[tokio::test]
+async fn omitted_fields_get_their_defaults() {
+    let folder = Folder::new("import-defaults");
+    let table = "CREATE DOMAIN amount AS int DEFAULT 7; CREATE TABLE t (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, \
+        word text DEFAULT 'none', n amount, more int GENERATED ALWAYS AS (n + 1) STORED)";
+    let server = start(&folder, table).await;
+    let client = server.connect().await;
+    let lines = "{\"word\": \"a\"}\n{\"word\": null, \"n\": 1}\n{}\n{\"n\": 2}\n";
+    for is_upload in [false, true] {
+        assert_eq!(
+            import_objects(&server, &folder, is_upload, lines).await,
+            None
+        );
+        let found = rows(&client, "SELECT (word, n, more)::text FROM t ORDER BY id").await;
+        let found = Vec::from_iter(found.iter().filter_map(|row| row[0].as_deref()));
+        assert_eq!(found, ["(a,7,8)", "(,1,2)", "(none,7,8)", "(none,2,3)"]);
+        client.simple_query("DELETE FROM t").await.expect("empty");
+    }
+}
+
+#[tokio::test]
+async fn no_value_is_rounded_or_cut() {
+    let folder = Folder::new("import-exact");
+    let table = "CREATE TABLE t (n numeric(5, 2), ns numeric(5, 2)[], f float8, d date, at timestamp, whole timestamptz(0), \
+        clock time, v varchar(2), j jsonb, js jsonb[], r daterange)";
+    let server = start(&folder, table).await;
+    let fitting = r#"{"n": 1.500, "ns": [1.5], "f": 0.10000000000000001, "d": "2026-01-02T00:00:00Z", "whole": "2026-01-02 10:00+02",
+        "at": "2026-01-02 10:00:00.123456000", "clock": "10:00", "v": "a ", "j": {"a:": {"a": 1}}, "js": ["1"]}"#.replace('\n', "");
+    for is_upload in [false, true] {
+        assert_eq!(
+            import_objects(&server, &folder, is_upload, &fitting).await,
+            None
+        );
+        for (member, problem) in [
+            (r#""n": 1.239"#, "all digits"),
+            (r#""ns": [1, 1.239]"#, "all digits"),
+            (r#""f": 9007199254740993"#, "all digits"),
+            (r#""d": "2026-01-02 10:00""#, "the time of day"),
+            (r#""d": "today""#, "not supported"),
+            (r#""at": "2026-01-02 10:00+02""#, "the time zone"),
+            (r#""at": "2026-01-02 10:00:00.1234567""#, "the nanoseconds"),
+            (r#""whole": "2026-01-02 10:00:00.5""#, "all digits"),
+            (r#""clock": "2026-01-02 10:00""#, "the date"),
+            (r#""r": "[2026-01-02 10:00,)""#, "the time of day"),
+            (r#""v": "ab ""#, "all spaces"),
+            (r#""j": {"a": 1, "a": 2}"#, "a repeated key"),
+            (r#""n": 1, "n": 2"#, "twice"),
+        ] {
+            let said = import_objects(&server, &folder, is_upload, &format!("{{{member}}}")).await;
+            assert!(
+                said.as_ref().is_some_and(|said| said.contains(problem)),
+                "{member}: {said:?}"
+            );
+        }
+    }
+    let kinds = rows(&server.connect().await, "SELECT jsonb_typeof(js[1]) FROM t").await;
+    assert_eq!(kinds, vec![vec![Some("string".to_owned())]; 2]);
+    let documents = "DROP TABLE t; CREATE TABLE t (n numeric(5, 2)) WITH (engine = 'document')";
+    server
+        .connect()
+        .await
+        .batch_execute(documents)
+        .await
+        .expect(documents);
+    for is_upload in [false, true] {
+        let said = import_objects(&server, &folder, is_upload, r#"{"n": 1.239}"#).await;
+        assert!(
+            said.as_ref()
+                .is_some_and(|said| said.contains("all digits")),
+            "{said:?}"
+        );
     }
 }
 

@@ -106,8 +106,7 @@ async fn a_sqlite_file_is_copied_with_its_schema() {
     let folder = Folder::new("transfer-sqlite");
     let (source, to) = (sqlite(&folder, SQLITE), start(&folder, "to"));
     let report = "\"Author\": 1 of 1 rows\nbook: 2 of 2 rows\n2 of 2 tables are complete, with 3 rows in all\n\
-        Notes:\n  book.year is text: not all of its values are INT\n  \
-        book.doubled is computed again, by the target's rules\n";
+        Notes:\n  book.year is text: not all of its values are INT\n";
     assert_eq!(import(&source, &to), (Some(0), report.to_owned()));
     let answers = [
         (
@@ -157,6 +156,38 @@ async fn patterns_and_unique_constraints_keep_their_meaning() {
         (r"INSERT INTO files VALUES ('c:\A')", "23505"),
     ];
     assert_answers(&to, &answers).await;
+}
+
+#[tokio::test]
+async fn what_the_target_computes_differently_is_copied_or_named() {
+    let folder = Folder::new("transfer-computed");
+    let sql = "CREATE TABLE t (id UUID, s TEXT, n INT, big TEXT AS (upper(s)), more INT AS (n + 1));
+        CREATE TABLE failing (n INT, part INT AS (10 / n));
+        CREATE TABLE empty (s TEXT CHECK (substr(s, -1) <> '/'));
+        CREATE VIEW small AS SELECT lower(s) AS s FROM t;
+        CREATE VIEW same AS SELECT avg(n) AS mean, max(n) > 1 AS is_large FROM t;
+        INSERT INTO t VALUES ('0A0B0C0D0E0F40118213141516171819', 'Éé', 1), (NULL, NULL, 1), (NULL, NULL, 2);
+        INSERT INTO failing VALUES (0)";
+    let to = start(&folder, "to");
+    let (code, said) = import(&sqlite(&folder, sql), &to);
+    assert!(
+        code == Some(3) && said.contains("3 of 3 tables are complete"),
+        "{said}"
+    );
+    for part in [
+        "expression of t.big",
+        "expression of failing.part",
+        "table empty: substr",
+        "view small",
+    ] {
+        assert!(said.contains(part), "{part}: {said}");
+    }
+    assert!(
+        !said.contains("t.more") && !said.contains("view same"),
+        "{said}"
+    );
+    let kept = "SELECT id, big FROM t WHERE s IS NOT NULL";
+    assert_answers(&to, &[(kept, "0A0B0C0D0E0F40118213141516171819|Éé")]).await;
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@
 //! it blocks.
 
 pub mod csv;
+pub mod exact;
 mod infer;
 pub mod ndjson;
 pub mod sample;

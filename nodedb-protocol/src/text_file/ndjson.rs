@@ -5,10 +5,10 @@
 use std::borrow::Cow;
 
 use nodedb_types::json::Json;
-use nodedb_types::text::{self, push_element};
+use nodedb_types::text::push_element;
 use nodedb_types::{DataType, Result, Value};
 
-use super::{FIELDS_MAX, malformed, too_many_columns};
+use super::{FIELDS_MAX, exact, malformed, too_many_columns};
 
 /// The names of an object's members, each with the text of its value. The values are not checked.
 pub fn members(object: &str) -> Result<Vec<(String, &str)>> {
@@ -29,6 +29,14 @@ pub fn members(object: &str) -> Result<Vec<(String, &str)>> {
         rest = after.unwrap_or_default();
     }
     Ok(members)
+}
+
+/// Puts a member's value at its place. Fails if the object has had that member before.
+pub fn place<'a>(place: &mut Option<&'a str>, name: &str, value: &'a str) -> Result<()> {
+    match place.replace(value) {
+        None => Ok(()),
+        Some(_) => Err(malformed(format!("the object has \"{name}\" twice"))),
+    }
 }
 
 /// The text before the first separator outside of strings and brackets, and that behind it if there is one. `None`
@@ -57,7 +65,7 @@ fn split_at(text: &str, separator: u8) -> Option<(&str, Option<&str>)> {
 /// The text of a JSON value as a value of a column.
 pub fn value_of(written: &str, data_type: &DataType) -> Result<Value> {
     match text_of(written, data_type)? {
-        Some(text) => text::parse(&text, data_type),
+        Some(text) => exact::parse(&text, data_type),
         None => Ok(Value::Null),
     }
 }
@@ -71,13 +79,33 @@ pub fn text_of<'a>(written: &'a str, data_type: &DataType) -> Result<Option<Cow<
     }
     Ok(Some(match (Json::parse(written)?, data_type) {
         (Json::String(string), _) => string.into(),
-        (Json::Array(items), DataType::Array(_)) => array_text(&items).into(),
+        (Json::Array(items), DataType::Array(element)) => {
+            array_text(&items, &(*element).into()).into()
+        }
         _ => written.into(),
     }))
 }
 
-/// A JSON array as the text of an array.
-fn array_text(items: &[Json]) -> String {
+/// Fails if a declared column of a collection of documents would change the member that it takes.
+pub fn check_document(object: &str, declared: &[(String, DataType)]) -> Result<()> {
+    let is_cast = |of: &DataType| exact::may_change(of) && !of.is_json();
+    if !declared.iter().any(|(_, of)| is_cast(of)) {
+        return Ok(());
+    }
+    for (name, written) in members(object)? {
+        if let Some((_, of)) = declared
+            .iter()
+            .find(|(own, of)| *own == name && is_cast(of))
+            && let Some(text) = text_of(written, of)?
+        {
+            exact::check(&text, of)?;
+        }
+    }
+    Ok(())
+}
+
+/// A JSON array as the text of an array with elements of this type.
+fn array_text(items: &[Json], of: &DataType) -> String {
     let mut text = String::from("{");
     for (at, item) in items.iter().enumerate() {
         if at > 0 {
@@ -85,7 +113,10 @@ fn array_text(items: &[Json]) -> String {
         }
         match item {
             Json::Null => text.push_str("NULL"),
-            Json::String(item) => push_element(item, &mut text),
+            Json::String(item) if !of.is_json() => push_element(item, &mut text),
+            Json::Array(inner) if !of.is_json() && !of.is_dense_vector() => {
+                text.push_str(&array_text(inner, of));
+            }
             other => {
                 let mut written = String::new();
                 other.write(&mut written);

@@ -9,15 +9,16 @@ mod values;
 
 use std::io::Read;
 use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OpenFlags, Params, Row};
 
-use super::target::Loader;
-use super::{Column, Plan, Source, Step, Table};
+use super::{Column, Plan, Sink, Source, Step, Table, VIEW_SECONDS};
 use crate::dump::literal;
-use tokens::{Names, Token, enclosed, items, tokens};
+use tokens::{Names, Token, difference, enclosed, items, tokens};
 use values::{Kind, candidates};
 
 const MAGIC: &[u8; 16] = b"SQLite format 3\0";
@@ -32,6 +33,8 @@ pub(super) fn is_database(path: &Path) -> bool {
 pub(super) struct Sqlite {
     connection: Connection,
     tables: Vec<SourceTable>,
+    /// Their names in SQLite.
+    views: Vec<String>,
 }
 
 struct SourceTable {
@@ -58,6 +61,8 @@ struct SourceColumn {
     kinds: Vec<Kind>,
     has_null: bool,
     has_value: bool,
+    /// It has values of several storage classes, which all become texts or bytes.
+    is_mixed: bool,
 }
 
 /// A name as SQLite reads it.
@@ -70,8 +75,11 @@ impl Sqlite {
         let opened = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY);
         let connection = opened.with_context(|| format!("cannot open {}", path.display()))?;
         connection.execute_batch("PRAGMA trusted_schema = off; BEGIN")?;
-        let tables = Vec::new();
-        Ok(Sqlite { connection, tables })
+        Ok(Sqlite {
+            connection,
+            tables: Vec::new(),
+            views: Vec::new(),
+        })
     }
 
     fn all<T>(
@@ -83,6 +91,28 @@ impl Sqlite {
         let mut statement = self.connection.prepare(sql)?;
         let rows = statement.query_map(parameters, read)?;
         Ok(rows.collect::<rusqlite::Result<_>>()?)
+    }
+
+    /// Sends the rows of a query. `kind_of`: the type as which the value at a position is written.
+    async fn send(
+        &self,
+        query: &str,
+        kind_of: impl Fn(usize, ValueRef<'_>) -> Kind,
+        into: &mut impl Sink,
+    ) -> Result<()> {
+        let mut statement = self.connection.prepare(query)?;
+        let count = statement.column_count();
+        let (mut rows, mut line) = (statement.query([])?, Vec::new());
+        while let Some(row) = rows.next()? {
+            line.clear();
+            for at in 0..count {
+                let value = row.get_ref(at)?;
+                kind_of(at, value).write(value, &mut line)?;
+                line.push(if at + 1 < count { b'\t' } else { b'\n' });
+            }
+            into.add(&line).await?;
+        }
+        Ok(())
     }
 
     /// Reads a table's columns, and all of its values for their types.
@@ -106,17 +136,24 @@ impl Sqlite {
                 key_place: row.get(5)?,
                 has_null: false,
                 has_value: false,
+                is_mixed: false,
             })
         })?;
         let mut statement = self.connection.prepare(&select(own_name, columns.iter()))?;
-        let mut rows = statement.query([])?;
+        let (mut rows, mut classes) = (statement.query([])?, vec![None; columns.len()]);
         while let Some(row) = rows.next()? {
             for (at, column) in columns.iter_mut().enumerate() {
                 let value = row.get_ref(at)?;
                 column.kinds.retain(|kind| kind.holds(value));
                 column.has_null |= value == ValueRef::Null;
                 column.has_value |= value != ValueRef::Null;
+                let class = value.data_type();
+                column.is_mixed |=
+                    value != ValueRef::Null && *classes[at].get_or_insert(class) != class;
             }
+        }
+        for column in &mut columns {
+            column.is_mixed &= matches!(column.kind(), Kind::Text | Kind::Bytea);
         }
         Ok(SourceTable {
             own_name: own_name.to_owned(),
@@ -357,10 +394,11 @@ impl SourceTable {
             let written = parts.get(at).copied().unwrap_or_default();
             let whole_name = format!("{name}.{}", column.name);
             let mut data_type = column.kind().name();
-            if let (all, true) = candidates(&column.declared)
-                && all[0] != column.kind()
+            if column.is_mixed
+                || matches!(candidates(&column.declared), (all, true) if all[0] != column.kind())
             {
-                let declared = &column.declared;
+                let declared = Some(&*column.declared).filter(|own| candidates(own).1);
+                let declared = declared.unwrap_or("of one type");
                 plan.report.notes.push(format!(
                     "{whole_name} is {data_type}: not all of its values are {declared}"
                 ));
@@ -384,11 +422,6 @@ impl SourceTable {
                 .windows(2)
                 .position(|two| two[0].is("as") && two[1].is("("));
             let expression = expression.filter(|_| column.is_generated);
-            if expression.is_some() {
-                plan.report.notes.push(format!(
-                    "{whole_name} is computed again, by the target's rules"
-                ));
-            }
             columns.push(Column {
                 name: column.name.clone(),
                 data_type,
@@ -475,12 +508,21 @@ impl Source for Sqlite {
             columns.complete(&table.names);
         }
         for (kind, name, of, sql) in &objects {
+            if ["table", "index", "view"].contains(&&**kind)
+                && let Some(what) = difference(&tokens(sql))
+            {
+                plan.report.missing.push(format!(
+                    "the exact meaning of {kind} {name}: {what} follows PostgreSQL's rules here"
+                ));
+            }
             match &**kind {
                 "index" => plan.after.extend(self.index(name, of, &tokens(sql))),
-                "view" => plan.after.push(Step::new(
-                    format!("view {name}"),
-                    columns.translate_query(&names, &tokens(sql)),
-                )),
+                "view" => {
+                    let sql = columns.translate_query(&names, &tokens(sql));
+                    plan.after.push(Step::new(format!("view {name}"), sql));
+                    plan.views.extend(names.get(name).cloned());
+                    self.views.push(name.clone());
+                }
                 "trigger" => plan.report.missing.push(format!("trigger {name} of {of}")),
                 "virtual" => plan.report.missing.push(format!("virtual table {name}")),
                 _ => {}
@@ -499,20 +541,33 @@ impl Source for Sqlite {
             .query_row(&sql, [], |row| row.get::<_, i64>(0))? as u64)
     }
 
-    async fn read(&self, table: usize, columns: &[usize], into: &mut Loader<'_>) -> Result<()> {
+    async fn read(&self, table: usize, columns: &[usize], into: &mut impl Sink) -> Result<()> {
         let table = &self.tables[table];
         let columns = columns.iter().map(|at| &table.columns[*at]);
         let kinds: Vec<Kind> = columns.clone().map(SourceColumn::kind).collect();
-        let mut statement = self.connection.prepare(&select(&table.own_name, columns))?;
-        let (mut rows, mut line) = (statement.query([])?, Vec::new());
-        while let Some(row) = rows.next()? {
-            line.clear();
-            for (at, kind) in kinds.iter().enumerate() {
-                kind.write(row.get_ref(at)?, &mut line)?;
-                line.push(if at + 1 < kinds.len() { b'\t' } else { b'\n' });
+        self.send(&select(&table.own_name, columns), |at, _| kinds[at], into)
+            .await
+    }
+
+    async fn read_view(&self, view: usize, into: &mut impl Sink) -> Result<()> {
+        let (_running, ended) = mpsc::channel::<()>();
+        let handle = self.connection.get_interrupt_handle();
+        std::thread::spawn(move || {
+            if ended.recv_timeout(Duration::from_secs(VIEW_SECONDS))
+                == Err(RecvTimeoutError::Timeout)
+            {
+                handle.interrupt();
             }
-            into.add(&line).await?;
-        }
-        Ok(())
+        });
+        let kind_of = |_, value: ValueRef<'_>| match value {
+            ValueRef::Blob(_) => Kind::Bytea,
+            _ => Kind::Text,
+        };
+        self.send(
+            &format!("SELECT * FROM {}", own(&self.views[view])),
+            kind_of,
+            into,
+        )
+        .await
     }
 }

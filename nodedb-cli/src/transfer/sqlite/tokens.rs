@@ -1,6 +1,7 @@
 //! SQLite's SQL as tokens, and its expressions in the target's dialect.
 //!
 //! Only spellings are translated. The target refuses what it does not know, such as SQLite's own functions.
+//! [`difference`] finds what it accepts with another meaning.
 
 use std::collections::HashMap;
 
@@ -133,6 +134,49 @@ pub(super) fn items(tokens: &[Token]) -> Vec<&[Token]> {
         depth == 0 && token.is(",")
     };
     tokens.split(is_comma).collect()
+}
+
+/// The first part of a definition that the target may accept, and compute differently than SQLite.
+pub(super) fn difference(tokens: &[Token]) -> Option<String> {
+    let is_positive = |part: &[Token]| matches!(part, [Token::Other(number)] if number.parse().is_ok_and(|n: f64| n > 0.0));
+    let is_any = |token: &Token, all: &[&str]| all.iter().any(|own| token.is(own));
+    // `||` binds more tightly than arithmetic in SQLite, and less tightly in the target.
+    let meets_arithmetic = |side: &mut dyn Iterator<Item = &Token>, [open, close]: [&str; 2]| {
+        let mut depth = 0;
+        for token in side {
+            depth += i32::from(token.is(open)) - i32::from(token.is(close));
+            match depth {
+                ..0 => break,
+                0 if is_any(token, &[",", "=", "and", "or", "as", "from"]) => break,
+                0 if is_any(token, &["+", "-", "*", "/", "%"]) => return true,
+                _ => {}
+            }
+        }
+        false
+    };
+    tokens.iter().enumerate().find_map(|(at, token)| {
+        let (Token::Word(text) | Token::Other(text)) = token else {
+            return None;
+        };
+        let rest = &tokens[at + 1..];
+        let is_call = rest.first().is_some_and(|next| next.is("("));
+        let differs = match &*text.to_ascii_lowercase() {
+            "cast" if is_call => !enclosed(rest).last().is_some_and(|to| to.is("text")),
+            "substr" | "substring" if is_call => !items(enclosed(rest))[1..]
+                .iter()
+                .all(|part| is_positive(part)),
+            "round" | "random" | "log" | "format" => is_call,
+            "/" | "%" => !rest.get(..1).is_some_and(is_positive),
+            "->" | "->>" | "<<" | ">>" => true,
+            "rtrim" => at > 0 && tokens[at - 1].is("collate"),
+            "||" => {
+                meets_arithmetic(&mut rest.iter(), ["(", ")"])
+                    || meets_arithmetic(&mut tokens[..at].iter().rev(), [")", "("])
+            }
+            _ => false,
+        };
+        differs.then(|| text.clone())
+    })
 }
 
 /// The names that objects have in the target, by their names in lower case. SQLite ignores case even within quotes.

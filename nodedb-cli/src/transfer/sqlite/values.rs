@@ -5,6 +5,7 @@
 
 use std::io::Write;
 
+use nodedb_server::text_file::exact;
 use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::{DataType, text};
 use rusqlite::types::ValueRef;
@@ -86,7 +87,7 @@ impl Kind {
     }
 
     fn holds_text(self, value: &str) -> bool {
-        let is = |of: DataType| text::parse(value, &of).is_ok();
+        let is = |of: DataType| exact::parse(value, &of).is_ok();
         // What follows `YYYY-MM-DD`. Other forms of dates are ambiguous.
         let is_iso = matches!(
             value.as_bytes(),
@@ -97,25 +98,19 @@ impl Kind {
             time.bytes()
                 .all(|b| b.is_ascii_digit() || b" T:.".contains(&b))
         };
-        let fraction = value.split_once('.').map_or("", |(_, digits)| digits);
-        let is_exact = || {
-            fraction
-                .bytes()
-                .take_while(u8::is_ascii_digit)
-                .skip(6)
-                .all(|b| b == b'0')
-        };
+        // Another spelling would no longer equal the text that refers to it.
+        let is_plain_uuid = || value.len() == 36 && !value.bytes().any(|b| b.is_ascii_uppercase());
         match self {
             Kind::Text => !value.contains('\0'),
             Kind::Boolean => ["t", "f", "true", "false"]
                 .iter()
                 .any(|word| word.eq_ignore_ascii_case(value)),
             Kind::Date => time == Some("") && is(DataType::Date),
-            Kind::Timestamp => time.is_some_and(is_local) && is_exact() && is(DataType::Timestamp),
-            Kind::Timestamptz => time.is_some() && is_exact() && is(DataType::TimestampTz),
-            Kind::Time => is_local(value) && is_exact() && is(TIME),
+            Kind::Timestamp => time.is_some_and(is_local) && is(DataType::Timestamp),
+            Kind::Timestamptz => time.is_some() && is(DataType::TimestampTz),
+            Kind::Time => is_local(value) && is(TIME),
             Kind::Jsonb => is(DataType::Jsonb),
-            Kind::Uuid => is(DataType::Uuid),
+            Kind::Uuid => is_plain_uuid() && is(DataType::Uuid),
             Kind::Bigint | Kind::Bytea | Kind::Double | Kind::Numeric => false,
         }
     }

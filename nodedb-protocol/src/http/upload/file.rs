@@ -17,7 +17,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, arrow_map, text};
 use tokio::sync::mpsc;
 
 use crate::text_file::sample::{Reader, Sample, Source, in_row, next_object, position};
-use crate::text_file::{Lines, TextFormat, malformed, ndjson, utf8};
+use crate::text_file::{Lines, TextFormat, exact, malformed, ndjson, utf8};
 
 /// Longest row of a text file, bytes.
 const RECORD_BYTES_MAX: usize = 8 << 20;
@@ -89,17 +89,30 @@ pub(super) struct Preview {
 
 /// What is read of each row.
 pub(super) enum Wanted {
-    /// The columns at these positions, as text for these types.
-    Columns(Vec<(usize, DataType)>),
-    /// The whole object of NDJSON.
-    Objects,
+    Columns(Vec<Target>),
+    /// The whole object of NDJSON, for a collection of documents with these declared columns.
+    Objects(Vec<(String, DataType)>),
 }
 
-/// Rows in the text format of `COPY`, and their number.
-pub(super) type Piece = (Vec<u8>, u64);
+/// A column of the file, and the column of the table that takes it.
+pub(super) struct Target {
+    /// Its position in the file.
+    pub source: usize,
+    pub data_type: DataType,
+    pub has_default: bool,
+}
 
-/// Takes the cells of a row. False stops the pass.
-type Visit<'a> = &'a mut dyn FnMut(&[Option<&str>]) -> bool;
+/// Rows in the text format of `COPY`.
+#[derive(Default)]
+pub(super) struct Piece {
+    pub text: Vec<u8>,
+    pub rows: u64,
+    /// The positions of the targets that all of them leave to their defaults. They have no cells for these.
+    pub omitted: Vec<usize>,
+}
+
+/// Takes the cells of a row, and the positions of those that are omitted and have a default. False stops the pass.
+type Visit<'a> = &'a mut dyn FnMut(&[Option<&str>], &[usize]) -> Result<bool>;
 /// Whether the result of a pass is no longer wanted.
 type IsAbandoned = Arc<dyn Fn() -> bool + Send + Sync>;
 
@@ -211,13 +224,30 @@ impl File {
         let file = self.clone();
         start(move |pieces, is_abandoned| {
             let (dialect, mut piece) = (Dialect::text(), Piece::default());
-            file.visit(&names, &wanted, &is_abandoned, &mut |cells| {
-                dialect.write(cells.iter().copied(), &[], &mut piece.0);
-                piece.1 += 1;
-                piece.0.len() < PIECE_BYTES
-                    || pieces.blocking_send(Ok(std::mem::take(&mut piece))).is_ok()
+            let types = match &wanted {
+                Wanted::Columns(all) => Vec::from_iter(all.iter().map(|own| own.data_type)),
+                Wanted::Objects(_) => vec![DataType::Jsonb],
+            };
+            file.visit(&names, &wanted, &is_abandoned, &mut |cells, omitted| {
+                for (cell, data_type) in cells.iter().zip(&types) {
+                    cell.map_or(Ok(()), |cell| exact::check(cell, data_type))?;
+                }
+                let is_full = piece.text.len() >= PIECE_BYTES || piece.omitted != omitted;
+                if is_full
+                    && piece.rows > 0
+                    && pieces
+                        .blocking_send(Ok(std::mem::take(&mut piece)))
+                        .is_err()
+                {
+                    return Ok(false);
+                }
+                omitted.clone_into(&mut piece.omitted);
+                let given = (0..cells.len()).filter(|at| !omitted.contains(at));
+                dialect.write(given.map(|at| cells[at]), &[], &mut piece.text);
+                piece.rows += 1;
+                Ok(true)
             })?;
-            if piece.1 > 0 {
+            if piece.rows > 0 {
                 // The receiver may be gone.
                 let _ = pieces.blocking_send(Ok(piece));
             }
@@ -246,9 +276,14 @@ impl File {
             return Err(malformed("the file has no columns"));
         }
         let names: Vec<String> = columns.iter().map(|(name, _)| name.clone()).collect();
-        let all = Wanted::Columns(columns.iter().map(|(_, of)| *of).enumerate().collect());
+        let target = |(source, (_, of)): (usize, &(String, DataType))| Target {
+            source,
+            data_type: *of,
+            has_default: false,
+        };
+        let all = Wanted::Columns(columns.iter().enumerate().map(target).collect());
         let (mut rows, mut bytes) = (Vec::new(), 0);
-        self.visit(&names, &all, is_abandoned, &mut |cells| {
+        self.visit(&names, &all, is_abandoned, &mut |cells, _| {
             let cut = |cell: &str| match cell.floor_char_boundary(PREVIEW_CELL_BYTES) {
                 end if end < cell.len() => format!("{}…", &cell[..end]),
                 _ => cell.to_owned(),
@@ -256,7 +291,7 @@ impl File {
             let row: Vec<_> = cells.iter().map(|cell| cell.map(cut)).collect();
             bytes += row.iter().flatten().map(String::len).sum::<usize>();
             rows.push(row);
-            rows.len() < PREVIEW_ROWS && bytes < PREVIEW_BYTES
+            Ok(rows.len() < PREVIEW_ROWS && bytes < PREVIEW_BYTES)
         })?;
         Ok(Preview {
             columns,
@@ -294,7 +329,7 @@ impl File {
             .tables
             .as_ref()
             .ok_or_else(|| Failure::unsupported("Parquet in this program"))?;
-        let table = tables.table(&self.stored.path().to_string_lossy());
+        let table = tables.exact_table(&self.stored.path().to_string_lossy());
         table.map_err(|failure| self.without_path(&failure))
     }
 
@@ -318,7 +353,7 @@ impl File {
         let format = match (self.format, wanted) {
             (Format::Text(format), _) => format,
             (Format::Parquet, Wanted::Columns(columns)) => return self.visit_table(columns, visit),
-            (Format::Parquet, Wanted::Objects) => return Err(broken_off()),
+            (Format::Parquet, Wanted::Objects(_)) => return Err(broken_off()),
         };
         let mut reader = Reader::new(self.lines(is_abandoned)?, format)?;
         for number in 1.. {
@@ -331,18 +366,19 @@ impl File {
         Ok(())
     }
 
-    fn visit_table(&self, wanted: &[(usize, DataType)], visit: Visit<'_>) -> Result<()> {
+    fn visit_table(&self, wanted: &[Target], visit: Visit<'_>) -> Result<()> {
         let table = self.table()?;
         let (columns, mut read) = (
             table.columns(),
-            Vec::from_iter(wanted.iter().map(|(at, _)| *at)),
+            Vec::from_iter(wanted.iter().map(|own| own.source)),
         );
         read.sort_unstable();
         read.dedup();
+        let mut number = 0;
         for batch in table.pieces(&read).ok_or_else(broken_off)? {
             let batch = batch.map_err(|failure| self.without_path(&failure))?;
             for row in 0..batch.num_rows() {
-                let cell = |(at, _): &(usize, DataType)| {
+                let cell = |Target { source: at, .. }: &Target| {
                     let array = batch.column(read.partition_point(|other| other < at));
                     let value = arrow_map::value_at(array, row, &columns[*at].data_type)?;
                     Ok((!value.is_null()).then(|| {
@@ -352,7 +388,9 @@ impl File {
                     }))
                 };
                 let cells = wanted.iter().map(cell).collect::<Result<Vec<_>>>()?;
-                if !visit(&Vec::from_iter(cells.iter().map(Option::as_deref))) {
+                number += 1;
+                let visited = visit(&Vec::from_iter(cells.iter().map(Option::as_deref)), &[]);
+                if !visited.map_err(|failure| in_row(number, &failure))? {
                     return Ok(());
                 }
             }
@@ -375,26 +413,38 @@ fn visit_row(
             };
             let cells = columns
                 .iter()
-                .map(|(at, _)| record[*at].as_deref().map(utf8).transpose());
-            Ok(visit(&cells.collect::<Result<Vec<_>>>()?))
+                .map(|own| record[own.source].as_deref().map(utf8).transpose());
+            visit(&cells.collect::<Result<Vec<_>>>()?, &[])
         }
         (Reader::Objects(lines, line), Wanted::Columns(columns)) => {
             let Some(members) = next_object(lines, line)? else {
                 return Ok(false);
             };
-            let mut found = vec!["null"; names.len()];
+            let mut found = vec![None; names.len()];
             for (at, (name, value)) in members.into_iter().enumerate() {
-                found[position(names, &name, at).ok_or_else(broken_off)?] = value;
+                let at = position(names, &name, at).ok_or_else(broken_off)?;
+                ndjson::place(&mut found[at], &name, value)?;
             }
             let cells = columns
                 .iter()
-                .map(|(at, of)| ndjson::text_of(found[*at], of));
+                .map(|own| ndjson::text_of(found[own.source].unwrap_or("null"), &own.data_type));
             let cells = cells.collect::<Result<Vec<_>>>()?;
-            Ok(visit(&Vec::from_iter(cells.iter().map(Option::as_deref))))
+            let is_omitted =
+                |at: &usize| columns[*at].has_default && found[columns[*at].source].is_none();
+            let omitted = Vec::from_iter((0..columns.len()).filter(is_omitted));
+            visit(
+                &Vec::from_iter(cells.iter().map(Option::as_deref)),
+                &omitted,
+            )
         }
-        (Reader::Objects(lines, line), Wanted::Objects) => {
-            Ok(next_object(lines, line)?.is_some() && visit(&[Some(utf8(line)?.trim())]))
+        (Reader::Objects(lines, line), Wanted::Objects(declared)) => {
+            if next_object(lines, line)?.is_none() {
+                return Ok(false);
+            }
+            let object = utf8(line)?.trim();
+            ndjson::check_document(object, declared)?;
+            visit(&[Some(object)], &[])
         }
-        (Reader::Fields(..), Wanted::Objects) => Err(broken_off()),
+        (Reader::Fields(..), Wanted::Objects(_)) => Err(broken_off()),
     }
 }

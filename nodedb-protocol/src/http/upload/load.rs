@@ -1,4 +1,6 @@
 //! Imports an upload: `CREATE TABLE` if that is wanted, and `COPY`, in one transaction.
+//!
+//! Objects of NDJSON may omit different columns with defaults. Each run of rows that omit the same ones is one `COPY`.
 
 use std::sync::atomic::Ordering;
 
@@ -10,12 +12,13 @@ use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::Modes;
 use nodedb_types::limits::COLUMNS_MAX;
 use nodedb_types::schema::{DOCUMENT, Engine};
-use nodedb_types::{DataType, Failure, Result};
+use nodedb_types::{DataType, Failure, RelationName, Result};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use sqlparser::ast::{Ident, ObjectName};
+use tokio::sync::mpsc::Receiver;
 
-use super::file::{Format, Wanted, broken_off};
+use super::file::{Format, Piece, Target, Wanted, broken_off};
 use super::{Upload, invalid};
 use crate::http::cancel::Named;
 use crate::text_file::TextFormat;
@@ -160,30 +163,43 @@ impl Import {
             && self.columns.is_none();
         // COPY reports a column that the table lacks.
         let of_table = |own: &Chosen<'_>| {
-            let found = table
-                .target_column(own.name)
-                .map(|at| table.columns[at].data_type);
-            (own.source, found.unwrap_or(DataType::Text(None)))
+            let found = table.target_column(own.name).map(|at| &table.columns[at]);
+            Target {
+                source: own.source,
+                data_type: found.map_or(DataType::Text(None), |column| column.data_type),
+                has_default: found.is_some_and(|own| own.default.is_some() || own.domain.is_some()),
+            }
         };
         let (columns, wanted) = match are_documents {
-            true => (Sql::name(DOCUMENT), Wanted::Objects),
+            true => {
+                let declared = table
+                    .shown()
+                    .map(|(_, own)| (own.name.clone(), own.data_type));
+                (vec![DOCUMENT], Wanted::Objects(declared.collect()))
+            }
             false => (
-                names(chosen.iter().map(|own| own.name))?,
+                chosen.iter().map(|own| own.name).collect(),
                 Wanted::Columns(chosen.iter().map(of_table).collect()),
             ),
         };
-        let statement =
-            sql!("COPY {} ({}) FROM STDIN", Sql::relation(&relation), columns).statement()?;
-        let no_binary = |_: &[u8], _: &DataType, _| Err(Failure::internal("the rows are text"));
-        let mut copy = session
-            .copy_in(&statement, no_binary)?
-            .ok_or_else(broken_off)?;
-        if let Err(failure) = feed(&mut copy, upload, wanted, named).await {
-            return Err(copy.give_up(failure).await);
+        let in_file = upload.preview.columns.iter().map(|(name, _)| name.clone());
+        let mut pieces = upload.file.rows(in_file.collect(), wanted)?;
+        let (mut piece, mut rows) = (pieces.recv().await.ok_or_else(broken_off)??, 0);
+        loop {
+            let given = (0..columns.len()).filter(|at| !piece.omitted.contains(at));
+            let given = Vec::from_iter(given.map(|at| columns[at]));
+            let mut copy = begin_copy(session, &relation, &given)?;
+            if let Err(failure) = feed(&mut copy, (&mut piece, &mut pieces), upload, named).await {
+                return Err(copy.give_up(failure).await);
+            }
+            let Tag::Changed(_, copied) = copy.finish_in(session).await?.tag else {
+                return Err(broken_off());
+            };
+            rows += copied;
+            if piece.rows == 0 {
+                break;
+            }
         }
-        let Tag::Changed(_, rows) = copy.finish_in(session).await?.tag else {
-            return Err(broken_off());
-        };
         named.check()?;
         Ok(
             json!({"schema": relation.schema(), "table": &*relation, "created": self.create, "rows": rows}),
@@ -191,17 +207,35 @@ impl Import {
     }
 }
 
-async fn feed(copy: &mut CopyIn, upload: &Upload, wanted: Wanted, named: &Named) -> Result<()> {
-    let names = upload.preview.columns.iter().map(|(name, _)| name.clone());
-    let mut pieces = upload.file.rows(names.collect(), wanted)?;
-    loop {
-        let (text, rows) = pieces.recv().await.ok_or_else(broken_off)??;
-        if rows == 0 {
-            return Ok(());
-        }
-        named.check()?;
-        copy.feed(&text).await?;
-        upload.rows_imported.fetch_add(rows, Ordering::Relaxed);
-        tokio::task::yield_now().await;
+fn begin_copy(session: &Session, relation: &RelationName, columns: &[&str]) -> Result<CopyIn> {
+    if columns.is_empty() {
+        let table = session.catalog().require(relation)?.clone();
+        return session.copy_defaults(table);
     }
+    let (table, columns) = (Sql::relation(relation), names(columns.iter().copied())?);
+    let statement = sql!("COPY {} ({}) FROM STDIN", table, columns).statement()?;
+    let no_binary = |_: &[u8], _: &DataType, _| Err(Failure::internal("the rows are text"));
+    session
+        .copy_in(&statement, no_binary)?
+        .ok_or_else(broken_off)
+}
+
+/// Feeds a piece, and those after it that omit the same columns. It leaves the next one in `piece`.
+async fn feed(
+    copy: &mut CopyIn,
+    (piece, pieces): (&mut Piece, &mut Receiver<Result<Piece>>),
+    upload: &Upload,
+    named: &Named,
+) -> Result<()> {
+    let omitted = piece.omitted.clone();
+    while piece.rows > 0 && piece.omitted == omitted {
+        named.check()?;
+        copy.feed(&piece.text).await?;
+        upload
+            .rows_imported
+            .fetch_add(piece.rows, Ordering::Relaxed);
+        tokio::task::yield_now().await;
+        *piece = pieces.recv().await.ok_or_else(broken_off)??;
+    }
+    Ok(())
 }
