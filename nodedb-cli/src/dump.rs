@@ -14,6 +14,7 @@ mod history;
 mod models;
 mod routines;
 mod schema;
+mod storage;
 mod sync;
 mod triggers;
 mod types;
@@ -151,14 +152,21 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()>
     out.write_all(models.definitions.as_bytes())?;
     out.write_all(schema.before.as_bytes())?;
     ask(client, "BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
-    for table in &schema.tables {
+    // A view may need the history of a table, so the rows of such a table cannot wait for the views.
+    let versioned = history::tables(client).await?;
+    let is_late = |table: &&Table| table.has_names && !versioned.contains(&table.name);
+    for table in schema.tables.iter().filter(|table| !is_late(table)) {
         copy(client, table, out).await?;
     }
     history::write(client, dump, &schema.tables, out).await?;
     let periods = history::periods(client, dump, &schema.tables).await?;
     let events = events::read(client, dump).await?;
-    ask(client, "COMMIT").await?;
     out.write_all(events.topics.as_bytes())?;
+    out.write_all(schema.derived.as_bytes())?;
+    for table in schema.tables.iter().filter(is_late) {
+        copy(client, table, out).await?;
+    }
+    ask(client, "COMMIT").await?;
     // Whatever value is in a row was taken from its sequence before.
     for name in &schema.sequences {
         let position = ask(client, &format!("SELECT last_value, is_called FROM {name}")).await?;

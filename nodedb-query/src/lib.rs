@@ -77,3 +77,12 @@ pub mod functions {
     pub use crate::function::set::set_functions;
     pub use crate::function::{Argument, reference};
 }
+
+/// An option of `ADD PRIMARY KEY` that also makes the table system-versioned. `pg_dump` carries it, so that the views which
+/// read the table's history can be restored.
+pub const VERSIONING_OPTION: &str = "system_versioning";
+
+/// Whether a foreign key can refer to the columns of an index.
+pub fn is_referable(index: &nodedb_types::Index) -> bool {
+    index.unique.is_some_and(|unique| unique.guard.is_none())
+}

@@ -21,6 +21,13 @@ const OWN_COLUMNS: [(&str, &str); 6] = [
     ("row_end_role", "text"),
 ];
 
+/// The names of the system-versioned tables.
+pub async fn tables(client: &Client) -> Result<Vec<String>> {
+    let query = format!("SELECT {TABLE} FROM pg_catalog.ndb_versioned_tables");
+    let rows = ask(client, &query).await?;
+    Ok(rows.iter().map(|row| row.text(0).to_owned()).collect())
+}
+
 /// Writes them for those of `tables` that have any. It runs in the transaction that has read the rows.
 pub async fn write(
     client: &Client,
@@ -32,14 +39,21 @@ pub async fn write(
     let versioned =
         format!("SELECT {TABLE}, since, retention FROM pg_catalog.ndb_versioned_tables ORDER BY 1");
     for row in ask(client, &versioned).await? {
-        let Some(Table { name, columns, .. }) = find(row.text(0)) else {
+        let Some(Table {
+            name,
+            columns,
+            generated,
+            ..
+        }) = find(row.text(0))
+        else {
             continue;
         };
         if dump.postgres {
             eprintln!("left out: the history of table {name}");
             continue;
         }
-        let data = columns.join(", ");
+        // A generated column may be part of the key.
+        let data = [&columns[..], generated].concat().join(", ");
         let declared = OWN_COLUMNS
             .map(|(column, of)| format!("NULL::{of} AS {column}"))
             .join(", ");

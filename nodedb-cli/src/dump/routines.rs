@@ -19,6 +19,8 @@ pub struct Routines {
     dependencies: Vec<Row>,
     /// OIDs of tables, views and routines.
     written: BTreeSet<String>,
+    /// The histories and the indexes of all tables are written.
+    has_indexes: bool,
 }
 
 /// Whether SQL may call a routine. It is enough that its name stands before a parenthesis.
@@ -38,6 +40,7 @@ impl Routines {
             waiting: ask_definitions(client, ROUTINES, &[1]).await?,
             dependencies: ask(client, DEPENDENCIES).await?,
             written: BTreeSet::new(),
+            has_indexes: false,
         })
     }
 
@@ -78,6 +81,12 @@ impl Routines {
         self.write_ready(out)
     }
 
+    /// Writes those that have only waited for the histories and the indexes of tables.
+    pub fn after_indexes(&mut self, out: &mut String) -> Result<()> {
+        self.has_indexes = true;
+        self.write_ready(out)
+    }
+
     fn write_ready(&mut self, out: &mut String) -> Result<()> {
         while let Some(at) = self.waiting.iter().position(|r| self.is_ready(r)) {
             let routine = self.waiting.remove(at);
@@ -90,7 +99,17 @@ impl Routines {
     fn is_ready(&self, routine: &Row) -> bool {
         let oid = routine.text(0);
         let mut required = self.dependencies.iter().filter(|edge| edge.text(0) == oid);
-        required.all(|edge| self.written.contains(edge.text(1)))
+        let signs = [
+            "ON CONFLICT",
+            "SYSTEM_TIME",
+            "diff(",
+            "row_start",
+            "row_end",
+        ];
+        let needs_more = || signs.iter().any(|sign| routine.text(1).contains(sign));
+        // Only an unquoted body is bound when it is created, and only such a body has dependencies on what it reads.
+        required
+            .all(|edge| self.written.contains(edge.text(1)) && (self.has_indexes || !needs_more()))
     }
 
     /// The names of those that could not be written, because they require what the dump leaves out.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use anyhow::{Result, bail};
+use nodedb_types::datatype::Registry;
 use nodedb_types::schema::POINT_ID;
 use tokio_postgres::Client;
 
@@ -28,6 +29,10 @@ pub struct Table {
     /// With its schema, as SQL reads it.
     pub name: String,
     pub columns: Vec<String>,
+    /// Those that are computed when the rows are loaded.
+    pub generated: Vec<String>,
+    /// It has a column of type `regclass` or its like. Its rows are loaded when the objects that they can name exist.
+    pub has_names: bool,
 }
 
 /// What comes before the rows and after them.
@@ -37,6 +42,8 @@ pub struct Schema {
     pub tables: Vec<Table>,
     /// With their schema, as SQL reads them.
     pub sequences: Vec<String>,
+    /// The views and indexes, and the routines that need them.
+    pub derived: String,
     pub after: String,
 }
 
@@ -55,7 +62,7 @@ struct Definitions {
     /// Each column of each, after those that it may read. A property graph has one row.
     views: Vec<Row>,
     streams: Vec<Row>,
-    /// What stands in `WITH (…)` of tables that have another engine than the usual one, each with its table's OID.
+    /// What stands in `WITH (…)` of tables that have options, each with its table's OID.
     engines: Vec<Row>,
     comments: Vec<Row>,
     /// PostgreSQL reads the dump.
@@ -70,18 +77,18 @@ const SEQUENCES: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.r
      JOIN pg_namespace n ON n.oid = c.relnamespace \
      LEFT JOIN pg_depend d ON d.objid = s.seqrelid AND d.classid = 1259 AND d.refclassid = 1259 \
      WHERE c.relpersistence <> 't' ORDER BY c.oid";
-/// OID, name as `SHOW COLLECTIONS` has it, as SQL reads it, and alone. Then its partition key, its parent and its bound.
+/// OID, name as `SHOW COLLECTIONS` has it, as SQL reads it, and alone. Then its partition key, its parent, its bound and its persistence.
 const TABLES: &str = "SELECT c.oid, \
      CASE n.nspname WHEN 'public' THEN '' ELSE n.nspname || '.' END || c.relname, \
      quote_ident(n.nspname) || '.' || quote_ident(c.relname), c.relname, pg_get_partkeydef(c.oid), \
-     (SELECT inhparent FROM pg_inherits WHERE inhrelid = c.oid), pg_get_expr(c.relpartbound, c.oid) FROM pg_class c \
+     (SELECT inhparent FROM pg_inherits WHERE inhrelid = c.oid), pg_get_expr(c.relpartbound, c.oid), c.relpersistence FROM pg_class c \
      JOIN pg_namespace n ON n.oid = c.relnamespace \
      WHERE c.relkind IN ('r', 'p') AND n.nspname <> 'pg_catalog' AND c.relpersistence <> 't' ORDER BY c.oid";
 /// Who is audited is said later.
 const ENGINES: &str = "SELECT c.oid, (SELECT string_agg(split_part(o, '=', 1) || ' = ' || \
      quote_literal(substr(o, strpos(o, '=') + 1)), ', ') FROM unnest(c.reloptions) o \
      WHERE o <> 'audit=true' AND split_part(o, '=', 1) NOT IN ('dimensions', 'tile_index')) FROM pg_class c \
-     WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND array_to_string(c.reloptions, ',') LIKE 'engine=%'";
+     WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND c.reloptions IS NOT NULL";
 const COLUMNS: &str = "SELECT a.attrelid, a.attnum, quote_ident(a.attname), \
      format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity, d.adbin, \
      a.attgenerated, quote_ident(l.collname) \
@@ -92,7 +99,7 @@ const COLUMNS: &str = "SELECT a.attrelid, a.attnum, quote_ident(a.attname), \
 const VIEWS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), \
      quote_ident(a.attname), pg_get_viewdef(c.oid), c.relname, c.oid, \
      c.relkind, c.relispopulated, array_to_string(c.reloptions, ', ') \
-     FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid \
+     FROM pg_class c LEFT JOIN pg_attribute a ON a.attrelid = c.oid \
      JOIN pg_namespace n ON n.oid = c.relnamespace \
      WHERE c.relkind IN ('v', 'm') AND n.nspname NOT IN ('pg_catalog', 'information_schema') \
      AND c.relpersistence <> 't' ORDER BY c.oid, a.attnum";
@@ -105,9 +112,10 @@ const SHADOWED: &str = "SELECT s.kind, quote_ident(s.name), quote_ident(n.nspnam
      FROM pg_catalog.ndb_shadowed_definitions s JOIN pg_class c ON c.oid = s.relid \
      JOIN pg_namespace n ON n.oid = c.relnamespace ORDER BY 1, 3, 2";
 const STREAMS: &str = "SELECT name, relid, retention_bytes, columns, filter, snapshot, format FROM pg_catalog.ndb_streams";
-/// The last column says whether it is added after the rows.
+/// The last column says whether it is added after the rows. A check with a `regclass` may name any relation.
 const CONSTRAINTS: &str = "SELECT conrelid, contype, quote_ident(conname), \
-     pg_get_constraintdef(oid), conindid, confrelid, contype = 'f' OR NOT convalidated FROM pg_constraint \
+     pg_get_constraintdef(oid), conindid, confrelid, contype = 'f' OR NOT convalidated \
+     OR contype = 'c' AND pg_get_constraintdef(oid) ILIKE '%regclass%' FROM pg_constraint \
      ORDER BY conrelid, contype DESC, conname";
 const INDEXES: &str = "SELECT indrelid, indexrelid, pg_get_indexdef(indexrelid), c.relname FROM pg_index \
      JOIN pg_class c ON c.oid = indexrelid \
@@ -193,15 +201,27 @@ impl Schema {
         }
         all.write_owners(&mut before)?;
         all.write_late_defaults(&mut before)?;
+        // Foreign keys and `ON CONFLICT` may refer to what only an index keeps unique.
+        let is_early = |index: &Row| {
+            all.tables
+                .iter()
+                .any(|table| table.text(0) == index.text(0))
+                && !routines.is_missing_for(index.text(2))
+        };
+        let (early, late): (Vec<_>, Vec<_>) =
+            all.other_indexes().partition(|index| is_early(index));
+        after.extend(early.iter().map(|index| format!("\n{};\n", index.text(2))));
+        routines.after_indexes(&mut after)?;
         all.write_views(&mut routines, &mut after)?;
         after.extend(defaults);
         for name in routines.left_out() {
             eprintln!("left out: function {name}");
         }
-        // Foreign keys may refer to what only an index keeps unique.
-        all.write_indexes(&mut after)?;
+        after.extend(late.iter().map(|index| format!("\n{};\n", index.text(2))));
+        let derived = std::mem::take(&mut after);
         all.write_references(&mut after)?;
         all.write_partitions(&mut after)?;
+        super::storage::write(client, dump, |name| all.has(name), &mut after).await?;
         all.write_comments(&mut after)?;
         all.write_streams(&mut after)?;
         // After the rows, so that loading them fires nothing.
@@ -222,6 +242,7 @@ impl Schema {
             before,
             tables,
             sequences: all.sequences.iter().map(name).collect(),
+            derived,
             after,
         })
     }
@@ -378,15 +399,24 @@ impl Definitions {
         let by = table
             .field(4)
             .map_or(String::new(), |key| format!(" PARTITION BY {key}"));
+        let unlogged = if table.text(7) == "u" {
+            "UNLOGGED "
+        } else {
+            ""
+        };
         writeln!(
             out,
-            "CREATE TABLE {name} (\n    {}\n){by}{with};\n",
+            "CREATE {unlogged}TABLE {name} (\n    {}\n){by}{with};\n",
             items.join(",\n    ")
         )?;
+        let generated = columns.iter().filter(|c| !c.text(7).is_empty());
+        let is_name = |of: &str| Registry::named(of.trim_end_matches("[]")).is_some();
         Ok(Table {
             oid: oid.to_owned(),
             name,
             columns: copied,
+            generated: Vec::from_iter(generated.map(|c| c.text(2).to_owned())),
+            has_names: columns.iter().any(|c| is_name(c.text(3))),
         })
     }
 
@@ -427,12 +457,15 @@ impl Definitions {
         column.text(5).is_empty() && column.text(7).is_empty() && identities.any(is_named)
     }
 
-    /// Removes the defaults that call routines which follow a table, and returns statements that set them.
+    /// Removes the defaults that call routines which follow a table, or that name a relation other than a sequence. Returns statements that set them.
     fn take_calling_defaults(&mut self, routines: &Routines) -> Vec<String> {
         let mut statements = Vec::new();
         for column in &mut self.columns {
+            let default = column.text(6).to_lowercase();
+            let names_relation =
+                default.matches("regclass").count() > default.matches("nextval(").count();
             if column.text(7).is_empty()
-                && routines.is_missing_for(column.text(6))
+                && (names_relation || routines.is_missing_for(column.text(6)))
                 && let Some(table) = self.tables.iter().find(|t| t.text(0) == column.text(0))
             {
                 let (of, name, default) = (table.text(2), column.text(2), column.text(6));
@@ -483,15 +516,12 @@ impl Definitions {
     }
 
     /// The other indexes that no constraint makes.
-    fn write_indexes(&self, out: &mut String) -> Result<()> {
+    fn other_indexes(&self) -> impl Iterator<Item = &Row> {
         // Foreign keys name the index that they refer to, which is not theirs.
         let makes = self.constraints.iter().filter(|c| c.text(1) != "f");
         let made: BTreeSet<&str> = makes.map(|c| c.text(4)).collect();
-        let is_left = |index: &&Row| !made.contains(index.text(1)) && !is_text_index(index);
-        for index in self.indexes.iter().filter(is_left) {
-            writeln!(out, "\n{};", index.text(2))?;
-        }
-        Ok(())
+        let is_left = move |index: &&Row| !made.contains(index.text(1)) && !is_text_index(index);
+        self.indexes.iter().filter(is_left)
     }
 
     fn write_references(&self, out: &mut String) -> Result<()> {
@@ -534,7 +564,10 @@ impl Definitions {
             }
             let columns: Vec<&str> = of_view.iter().map(|row| row.text(1)).collect();
             let (name, query) = (of_view[0].text(0), of_view[0].text(2));
-            let columns = columns.join(", ");
+            let columns = match columns.join(", ") {
+                none if none.is_empty() => none,
+                list => format!(" ({list})"),
+            };
             // Its last line may be a comment.
             let query = query.trim_end_matches(';');
             let end = if query.contains("--") { "\n" } else { "" };
@@ -549,7 +582,7 @@ impl Definitions {
             };
             writeln!(
                 out,
-                "\nCREATE {kind} {name} ({columns}){with} AS {query}{end}{data};"
+                "\nCREATE {kind} {name}{columns}{with} AS {query}{end}{data};"
             )?;
             self.write_text_indexes(of_view[0].text(4), out)?;
             routines.after(of_view[0].text(4), out)?;

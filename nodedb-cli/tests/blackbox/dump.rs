@@ -47,6 +47,10 @@ const SCHEMA: &[&str] = &[
     "CREATE FUNCTION parts() RETURNS bigint RETURN (SELECT count(*) FROM wcc('web'))",
     "CREATE ARRAY grid DIMS (x INT [0..9]) ATTRS (n INT) TILE_EXTENTS (2) WITH (dense = true)",
     "CREATE VIEW filled AS SELECT * FROM array_cells(grid)",
+    "CREATE TABLE names (r regclass, t regtype[])",
+    "INSERT INTO names VALUES ('more', '{int4}'::regtype[]), ('u_n', NULL)",
+    "CREATE TABLE kept (a INT, k INT GENERATED ALWAYS AS (a + 1) STORED PRIMARY KEY) WITH SYSTEM VERSIONING",
+    "INSERT INTO kept VALUES (1)",
     "CREATE SEQUENCE free INCREMENT 3 START 7 CYCLE MAXVALUE 1000",
     "CREATE CHANGE STREAM st ON u WITH (retention_bytes = 1000000)",
     "COMMENT ON TABLE \"Odd.name\" IS 'it''s \\ odd'",
@@ -112,7 +116,7 @@ async fn a_dump_is_loaded_to_the_last_byte() {
     assert!(done.status.success(), "{}", text(&done.stderr));
     let done = ndb(&to, "load", &first);
     assert!(done.status.success(), "{}", text(&done.stderr));
-    assert_eq!(text(&done.stdout), "38 rows loaded\n");
+    assert_eq!(text(&done.stdout), "42 rows loaded\n");
     assert!(ndb(&to, "dump", &second).status.success());
     let [one, two] = [&first, &second].map(|path| std::fs::read_to_string(path).expect("a dump"));
     // Rows come in no particular order.

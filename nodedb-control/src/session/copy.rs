@@ -42,7 +42,7 @@ use crate::transaction::StatementContext;
 use crate::write;
 use crate::write::load::Load;
 pub use binary::ReadBinary;
-use columns::{Columns, Input};
+use columns::{Columns, Input, named_type};
 pub use merge::Merging;
 use nodedb_sql::parse::{self, Parsed};
 use nodedb_sql::statement::copy::{CopyFrom, CopyTo};
@@ -217,6 +217,14 @@ impl Session {
         self.begin_rows(collection, positions, options, text, read_binary)
     }
 
+    /// Begins a COPY without columns: each empty line is a row of defaults.
+    pub fn copy_defaults(&self, table: Arc<Collection>) -> Result<CopyIn> {
+        self.check_writable("COPY FROM")?;
+        let none = |_: &[u8], _: &DataType, _| Err(Failure::internal("the rows are text"));
+        let options = Options::new(&[], &table, &[], Default::default())?;
+        self.begin_rows(table, Vec::new(), options, &"COPY".into(), none)
+    }
+
     /// Begins to write rows whose values the caller has read, as a COPY writes them. `positions`: the columns that
     /// have values. `text`: what is shown as the statement.
     pub fn write_rows(
@@ -308,12 +316,20 @@ fn bind_insert(
     let columns = positions
         .iter()
         .map(|at| Sql::name(&collection.columns[*at].name));
+    let value = |(number, at): (usize, &usize)| match named_type(&collection.columns[*at]) {
+        Some(of) => sql!(
+            "CAST({}::text AS {})",
+            Sql::parameter(number),
+            Sql::catalog_type(of)
+        ),
+        None => Sql::parameter(number),
+    };
     let rows = match positions.len() {
         0 => sql!("DEFAULT VALUES"),
-        count => sql!(
+        _ => sql!(
             "({}) OVERRIDING SYSTEM VALUE VALUES ({})",
             Sql::list(columns),
-            Sql::list((1..=count).map(Sql::parameter)),
+            Sql::list((1..).zip(positions).map(value)),
         ),
     };
     let (table, on_conflict) = (

@@ -156,7 +156,9 @@ impl Binder<'_> {
     fn check_populated(&self, table: &Collection) -> Result<()> {
         let is_empty = table.materialized.as_ref().is_some_and(|m| !m.is_populated);
         let name = &table.name;
-        if is_empty && self.effects.is_statement && !self.who().unrestricted_tables.contains(name) {
+        let variables = self.notes.variables.as_ref();
+        let runs = self.effects.is_statement && !variables.is_some_and(|own| own.is_only_checked);
+        if is_empty && runs && !self.who().unrestricted_tables.contains(name) {
             let message = format!("materialized view \"{name}\" has not been populated");
             return Err(
                 Failure::new(SqlState::ObjectNotInPrerequisiteState, message)

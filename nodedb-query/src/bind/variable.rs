@@ -30,6 +30,8 @@ pub struct Variables {
     pub is_resolved: bool,
     /// The routine reads only so many rows of a query. Later ones must not be locked, nor have their calls made.
     pub rows_max: Option<u8>,
+    /// The statement is bound to check a new body, and does not run.
+    pub is_only_checked: bool,
 }
 
 /// A name of a variable. `$1` is a name like any other.

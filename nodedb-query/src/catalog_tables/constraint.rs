@@ -86,7 +86,9 @@ pub(super) fn all(catalog: &Arc<dyn Catalog>) -> Vec<Constraint> {
                 .get(&key.to)
                 .into_iter()
                 .flat_map(|to| index::of_table(catalog, to));
-            if let Some(to) = indexes.find(|to| to.index.is_key() && key.is_to(&to.index.columns)) {
+            if let Some(to) =
+                indexes.find(|to| crate::is_referable(&to.index) && key.is_to(&to.index.columns))
+            {
                 add(
                     reference_oid(table, at),
                     &key.name,

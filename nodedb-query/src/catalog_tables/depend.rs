@@ -1,12 +1,13 @@
 //! `pg_depend`. `pg_dump` orders a dump by it, and finds the sequence of a serial column in it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use nodedb_sql::parse;
 use nodedb_sql::print::Print;
 use nodedb_types::datatype::oid::of_type;
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, Column, DataType, RelationName};
+use nodedb_types::{Collection, CollectionId, Column, DataType, RelationName};
 
 use super::constraint::{self, Kind as ConstraintKind};
 use super::extension::extension_oid;
@@ -33,6 +34,8 @@ const NORMAL: &str = "n";
 const AUTOMATIC: &str = "a";
 const INTERNAL: &str = "i";
 const MEMBER: &str = "e";
+/// It is the copy that a partition has of the other.
+const OF_PARTITION: &str = "P";
 
 pub(super) struct Edge {
     pub dependent: Object,
@@ -171,12 +174,16 @@ impl Graph<'_> {
                         .iter()
                         .for_each(|(name, _)| self.on_relation(object, name));
                     self.on_expression(object, &condition.text);
+                    self.on_late_keys(object, &condition.text, names(&condition.reads));
                 }
             }
         }
         for (table, trigger) in super::trigger::all(&self.snapshot.catalog) {
             let object = Object("pg_trigger", collection_oid(trigger.id), 0);
             self.add(object, relation(table_oid(&table)), AUTOMATIC);
+            if let Some(oid) = super::trigger::original(&self.snapshot.catalog, &table, &trigger) {
+                self.add(object, Object("pg_trigger", oid, 0), OF_PARTITION);
+            }
             self.add(
                 object,
                 Object("pg_proc", collection_oid(trigger.routine), 0),
@@ -234,6 +241,36 @@ impl Graph<'_> {
         }
     }
 
+    /// The keys and unique indexes without which a definition cannot be created: those that `ON CONFLICT` may mean, and those
+    /// that bring a history. Returns the tables of the latter.
+    fn on_late_keys<'n>(
+        &mut self,
+        own: Object,
+        text: &str,
+        reads: impl Iterator<Item = &'n RelationName>,
+    ) -> Vec<CollectionId> {
+        let (catalog, mut histories) = (&self.snapshot.catalog, Vec::new());
+        let (has_conflict, has_past) = (text.contains("ON CONFLICT"), may_read_history(text));
+        for table in reads
+            .filter(|_| has_conflict || has_past)
+            .filter_map(|name| catalog.collection(name))
+        {
+            let has_history = has_past && table.properties.versioning.is_some();
+            histories.extend(has_history.then_some(table.id));
+            for listed in index::of_table(catalog, &table) {
+                let is_unique = listed.is_primary || listed.index.is_enforcing();
+                if has_conflict && is_unique || has_history && listed.is_primary {
+                    let required = match listed.is_primary || listed.index.is_constraint() {
+                        true => Object("pg_constraint", constraint::oid_of_index(&listed), 0),
+                        false => relation(listed.oid),
+                    };
+                    self.add(own, required, NORMAL);
+                }
+            }
+        }
+        histories
+    }
+
     /// `pg_dump` creates keys and indexes last. With these dependencies it puts the view's query after them.
     fn on_indexes(&mut self, rule: Object, view: &View) {
         let catalog = &self.snapshot.catalog;
@@ -242,6 +279,7 @@ impl Graph<'_> {
             .iter()
             .filter_map(|(name, _)| catalog.collection(name));
         let indexes = Vec::from_iter(tables.flat_map(|table| index::of_table(catalog, &table)));
+        let histories = self.on_late_keys(rule, &view.query, names(&view.reads));
         // Binding is slow, and few views need it.
         if !view.query.contains("GROUP BY")
             && indexes
@@ -259,7 +297,8 @@ impl Graph<'_> {
                 ),
                 false => (Some(listed.index.id), relation(listed.oid)),
             };
-            if needed.contains(&(listed.table.id, id)) {
+            let is_added = listed.is_primary && histories.contains(&listed.table.id);
+            if needed.contains(&(listed.table.id, id)) && !is_added {
                 self.add(rule, required, NORMAL);
             }
         }
@@ -365,6 +404,7 @@ impl Graph<'_> {
             routine
                 .required_relations()
                 .for_each(|name| self.on_relation(own, name));
+            self.on_late_keys(own, &routine.source, routine.requires.relations.iter());
             for called in routine
                 .requires
                 .routines
@@ -416,6 +456,52 @@ impl Graph<'_> {
             );
         }
     }
+}
+
+fn names(reads: &[(RelationName, usize)]) -> impl Iterator<Item = &RelationName> {
+    reads.iter().map(|(name, _)| name)
+}
+
+/// The system-versioned tables whose history a view, an unquoted routine or a policy may read. Their primary keys show
+/// [`crate::VERSIONING_OPTION`].
+pub(super) fn read_histories(
+    snapshot: &Snapshot,
+    tables: &[Arc<Collection>],
+) -> HashSet<CollectionId> {
+    let (catalog, mut found) = (&snapshot.catalog, HashSet::new());
+    if tables
+        .iter()
+        .all(|table| table.properties.versioning.is_none())
+    {
+        return found;
+    }
+    let mut note = |text: &str, reads: &mut dyn Iterator<Item = &RelationName>| {
+        if may_read_history(text) {
+            let read = reads.filter_map(|name| catalog.collection(name));
+            found.extend(
+                read.filter(|own| own.properties.versioning.is_some())
+                    .map(|own| own.id),
+            );
+        }
+    };
+    for (_, view) in all_views(snapshot) {
+        note(&view.query, &mut names(&view.reads));
+    }
+    for routine in catalog.routines() {
+        note(&routine.source, &mut routine.requires.relations.iter());
+    }
+    for policy in tables.iter().flat_map(|table| table.policies.all.iter()) {
+        for condition in [&policy.using, &policy.check].into_iter().flatten() {
+            note(&condition.text, &mut names(&condition.reads));
+        }
+    }
+    found
+}
+
+/// Whether a stored definition may read a history. It errs towards true.
+fn may_read_history(text: &str) -> bool {
+    let signs = ["SYSTEM_TIME", "diff(", "row_start", "row_end"];
+    signs.iter().any(|sign| text.contains(sign))
 }
 
 fn dependencies(snapshot: &Snapshot) -> Vec<Row> {

@@ -17,6 +17,7 @@ use super::pg_type::{alignment, storage, type_of_column};
 use super::sequence::{self, sequence_oid};
 use super::stored::parenthesized;
 use super::{Row, Snapshot, Table, built_in, index, list_or_null, named};
+use crate::VERSIONING_OPTION;
 use crate::array::{DIMENSIONS, TILE_INDEX, is_array, is_tile_index};
 use crate::user_type::Body;
 
@@ -171,6 +172,7 @@ fn classes(snapshot: &Snapshot) -> Vec<Row> {
         .flat_map(|table| &table.references)
         .map(|key| key.to)
         .collect();
+    let read_histories = super::depend::read_histories(snapshot, &tables);
     for table in &tables {
         let (indexes, first) = (index::of_table(catalog, table), rows.len());
         rows.push(table_class(
@@ -188,11 +190,14 @@ fn classes(snapshot: &Snapshot) -> Vec<Row> {
                 if table.is_partitioned() { "I" } else { "i" },
                 &table.access,
             );
+            let options = listed.index.options.iter();
+            let versioning = (listed.is_primary && read_histories.contains(&table.id))
+                .then(|| format!("{VERSIONING_OPTION}=true"));
             row.extend(row! {
                 relispartition: listed.parent(catalog).is_some(),
                 relam: built_in::method_oid(listed.index.declared_method()),
                 relnatts: listed.columns().count() as i16,
-                reloptions: list_or_null(pairs(listed.index.options.iter().chain(&listed.index.properties.storage))),
+                reloptions: list_or_null(pairs(options.chain(&listed.index.properties.storage)).chain(versioning)),
             });
             rows.push(row);
         }

@@ -55,6 +55,18 @@ pub(super) fn all(catalog: &Arc<dyn Catalog>) -> Vec<(Arc<Collection>, Arc<Trigg
     tables.flat_map(of_table).collect()
 }
 
+/// The OID of the trigger of a partitioned table of which a partition's trigger is the copy.
+pub(super) fn original(
+    catalog: &Arc<dyn Catalog>,
+    table: &Collection,
+    trigger: &Trigger,
+) -> Option<i64> {
+    let parent = catalog.parent(table)?;
+    let mut all = parent.triggers.iter();
+    let found = all.find(|own| own.is_per_row && own.name == trigger.name)?;
+    Some(collection_oid(found.id))
+}
+
 /// `pg_trigger.tgtype`.
 fn type_bits(trigger: &Trigger) -> i16 {
     let event = |event: &Event| match event {
@@ -82,15 +94,11 @@ fn pg_trigger(snapshot: &Snapshot) -> Vec<Values> {
             .arguments
             .iter()
             .flat_map(|argument| argument.bytes().chain([0]));
-        let parent = snapshot.catalog.parent(&table);
-        let original = parent
-            .iter()
-            .flat_map(|own| &own.triggers)
-            .find(|own| own.is_per_row && own.name == trigger.name);
+        let original = original(&snapshot.catalog, &table, &trigger);
         vec![
             oid(collection_oid(trigger.id)),
             oid(table_oid(&table)),
-            oid(original.map_or(0, |own| collection_oid(own.id))),
+            oid(original.unwrap_or(0)),
             text(&*trigger.name),
             oid(collection_oid(trigger.routine)),
             Value::Int2(type_bits(&trigger)),

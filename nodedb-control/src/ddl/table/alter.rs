@@ -518,6 +518,7 @@ async fn add(
         ConstraintKind::PrimaryKey(columns) => {
             let changed = definition::with_key(&collection, added.name.as_ref(), columns, catalog)?;
             change_key(ddl, &collection, changed, stop).await?;
+            history::add_with_key(ddl, &collection.name, &added.attributes.options, stop).await?;
         }
     }
     Ok(Outcome::Done)

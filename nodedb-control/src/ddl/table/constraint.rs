@@ -2,6 +2,7 @@
 //! foreign keys.
 
 use nodedb_bridge::op;
+use nodedb_query::is_referable;
 use nodedb_sql::statement::table::{Constraint, ConstraintKind, ForeignKey};
 use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::schema::ReferenceTiming;
@@ -311,7 +312,7 @@ fn reference(
         return Err(Failure::new(SqlState::InvalidColumnReference, message));
     }
     check_generated(collection, &reference)?;
-    let is_unique = |index: &Index| index.is_key() && reference.is_to(&index.columns);
+    let is_unique = |index: &Index| is_referable(index) && reference.is_to(&index.columns);
     let has_index = is_own && indexes.iter().any(is_unique)
         || catalog.indexes_of(to.id).any(|index| is_unique(index));
     if !reference.is_to(&to.key) && !has_index {

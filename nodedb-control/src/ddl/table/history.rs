@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{RowAction, RowWrite, SchemaStep};
+use nodedb_query::VERSIONING_OPTION;
 use nodedb_query::array::is_array;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -115,6 +116,22 @@ pub async fn add(
     // An older snapshot does not see the versions.
     ddl.note(Change::FillCollection(table.id));
     publish(ddl, changed, stop).await
+}
+
+/// Adds system versioning if the options of a new primary key ask for it.
+pub(super) async fn add_with_key(
+    ddl: &DdlContext,
+    name: &RelationName,
+    options: &[(String, String)],
+    stop: &mut Stop,
+) -> Result<()> {
+    for (_, value) in options.iter().filter(|(own, _)| own == VERSIONING_OPTION) {
+        if text::parse(value, &DataType::Bool)? == Value::Bool(true) {
+            let table = ddl.catalog().require(name)?.clone();
+            Box::pin(add(ddl, &table, None, stop)).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Writes the first versions of a table that gets a history. `starts`: the time, the commit and the role of rows that have no

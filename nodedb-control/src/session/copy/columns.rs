@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use nodedb_types::datatype::CatalogType;
 use nodedb_types::delimited::{Dialect, Field, Rows};
 use nodedb_types::text::Style;
 use nodedb_types::text::encoding::Encoding;
-use nodedb_types::{Collection, Failure, Result, SqlState, Value, text};
+use nodedb_types::{Collection, Column, DataType, Failure, Result, SqlState, Value, text};
 
 use super::binary::{self, ReadBinary, Tuples};
 use super::options::{Header, Options};
@@ -60,6 +61,16 @@ impl Input {
     }
 }
 
+/// The type of a column whose values are written as names, such as `regclass`. The `INSERT` looks them up.
+pub(super) fn named_type(column: &Column) -> Option<CatalogType> {
+    column.shown_as.filter(|of| {
+        matches!(
+            of,
+            CatalogType::Registered(_) | CatalogType::AllRegistered(_)
+        )
+    })
+}
+
 /// The columns of a COPY.
 #[derive(Clone)]
 pub struct Columns {
@@ -78,12 +89,17 @@ impl Columns {
         &self.collection.columns[self.positions[at]].name
     }
 
+    /// The type as which the fields of a column are read.
+    fn data_type(&self, at: usize) -> &DataType {
+        let column = &self.collection.columns[self.positions[at]];
+        named_type(column).map_or(&column.data_type, |_| &DataType::Text(None))
+    }
+
     /// Reads the values of a row; false for one that is none.
     pub fn read(&mut self, row: &[u8], values: &mut Vec<Value>) -> Result<bool> {
         values.clear();
         let Some(dialect) = &self.options.dialect else {
-            let types = self.positions.iter();
-            let types = types.map(|at| &self.collection.columns[*at].data_type);
+            let types = (0..self.positions.len()).map(|at| self.data_type(at));
             binary::read(
                 row,
                 types,
@@ -155,7 +171,7 @@ impl Columns {
             None => return Ok(Value::Null),
             Some(field) => field,
         };
-        let data_type = &self.collection.columns[self.positions[at]].data_type;
+        let data_type = self.data_type(at);
         text::parse_in(&Encoding::Utf8.decode(field)?, data_type, &self.style)
     }
 }

@@ -98,6 +98,7 @@ impl Machine<'_> {
             list,
             conflict,
             is_resolved: false,
+            is_only_checked: false,
             rows_max: code.body.rows_read(id),
         });
         let prepared = self.session.prepare_inner(&parsed, &variables).await?;

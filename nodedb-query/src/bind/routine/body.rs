@@ -123,7 +123,9 @@ pub fn check_body(routine: &Arc<Routine>, context: &BindContext<'_>) -> Result<(
         for parsed in statements.iter() {
             columns = match &parsed.statement {
                 Statement::Sql(statement) => {
-                    let bound = bind_with(statement, &callee.variables(false)?, context)?;
+                    let mut variables = callee.variables(false)?;
+                    Arc::make_mut(&mut variables).is_only_checked = true;
+                    let bound = bind_with(statement, &variables, context)?;
                     let is_call = matches!(**statement, ast::Statement::Call(_));
                     Some(bound.columns).filter(|columns| !columns.is_empty() && !is_call)
                 }
