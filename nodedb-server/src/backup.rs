@@ -78,7 +78,15 @@ impl Backup for Running {
 
     fn copy(&mut self, until: CommitTs) -> Result<BackupReport> {
         let making = &mut self.making;
-        with_io(self.io, async |io| making.copy(io, until).await)
+        let report = with_io(self.io, async |io| making.copy(io, until).await)?;
+        if let Some((after, before)) = making.gap() {
+            tracing::warn!(
+                after = after.0,
+                before = before.0,
+                "the backup is a full one, and the moments since the previous one cannot be restored"
+            );
+        }
+        Ok(report)
     }
 }
 

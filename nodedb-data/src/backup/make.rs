@@ -93,8 +93,13 @@ impl BackupWriter {
         if self.log.is_none() {
             return Ok(());
         }
+        // A node that has only followed so far may have no checkpoints to read.
+        if !self.is_own_run(io).await? {
+            self.log = None;
+            return Ok(());
+        }
         self.read_roots(io).await?;
-        if !self.is_own_run(io).await? || !self.extend_log(io).await? {
+        if !self.extend_log(io).await? {
             self.drop_log(io).await;
             return Ok(());
         }
@@ -148,6 +153,16 @@ impl BackupWriter {
     /// Whether the cores have to make checkpoints first.
     pub fn needs_checkpoint(&self) -> bool {
         self.has_base
+    }
+
+    /// After [`BackupWriter::copy`]: if this backup could not continue the log of the last one, the two commits between
+    /// which the folder cannot be restored.
+    pub fn gap(&self) -> Option<(CommitTs, CommitTs)> {
+        let [.., before, base] = &self.contents.bases[..] else {
+            return None;
+        };
+        let run = self.contents.runs.iter().find(|r| r.number == before.run)?;
+        (self.has_base && base.run != before.run).then_some((run.until, base.since))
     }
 
     /// Takes the present checkpoints of all shards as a base.
