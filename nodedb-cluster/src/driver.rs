@@ -160,6 +160,9 @@ impl Driver {
     }
 
     async fn feed(&mut self, committed: u64) -> io::Result<()> {
+        if self.link.faults.feed_nothing {
+            return Ok(());
+        }
         if self.unfed.is_empty() && self.link.fed() < committed && !self.is_over() {
             let range = self.link.fed() + 1..committed + 1;
             self.unfed = self.shared.log.read_some(range).await?.into();

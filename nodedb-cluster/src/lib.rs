@@ -8,14 +8,17 @@
 //! | `driver` | connects a link to Raft; the lease |
 //! | `log`, `machine` | openraft's storage: the log on disk, and what is applied |
 //! | `identity`, `wire`, `transport`, `serve` | certificates, messages, and both sides of a connection between nodes |
-//! | `snapshot` | copies a data directory to a node that the log cannot bring up to date |
-//! | `monitor` | health, the truncation of the log, and changes of the members |
+//! | `snapshot`, `staging` | copies a data directory to a node that the log cannot bring up to date |
+//! | `catch_up` | keeps the log that such a node needs |
+//! | `monitor`, `lag` | health, the truncation of the log, and changes of the members |
 //! | [`admin`] | what `ndb cluster` does |
 
 pub mod admin;
+mod catch_up;
 mod check;
 mod driver;
 mod identity;
+mod lag;
 pub mod link;
 mod log;
 mod machine;
@@ -24,6 +27,7 @@ mod node;
 mod serve;
 mod shared;
 mod snapshot;
+mod staging;
 mod transport;
 mod types;
 mod watch;
@@ -32,7 +36,7 @@ mod wire;
 pub use node::{Cluster, ClusterConfig, Handle};
 pub use shared::{Event, Host};
 pub use snapshot::{Install, SnapshotFiles};
-pub use wire::ClientAddresses;
+pub use wire::{ClientAddresses, FilePiece};
 
 /// The folder of a data directory that has the Raft log and the node's identity.
 pub const FOLDER: &str = "raft";

@@ -80,6 +80,8 @@ pub struct Faults {
     pub ignore_numbers: bool,
     /// A leader answers without knowing that a majority follows it.
     pub no_lease_check: bool,
+    /// The cores get no entries, so they lag.
+    pub feed_nothing: bool,
 }
 
 /// The tenure of these cores.

@@ -7,8 +7,10 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use futures::{Stream, TryStreamExt};
+use nodedb_types::CommitTs;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
@@ -44,14 +46,12 @@ impl RaftStateMachine<Types> for Machine {
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            if let EntryPayload::Normal(Command::Step {
-                closed, ceiling, ..
-            }) = &entry.payload
-            {
-                let progress = &self.0.progress;
-                progress.newest_closed.fetch_max(*closed, Ordering::Relaxed);
+            let (progress, mut leader_ms) = (&self.0.progress, None);
+            if let EntryPayload::Normal(Command::Step { ceiling, .. }) = &entry.payload {
                 progress.ceiling.fetch_max(*ceiling, Ordering::SeqCst);
+                leader_ms = Some(CommitTs(*ceiling).unix_ms());
             }
+            lock(&progress.backlog).note(entry.log_id.index, leader_ms, Instant::now());
             self.0.committed.send_modify(|at| at.advance(&entry));
             if let Some(responder) = responder {
                 responder.send(());

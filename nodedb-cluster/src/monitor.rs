@@ -13,6 +13,7 @@ use tokio::task::AbortHandle;
 
 use crate::driver::LEASE;
 use crate::shared::{Event, Shared};
+use crate::snapshot;
 use crate::transport::Client;
 use crate::types::{NodeId, lock};
 use crate::wire::{Member, Request, Response};
@@ -22,8 +23,8 @@ const STATUS_EVERY: Duration = Duration::from_secs(1);
 const STATUS_SOON: Duration = Duration::from_millis(200);
 /// The position that the WALs hold is saved this often. A start reads the entries after it again.
 const SAVE_EVERY: Duration = Duration::from_secs(2);
-/// While a snapshot is sent, the log may be so many times its usual limit.
-const SNAPSHOT_LOG_FACTOR: u64 = 4;
+/// For a node that catches up, the log may grow until it is larger than the free space divided by this.
+const FREE_SPACE_DIVISOR: u64 = 2;
 /// A learner whose cores are at most so far behind becomes a voter.
 const CAUGHT_UP_MS: u64 = 1_000;
 
@@ -32,6 +33,8 @@ pub async fn run(shared: Arc<Shared>, log_bytes_max: u64) {
     let mut polls: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
     let mut roles = shared.raft().server_metrics();
     let (mut saved, mut may_elect) = (Instant::now(), false);
+    // The last entry that was committed in the round before.
+    let mut committed = u64::MAX;
     loop {
         if let Err(error) = shared.metrics(|metrics| metrics.running_state.clone()) {
             let failure = Failure::new(SqlState::IoError, format!("Raft has stopped: {error}"));
@@ -58,11 +61,13 @@ pub async fn run(shared: Arc<Shared>, log_bytes_max: u64) {
         if saved.elapsed() >= SAVE_EVERY {
             saved = Instant::now();
             truncate_log(&shared, &members, log_bytes_max).await;
+            tokio::spawn(snapshot::discard_if_stale(shared.clone()));
         }
         if shared.leading().is_some() && shared.changing.try_lock().is_ok() {
             // A change waits for a majority, which must not stop this loop.
-            tokio::spawn(change_members(shared.clone()));
+            tokio::spawn(change_members(shared.clone(), committed));
         }
+        committed = shared.committed.borrow().index();
         let is_settled = may_elect && members.iter().all(|m| m.is_voter && m.is_healthy());
         // reason: it is periodic work.
         let pause = if is_settled {
@@ -104,6 +109,7 @@ async fn poll(shared: Arc<Shared>, node: NodeId) {
                 if status.problem.is_none() {
                     pause = STATUS_EVERY;
                 }
+                lock(&shared.progress.reported).note(status.committed, None, Instant::now());
                 lock(&shared.peers).entry(node).or_default().status =
                     Some((status, Instant::now()));
                 shared.refresh_view();
@@ -134,6 +140,11 @@ async fn poll(shared: Arc<Shared>, node: NodeId) {
     }
 }
 
+/// The last entry that a node has, if this node leads and knows it.
+fn matched(shared: &Shared, node: NodeId) -> Option<u64> {
+    shared.metrics(|metrics| Some((*metrics.replication.as_ref()?.get(&node)?)?.index))
+}
+
 /// Removes the entries that all nodes have, and beyond the limit those that only an absent node needs.
 async fn truncate_log(shared: &Shared, members: &[Member], bytes_max: u64) {
     let trigger = shared.raft().trigger();
@@ -141,14 +152,18 @@ async fn truncate_log(shared: &Shared, members: &[Member], bytes_max: u64) {
     let committed = members
         .iter()
         .map(|m| m.status.as_ref().map_or(0, |s| s.committed));
-    let factor = match shared.snapshots.is_sending() {
-        true => SNAPSHOT_LOG_FACTOR,
-        false => 1,
-    };
-    let excess = shared.log.excess(bytes_max.saturating_mul(factor));
-    let unneeded = committed.min().unwrap_or(0).max(excess).min(saved);
+    let (log, holds) = (&shared.log, &shared.snapshots.holds);
+    holds.advance(|node| {
+        let member = members.iter().find(|member| member.id == node)?;
+        let needs_hold = shared.is_elected() && !(member.is_voter && member.is_healthy());
+        needs_hold.then(|| matched(shared, node).unwrap_or(0))
+    });
+    let removable = |index: u64| log.segment_end(index.min(saved)).unwrap_or(0);
+    let unneeded = removable(committed.min().unwrap_or(0).max(log.excess(bytes_max)));
+    let room = || bytes_max.max(shared.host.free_bytes() / FREE_SPACE_DIVISOR);
+    let unneeded = holds.limit(unneeded, || removable(log.excess(room())));
     // A Raft that has stopped is noticed by the caller.
-    if let Some(last) = shared.log.segment_end(unneeded) {
+    if let last @ 1.. = removable(unneeded) {
         let _ = trigger.purge_log(last).await;
     }
     if lock(&shared.resumable).index() > saved {
@@ -176,7 +191,10 @@ pub async fn remove(shared: &Shared, node: NodeId) -> bool {
 }
 
 /// Makes one change that is due. What fails is tried again in the next round.
-async fn change_members(shared: Arc<Shared>) {
+///
+/// A learner has caught up if it has the entry `committed`, which was the newest a moment ago. Under steady writes it
+/// never has the newest one.
+async fn change_members(shared: Arc<Shared>, committed: u64) {
     let Ok(_alone) = shared.changing.try_lock() else {
         return;
     };
@@ -194,11 +212,9 @@ async fn change_members(shared: Arc<Shared>) {
         change(&shared, ChangeMembers::SetNodes(moved)).await;
         return;
     }
-    let committed = shared.committed.borrow().index();
-    let matched = |id| shared.metrics(|m| Some((*m.replication.as_ref()?.get(&id)?)?.index));
     let has_caught_up = |m: &&Member| {
         let is_applied = m.status.iter().all(|status| status.lag_ms <= CAUGHT_UP_MS);
-        let missing = matched(m.id).map(|index| committed.saturating_sub(index));
+        let missing = matched(&shared, m.id).map(|index| committed.saturating_sub(index));
         !m.is_voter && m.is_healthy() && is_applied && missing.is_some_and(|missing| missing <= 16)
     };
     if let Some(learner) = members.iter().find(has_caught_up)

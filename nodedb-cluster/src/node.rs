@@ -145,7 +145,7 @@ fn open(config: &ClusterConfig, host: Box<dyn Host>) -> io::Result<Shared> {
         cores: Mutex::default(),
         progress: Default::default(),
         peers: Mutex::default(),
-        snapshots: Default::default(),
+        snapshots: snapshot::Transfers::new(&config.data_dir),
         handed_over: Mutex::default(),
         changing: Default::default(),
     })
@@ -438,10 +438,7 @@ pub fn describe(members: Vec<Member>) -> Vec<NodeInfo> {
             native: status.map(|status| status.clients.native.clone()),
             lag_entries: recent.map(|status| status.committed.saturating_sub(status.applied)),
             lag_seconds: recent.map(|status| status.lag_ms as f64 / 1000.0),
-            problem: match recent {
-                Some(status) => status.problem.clone(),
-                None => Some("it does not answer".to_owned()),
-            },
+            problem: member.problem().map(str::to_owned),
             version: status.map(|status| status.version.clone()),
             peer: member.address,
         }

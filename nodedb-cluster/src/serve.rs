@@ -11,7 +11,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::driver::LEASE;
 use crate::link::closed_timestamp;
-use crate::shared::{Event, Shared};
+use crate::shared::{Event, LAGGING, Shared};
+use crate::transport::Client;
 use crate::types::{NodeId, invalid, lock};
 use crate::wire::{
     self, CONNECT_MAX, GREETING_BYTES_MAX, Hello, MESSAGE_BYTES_MAX, Purpose, Request, Response,
@@ -24,6 +25,9 @@ const OPENING_MAX: usize = 1024;
 /// A connection without a request for so long is closed. Its other end may be gone.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const NODES_MAX: usize = 16;
+/// Before a transfer, the new leader must apply the committed entries within this time.
+const SUCCESSOR_LAG_MAX: Duration = Duration::from_secs(5);
+const SUCCESSOR_POLL: Duration = Duration::from_millis(20);
 
 pub async fn accept(shared: Arc<Shared>, listener: TcpListener) {
     let opening = Arc::new(Semaphore::new(OPENING_MAX));
@@ -128,20 +132,17 @@ async fn answer(
         Request::TransferLeader(r) => {
             Response::TransferLeader(raft.handle_transfer_leader(r).await.map_err(E::other)?)
         }
-        Request::Snapshot {
-            vote,
-            position,
-            bytes,
-        } => {
-            let received = snapshot::receive(shared, stream, (vote, position, bytes)).await;
+        Request::Snapshot(transfer) => {
+            let received = snapshot::receive(shared, stream, transfer).await;
             received.inspect_err(|error| tracing::warn!("a snapshot was not copied: {error}"))?
         }
+        Request::Abandon => snapshot::abandoned(shared).await?,
         Request::Status => Response::Status(shared.status()),
         Request::ReadPoint => read_point(shared).await,
         Request::Digests(index) => check::digests(shared, index).await,
         Request::Nodes => Response::Nodes(shared.members()),
         Request::Remove(node) => remove(shared, node).await,
-        Request::Transfer(node) => transfer(shared, node),
+        Request::Transfer(node) => transfer(shared, node).await,
         Request::SetPassword(password) => set_password(shared, password).await,
     })
 }
@@ -193,7 +194,7 @@ async fn admit(shared: &Shared, address: String) -> io::Result<Response> {
     Ok(Response::Joined(Box::new(shared.identity.issue(node)?)))
 }
 
-async fn remove(shared: &Shared, node: NodeId) -> Response {
+async fn remove(shared: &Arc<Shared>, node: NodeId) -> Response {
     let _alone = shared.changing.lock().await;
     let members = shared.members();
     if shared.leading().is_none() {
@@ -211,7 +212,7 @@ async fn remove(shared: &Shared, node: NodeId) -> Response {
         return Response::Refused(why);
     }
     if node == shared.id() {
-        return match transfer(shared, None) {
+        return match transfer(shared, None).await {
             Response::Done => ask_leader(shared),
             other => other,
         };
@@ -235,21 +236,45 @@ async fn set_password(shared: &Shared, password: String) -> Response {
     }
 }
 
+/// Waits until a node's cores have applied all entries that are committed now. Its last status may be a second old, and
+/// shows a problem only after seconds of lag.
+async fn until_applied(shared: &Arc<Shared>, node: NodeId) -> io::Result<()> {
+    let (client, committed) = (Client::new(shared, node), shared.committed.borrow().index());
+    loop {
+        match client.ask(Request::Status).await {
+            Ok(Response::Status(status)) if status.applied >= committed => return Ok(()),
+            // reason: the node does not report its progress by itself.
+            _ => tokio::time::sleep(SUCCESSOR_POLL).await,
+        }
+    }
+}
+
 /// Begins a handover. The client watches for its end.
-fn transfer(shared: &Shared, to: Option<NodeId>) -> Response {
+async fn transfer(shared: &Arc<Shared>, to: Option<NodeId>) -> Response {
     if shared.leading().is_none() {
         return ask_leader(shared);
     }
     let Some(to) = to.or_else(|| shared.successor()) else {
         return Response::Refused("no other voter is healthy".to_owned());
     };
-    match shared.members().iter().find(|member| member.id == to) {
-        None => Response::Refused(format!("there is no node {to}")),
-        Some(_) if to == shared.id() => Response::Done,
-        Some(member) if !member.is_voter || !member.is_healthy() => {
-            Response::Refused(format!("node {to} is not a healthy voter"))
-        }
-        Some(_) => {
+    let members = shared.members();
+    let Some(member) = members.iter().find(|member| member.id == to) else {
+        return Response::Refused(format!("there is no node {to}"));
+    };
+    if to == shared.id() {
+        return Response::Done;
+    }
+    let refused = |why: &str| Response::Refused(format!("node {to} is not a healthy voter: {why}"));
+    if let Some(problem) = member.problem() {
+        return refused(problem);
+    }
+    if !member.is_voter {
+        return refused("it is a learner");
+    }
+    match within(SUCCESSOR_LAG_MAX, until_applied(shared, to)).await {
+        Err(_) => refused(LAGGING),
+        Ok(()) if shared.leading().is_none() => ask_leader(shared),
+        Ok(()) => {
             shared.host.tell(Event::HandOver(to));
             Response::Done
         }

@@ -17,6 +17,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot, watch};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::identity::{Identity, server_name};
+use crate::lag::Backlog;
 use crate::link::Checked;
 use crate::log::RaftLog;
 use crate::machine::Machine;
@@ -30,6 +31,9 @@ const STATUS_AGE_MAX: Duration = Duration::from_secs(3);
 const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
 /// A node whose disk takes longer for one write does not lead.
 const STALL_MAX: Duration = Duration::from_secs(3);
+/// A follower whose cores are further behind does not lead.
+const LAG_MAX: Duration = Duration::from_secs(5);
+pub const LAGGING: &str = "it lags behind the leader";
 
 pub type Raft = openraft::Raft<Types, Machine>;
 
@@ -56,6 +60,8 @@ pub trait Host: Send + Sync {
     fn relay(&self, socket: std::net::TcpStream, opening: OwnedSemaphorePermit);
     /// The files of the open cores, if there are any.
     fn files(&self) -> Option<Box<dyn SnapshotFiles>>;
+    /// The free bytes on the disk of the data directory.
+    fn free_bytes(&self) -> u64;
 }
 
 /// The cores that are open.
@@ -71,8 +77,9 @@ pub struct Progress {
     pub fed: AtomicU64,
     pub applied: watch::Sender<u64>,
     pub closed: AtomicU64,
-    /// The closed timestamp of the last committed entry.
-    pub newest_closed: AtomicU64,
+    /// The committed entries that are not applied: those of this node's log, and those that other nodes have reported.
+    pub backlog: Mutex<Backlog>,
+    pub reported: Mutex<Backlog>,
     /// The highest ceiling of the committed entries.
     pub ceiling: AtomicU64,
     /// Tasks that wait for `applied`. The driver polls the cores often for them.
@@ -192,6 +199,13 @@ impl Shared {
         all[(all.len() - 1) / 2]
     }
 
+    /// How far the cores are behind the entries that the cluster has committed.
+    fn lag(&self) -> Duration {
+        let (applied, now) = (*self.progress.applied.borrow(), Instant::now());
+        let lag = |backlog: &Mutex<Backlog>| lock(backlog).lag(applied, now);
+        lag(&self.progress.backlog).max(lag(&self.progress.reported))
+    }
+
     /// Why this node should not lead (R6).
     pub fn problem(&self) -> Option<&'static str> {
         if let Some(problem) = self.snapshots.problem() {
@@ -214,23 +228,21 @@ impl Shared {
             Some("its disk is stalled")
         } else if self.time.unix_ms().abs_diff(self.cluster_time_ms()) > CLOCK_OFFSET_MS_MAX {
             Some("its clock differs from those of the other nodes")
+        } else if !cores.replica.is_promoted() && self.lag() > LAG_MAX {
+            // A leader keeps the lead while it applies a large commit. Its followers have the same work.
+            Some(LAGGING)
         } else {
             None
         }
     }
 
     pub fn status(&self) -> Status {
-        let closed = |closed: &AtomicU64| closed.load(Ordering::Relaxed) >> 16;
-        let (newest, applied) = (&self.progress.newest_closed, &self.progress.closed);
         Status {
             clients: self.clients.clone(),
             problem: self.problem().map(str::to_owned),
             committed: self.committed.borrow().index(),
             applied: *self.progress.applied.borrow(),
-            lag_ms: match closed(applied) {
-                0 => 0,
-                applied => closed(newest).saturating_sub(applied),
-            },
+            lag_ms: self.lag().as_millis() as u64,
             wall_ms: self.time.unix_ms(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }
@@ -288,7 +300,15 @@ impl Shared {
 }
 
 impl Member {
+    /// Why it should not lead, as far as this node knows.
+    pub fn problem(&self) -> Option<&str> {
+        match self.status.as_ref().filter(|_| self.is_reachable) {
+            Some(status) => status.problem.as_deref(),
+            None => Some("it does not answer"),
+        }
+    }
+
     pub fn is_healthy(&self) -> bool {
-        self.is_reachable && self.status.iter().all(|status| status.problem.is_none())
+        self.problem().is_none()
     }
 }

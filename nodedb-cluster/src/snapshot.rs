@@ -1,63 +1,76 @@
 //! Brings a node up to date whose next entry is no longer in the leader's log.
 //!
-//! The leader sends its files as a crash would leave them. The receiver stores them in `raft/incoming`. A file with the
-//! snapshot's position makes them count: from then on a start completes the exchange.
+//! The leader sends its files as a crash would leave them. The receiver stores them in `raft/incoming`
+//! ([`crate::staging`]). A file with the snapshot's position makes them count: from then on a start completes the
+//! exchange.
+//!
+//! After a broken connection the leader resumes the same transfer, for as long as that makes progress. Meanwhile it holds
+//! its files, and the log after the snapshot ([`crate::catch_up`]).
 
 use std::fs::{self, File};
-use std::io::{self, Write};
-use std::path::{Component, Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use nodedb_types::{Failure, SqlState};
 use openraft::raft::SnapshotResponse;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
-use crate::identity::{read_file, write_file};
+use crate::catch_up::{Holds, PATIENCE};
+use crate::identity::{random, read_file, write_file};
 use crate::log::RaftLog;
 use crate::machine::snapshot_at;
 use crate::shared::{Event, Shared};
-use crate::types::{Blob, NodeId, Position, Types, Vote, invalid, lock};
-use crate::wire::{self, MESSAGE_BYTES_MAX, Piece, Purpose, Request, Response, Stream, within};
+use crate::staging::{self, Staging, incoming, remove};
+use crate::types::{NodeId, Position, Types, Vote, lock};
+use crate::wire::{
+    self, FilePiece, MESSAGE_BYTES_MAX, Piece, Purpose, Request, Response, Stream, Transfer, within,
+};
 
 /// The time for sending or receiving one piece, and for installing all.
 const PIECE_MAX: Duration = Duration::from_secs(30);
 const INSTALL_MAX: Duration = Duration::from_secs(600);
-/// Between two attempts on a disk that is too small.
+/// Between two attempts on a disk that is too small: the receiver's, or the leader's.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(5);
+const ABANDONED_PAUSE: Duration = Duration::from_secs(60);
+/// Between two attempts to resume a transfer.
+const RESUME_PAUSE: Duration = Duration::from_millis(200);
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
-/// A receiver syncs after so many bytes, so that its log's syncs do not wait for gigabytes.
-const SYNC_BYTES: u64 = 16 << 20;
+
+const ABANDONED: &str = "the leader's disk has no room for the log that it needs to catch up";
 
 /// The files of a running node. They stay consistent while this lives. Calls may block.
 pub trait SnapshotFiles: Send {
     /// Fixes what is to be copied, and gives its bytes.
     fn begin(&mut self) -> io::Result<u64>;
-    /// The next bytes of a file, at most a few MiB, with its name relative to the data directory.
-    fn read(&mut self) -> io::Result<Option<(String, Vec<u8>)>>;
+    /// The piece with this number, counted from 0, or `None` after the last. It has at most a few MiB.
+    fn read(&mut self, piece: u64) -> io::Result<Option<FilePiece>>;
 }
 
 /// The snapshots on their way.
-#[derive(Default)]
 pub struct Transfers {
-    sending: AtomicUsize,
-    receiving: tokio::sync::Mutex<()>,
-    /// When the disk last had no room for one.
-    refused: Mutex<Option<Instant>>,
+    pub holds: Holds,
+    /// Held while a snapshot is received. It has the end of the last attempt, whose files may be left.
+    receiving: tokio::sync::Mutex<Option<Instant>>,
+    /// Why the last attempt has failed, and until when that is shown.
+    refused: Mutex<Option<(&'static str, Instant)>>,
 }
 
 impl Transfers {
-    pub fn is_sending(&self) -> bool {
-        self.sending.load(Ordering::Relaxed) > 0
+    pub fn new(data_dir: &Path) -> Transfers {
+        Transfers {
+            holds: Holds::default(),
+            receiving: staging::is_resumable(data_dir).then(Instant::now).into(),
+            refused: Mutex::default(),
+        }
     }
 
     /// Says so while this node needs a snapshot.
     pub fn problem(&self) -> Option<&'static str> {
         match *lock(&self.refused) {
-            Some(at) if at.elapsed() < 2 * FULL_DISK_PAUSE => {
-                Some("its disk has no room for a snapshot")
-            }
+            Some((why, until)) if Instant::now() < until => Some(why),
             _ => self
                 .receiving
                 .try_lock()
@@ -65,18 +78,6 @@ impl Transfers {
                 .map(|_| "it is copying a snapshot"),
         }
     }
-}
-
-struct Sending<'a>(&'a Transfers);
-
-impl Drop for Sending<'_> {
-    fn drop(&mut self) {
-        self.0.sending.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-fn incoming(data_dir: &Path) -> PathBuf {
-    data_dir.join(crate::FOLDER).join("incoming")
 }
 
 fn marker(data_dir: &Path) -> PathBuf {
@@ -91,100 +92,174 @@ async fn blocking<S: Send + 'static, T: Send + 'static>(
     spawn_blocking(move || call(&mut state).map(|result| (state, result))).await?
 }
 
+/// The leader's side of one transfer.
+struct Sender<'a> {
+    shared: &'a Shared,
+    target: NodeId,
+    transfer: Transfer,
+    /// `None` after they could not be read.
+    files: Option<Box<dyn SnapshotFiles>>,
+    /// The most pieces that any attempt has reached, and when.
+    progress: (u64, Instant),
+}
+
+impl Sender<'_> {
+    /// Sends the pieces that the receiver lacks, and waits for the installation.
+    async fn attempt(&mut self, mut stream: Stream) -> io::Result<SnapshotResponse<Types>> {
+        let request = Request::Snapshot(self.transfer.clone());
+        let mut next = match within(PIECE_MAX, wire::ask(&mut stream, &request)).await? {
+            Response::Staged(pieces) => pieces,
+            other => return Err(other.unexpected()),
+        };
+        while let Some(piece) = self.read(next).await? {
+            within(PIECE_MAX, wire::send(&mut stream, &Piece::File(piece))).await?;
+            next += 1;
+            if next > self.progress.0 {
+                self.progress = (next, Instant::now());
+            }
+        }
+        within(PIECE_MAX, wire::send(&mut stream, &Piece::End)).await?;
+        match within(INSTALL_MAX, wire::receive(&mut stream, MESSAGE_BYTES_MAX)).await? {
+            Response::Snapshot(response) => Ok(response),
+            other => Err(other.unexpected()),
+        }
+    }
+
+    async fn read(&mut self, piece: u64) -> io::Result<Option<FilePiece>> {
+        let files = self.files.take().ok_or(io::ErrorKind::NotFound)?;
+        if self.shared.snapshots.holds.is_abandoned(self.target) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let (files, piece) = blocking(files, move |files| files.read(piece)).await?;
+        self.files = Some(files);
+        Ok(piece)
+    }
+
+    /// Makes attempts until one succeeds, or until there is no point in another.
+    async fn run(mut self, stream: Stream) -> io::Result<SnapshotResponse<Types>> {
+        let (shared, node) = (self.shared, self.target);
+        let mut connected = Ok(stream);
+        loop {
+            let error = match connected {
+                Ok(stream) => match self.attempt(stream).await {
+                    Ok(response) => return Ok(response),
+                    Err(error) => error,
+                },
+                Err(error) => error,
+            };
+            if self.files.is_none()
+                || self.progress.1.elapsed() > PATIENCE
+                || shared.snapshots.holds.is_abandoned(node)
+            {
+                tracing::warn!(node, "a snapshot was not sent: {error}");
+                return Err(error);
+            }
+            // reason: nothing tells when the node can be reached again.
+            tokio::time::sleep(RESUME_PAUSE).await;
+            connected = shared.connect(node, Purpose::Requests).await;
+        }
+    }
+}
+
 pub async fn send(
     shared: &Shared,
     target: NodeId,
     vote: Vote,
     position: Position,
 ) -> io::Result<SnapshotResponse<Types>> {
-    let mut stream = shared.connect(target, Purpose::Requests).await?;
-    shared.snapshots.sending.fetch_add(1, Ordering::Relaxed);
-    let _sending = Sending(&shared.snapshots);
-    let files = shared.host.files().ok_or(io::ErrorKind::WouldBlock)?;
-    let (mut files, bytes) = blocking(files, |files| files.begin()).await?;
-    tracing::info!(node = target, bytes, "sending a snapshot");
-    let request = Request::Snapshot {
-        vote,
-        position,
-        bytes,
+    let holds = &shared.snapshots.holds;
+    // Before the first wait, so that the log still has the entries after the position.
+    let mut sending = holds.begin(target, position.index());
+    let mut sent = Err(io::ErrorKind::StorageFull.into());
+    if !holds.is_abandoned(target) {
+        let stream = shared.connect(target, Purpose::Requests).await?;
+        let files = shared.host.files().ok_or(io::ErrorKind::WouldBlock)?;
+        let (files, bytes) = blocking(files, |files| files.begin()).await?;
+        tracing::info!(node = target, bytes, "sending a snapshot");
+        let transfer = Transfer {
+            id: u64::from_le_bytes(random()?),
+            vote,
+            position,
+            bytes,
+        };
+        let sender = Sender {
+            shared,
+            target,
+            transfer,
+            files: Some(files),
+            progress: (0, Instant::now()),
+        };
+        sent = sender.run(stream).await;
+    }
+    sending.has_arrived = sent.is_ok();
+    if sent.is_err() && holds.is_abandoned(target) {
+        let mut stream = shared.connect(target, Purpose::Requests).await?;
+        within(INSTALL_MAX, wire::ask(&mut stream, &Request::Abandon)).await?;
+    }
+    sent
+}
+
+/// Removes what has arrived of a snapshot. The caller holds the lock of the receiver.
+async fn discard(shared: &Shared) -> io::Result<()> {
+    let data_dir = shared.data_dir.clone();
+    // An installation that has begun needs its files.
+    let discard = move || match marker(&data_dir).try_exists()? {
+        true => Ok(()),
+        false => staging::discard(&data_dir),
     };
-    within(PIECE_MAX, wire::send(&mut stream, &request)).await?;
-    while let (same, Some((name, bytes))) = blocking(files, |files| files.read()).await? {
-        files = same;
-        let bytes = Blob(bytes.into());
-        let piece = Piece::File { name, bytes };
-        within(PIECE_MAX, wire::send(&mut stream, &piece)).await?;
-    }
-    within(PIECE_MAX, wire::send(&mut stream, &Piece::End)).await?;
-    match within(INSTALL_MAX, wire::receive(&mut stream, MESSAGE_BYTES_MAX)).await? {
-        Response::Snapshot(response) => Ok(response),
-        other => Err(other.unexpected()),
+    spawn_blocking(discard).await?
+}
+
+/// Removes the files of a transfer that its leader no longer resumes.
+pub async fn discard_if_stale(shared: Arc<Shared>) {
+    let Ok(mut ended) = shared.snapshots.receiving.try_lock() else {
+        return;
+    };
+    if ended.take_if(|at| at.elapsed() > 2 * PATIENCE).is_some()
+        && let Err(error) = discard(&shared).await
+    {
+        tracing::warn!("an incomplete snapshot was not removed: {error}");
     }
 }
 
-/// The files that are being received.
-struct Staging {
-    dir: PathBuf,
-    open: Option<(String, File)>,
-    unsynced: u64,
+/// Gives a transfer up, and shows why until the next attempt has begun.
+async fn refuse(shared: &Shared, why: &'static str, pause: Duration) -> io::Result<()> {
+    *lock(&shared.snapshots.refused) = Some((why, Instant::now() + 2 * pause));
+    discard(shared).await?;
+    // reason: the leader tries again when it has an answer, and nothing tells when there is room.
+    tokio::time::sleep(pause).await;
+    Ok(())
 }
 
-impl Staging {
-    fn clear(&mut self) -> io::Result<()> {
-        remove(&self.dir)?;
-        // A snapshot without checkpoints must replace this node's too.
-        fs::create_dir_all(self.dir.join("store"))
+/// The leader has no room for the log that this node needs. A node that is joining stops; a member tries again later.
+pub async fn abandoned(shared: &Shared) -> io::Result<Response> {
+    let _alone = shared.snapshots.receiving.lock().await;
+    let message = format!("node {} cannot catch up: {ABANDONED}", shared.id());
+    let hint = "Free space on the leader, write less meanwhile, or use a faster network.";
+    if lock(&shared.resumable).log_id.is_some() {
+        tracing::error!(hint, "{message}");
+        refuse(shared, ABANDONED, ABANDONED_PAUSE).await?;
+    } else {
+        discard(shared).await?;
+        let failure = Failure::new(SqlState::DiskFull, message).with_hint(hint);
+        shared.host.tell(Event::Failed(failure));
     }
-
-    fn write(&mut self, name: String, bytes: &[u8]) -> io::Result<()> {
-        if self.open.as_ref().is_none_or(|(open, _)| *open != name) {
-            self.sync()?;
-            let mut parts = Path::new(&name).components();
-            if !parts.all(|part| matches!(part, Component::Normal(_))) {
-                return Err(invalid(format!("a snapshot has the file {name}")));
-            }
-            let path = self.dir.join(&name);
-            fs::create_dir_all(path.parent().expect("it is in the folder"))?;
-            self.open = Some((name, File::create_new(path)?));
-        }
-        let (_, file) = self.open.as_mut().expect("it was just opened");
-        file.write_all(bytes)?;
-        self.unsynced += bytes.len() as u64;
-        match self.unsynced >= SYNC_BYTES {
-            true => self.sync(),
-            false => Ok(()),
-        }
-    }
-
-    fn sync(&mut self) -> io::Result<()> {
-        self.unsynced = 0;
-        self.open.iter().try_for_each(|(_, file)| file.sync_all())
-    }
-
-    fn finish(&mut self) -> io::Result<()> {
-        self.sync()?;
-        for entry in fs::read_dir(&self.dir)? {
-            File::open(entry?.path())?.sync_all()?;
-        }
-        File::open(&self.dir)?.sync_all()
-    }
+    Ok(Response::Done)
 }
 
 /// Receives the pieces of a snapshot, and has Raft install it.
 pub async fn receive(
     shared: &Shared,
     stream: &mut Stream,
-    announced: (Vote, Position, u64),
+    transfer: Transfer,
 ) -> io::Result<Response> {
-    let _alone = shared.snapshots.receiving.lock().await;
-    let received = copy_and_install(shared, stream, announced).await;
-    let is_full = matches!(&received, Err(error) if error.kind() == io::ErrorKind::StorageFull);
-    *lock(&shared.snapshots.refused) = is_full.then(Instant::now);
-    // An installation that has begun needs its files.
-    if is_full && !marker(&shared.data_dir).exists() {
-        blocking(incoming(&shared.data_dir), |dir| remove(dir)).await?;
-        // reason: the leader tries again at once, and nothing tells when there is room.
-        tokio::time::sleep(FULL_DISK_PAUSE).await;
+    let mut ended = shared.snapshots.receiving.lock().await;
+    let received = copy_and_install(shared, stream, transfer).await;
+    *ended = received.is_err().then(Instant::now);
+    *lock(&shared.snapshots.refused) = None;
+    if matches!(&received, Err(error) if error.kind() == io::ErrorKind::StorageFull) {
+        let why = "its disk has no room for a snapshot";
+        refuse(shared, why, FULL_DISK_PAUSE).await?;
     }
     received
 }
@@ -192,33 +267,36 @@ pub async fn receive(
 async fn copy_and_install(
     shared: &Shared,
     stream: &mut Stream,
-    (vote, position, total): (Vote, Position, u64),
+    transfer: Transfer,
 ) -> io::Result<Response> {
-    let staging = Staging {
-        dir: incoming(&shared.data_dir),
-        open: None,
-        unsynced: 0,
-    };
-    let (mut staging, ()) = blocking(staging, Staging::clear).await?;
-    let (mut received, mut shown) = (0, Instant::now());
-    tracing::info!(bytes = total, "copying a snapshot from the leader");
-    while let Piece::File { name, bytes } =
-        within(PIECE_MAX, wire::receive(stream, MESSAGE_BYTES_MAX)).await?
-    {
-        received += bytes.0.len() as u64;
-        (staging, ()) = blocking(staging, move |staging| staging.write(name, &bytes.0)).await?;
+    let (data_dir, id, total) = (shared.data_dir.clone(), transfer.id, transfer.bytes);
+    let mut staging = spawn_blocking(move || Staging::open(data_dir, id)).await??;
+    let (staged, mut shown) = (staging.staged, Instant::now());
+    match staged.pieces {
+        0 => tracing::info!(bytes = total, "copying a snapshot from the leader"),
+        _ => tracing::info!(copied = staged.bytes, bytes = total, "resuming a snapshot"),
+    }
+    let answer = Response::Staged(staged.pieces);
+    within(PIECE_MAX, wire::send(stream, &answer)).await?;
+    loop {
+        let piece = match within(PIECE_MAX, wire::receive(stream, MESSAGE_BYTES_MAX)).await {
+            Ok(Piece::File(piece)) => piece,
+            Ok(Piece::End) => break,
+            Err(error) => return blocking(staging, Staging::save).await.and(Err(error)),
+        };
+        (staging, ()) = blocking(staging, move |staging| staging.write(piece)).await?;
         if shown.elapsed() >= PROGRESS_EVERY {
             shown = Instant::now();
-            let (done, all) = (received >> 20, total >> 20);
+            let (done, all) = (staging.staged.bytes >> 20, total >> 20);
             tracing::info!("copied {done} of {all} MiB of the snapshot");
         }
     }
-    (staging, ()) = blocking(staging, Staging::finish).await?;
-    let raft = shared.raft();
-    let installed = raft.install_full_snapshot(vote, snapshot_at(position));
+    blocking(staging, Staging::finish).await?;
+    let snapshot = snapshot_at(transfer.position);
+    let installed = shared.raft().install_full_snapshot(transfer.vote, snapshot);
     let response = installed.await.map_err(io::Error::other)?;
     // The files are still there if Raft had no use for them.
-    blocking(staging, |staging| remove(&staging.dir)).await?;
+    discard(shared).await?;
     Ok(Response::Snapshot(response))
 }
 
@@ -256,7 +334,7 @@ pub async fn install(shared: &Arc<Shared>, position: Position) -> io::Result<()>
     installed.await.map_err(failed)?
 }
 
-/// Moves a complete snapshot into place, and removes an incomplete one. It can be repeated after a crash.
+/// Moves a complete snapshot into place, and removes one that cannot be resumed. It can be repeated after a crash.
 pub fn complete(data_dir: &Path, log: &RaftLog) -> io::Result<()> {
     let (marker, incoming) = (marker(data_dir), incoming(data_dir));
     if marker.try_exists()? {
@@ -272,15 +350,8 @@ pub fn complete(data_dir: &Path, log: &RaftLog) -> io::Result<()> {
         fs::remove_file(marker)?;
         File::open(data_dir.join(crate::FOLDER))?.sync_all()?;
     }
-    remove(&incoming)
-}
-
-/// Removes a file or a folder, if it exists.
-fn remove(path: &Path) -> io::Result<()> {
-    match fs::symlink_metadata(path) {
-        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
+    match staging::is_resumable(data_dir) {
+        true => Ok(()),
+        false => remove(&incoming),
     }
 }

@@ -111,6 +111,10 @@ impl RaftNetworkV2<Types> for Client {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        if !request.entries.is_empty() && self.shared.snapshots.holds.is_abandoned(self.target) {
+            // openraft keeps the entries of a stream that has not failed.
+            return Err(unreachable(io::ErrorKind::StorageFull.into()).into());
+        }
         let response = self.ask(Request::Append(request)).await;
         match response.map_err(unreachable)? {
             Response::Append(response) => Ok(response),

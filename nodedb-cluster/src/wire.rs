@@ -19,7 +19,7 @@ use crate::types::{Blob, NodeId, Position, Types, Vote, decode, encode, invalid}
 
 const MAGIC: [u8; 4] = *b"NDBC";
 /// Nodes with the same version understand each other's messages and WAL records.
-const VERSION: u16 = 1;
+const VERSION: u16 = 2;
 /// The Raft group. All shards belong to one.
 const GROUP: u16 = 0;
 
@@ -73,7 +73,7 @@ pub struct Status {
     /// The last entry of its log that is committed, and the last that its cores have applied.
     pub committed: u64,
     pub applied: u64,
-    /// The closed timestamps of these entries differ by so many milliseconds.
+    /// How far its cores are behind the cluster, in milliseconds.
     pub lag_ms: u64,
     pub wall_ms: u64,
     pub version: String,
@@ -88,12 +88,10 @@ pub enum Request {
     Vote(VoteRequest<Types>),
     PreVote(VoteRequest<Types>),
     TransferLeader(TransferLeaderRequest<Types>),
-    /// [`Piece`]s follow.
-    Snapshot {
-        vote: Vote,
-        position: Position,
-        bytes: u64,
-    },
+    /// It is answered with [`Response::Staged`]. Then [`Piece`]s follow, and the final response.
+    Snapshot(Transfer),
+    /// The leader has no room for the log that the receiver needs after its snapshot.
+    Abandon,
     Status,
     /// Asks the leader for a timestamp that covers all acknowledged commits, and for the entry that closes it.
     ReadPoint,
@@ -111,6 +109,8 @@ pub enum Response {
     Append(AppendEntriesResponse<Types>),
     Vote(VoteResponse<Types>),
     TransferLeader(TransferLeaderResponse<Types>),
+    /// The receiver has so many pieces of this snapshot already.
+    Staged(u64),
     Snapshot(SnapshotResponse<Types>),
     Status(Status),
     ReadPoint {
@@ -140,14 +140,29 @@ pub struct Member {
     pub is_reachable: bool,
 }
 
+/// A snapshot that is being sent.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Transfer {
+    /// Random. It stays the same when the transfer is resumed.
+    pub id: u64,
+    pub vote: Vote,
+    pub position: Position,
+    pub bytes: u64,
+}
+
+/// Bytes of a file of a snapshot.
+#[derive(Serialize, Deserialize)]
+pub struct FilePiece {
+    /// Relative to the data directory.
+    pub name: String,
+    pub offset: u64,
+    pub bytes: Blob,
+}
+
 /// A part of a snapshot.
 #[derive(Serialize, Deserialize)]
 pub enum Piece {
-    /// The next bytes of a file, whose name is relative to the data directory.
-    File {
-        name: String,
-        bytes: Blob,
-    },
+    File(FilePiece),
     End,
 }
 

@@ -3,7 +3,6 @@
 //! The result is what a crash would have left, and includes the log that change streams need. While it is read, the
 //! cores remove no log and overwrite nothing that these checkpoints name.
 
-use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
@@ -11,7 +10,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use nodedb_cluster::SnapshotFiles;
+use nodedb_cluster::link::Blob;
+use nodedb_cluster::{FilePiece, SnapshotFiles};
 use nodedb_data::backup::make::{Source, put_root};
 use nodedb_data::core::watermarks::Hold;
 use nodedb_data::shard::manifest::Root;
@@ -33,9 +33,9 @@ struct Part {
 pub(super) struct Files {
     source: Source,
     is_open: Arc<AtomicBool>,
-    parts: VecDeque<Part>,
-    /// The first part's file, and the bytes of it that were read.
-    reading: Option<(File, u64)>,
+    /// Each with the number of its first piece. An empty file has one piece.
+    parts: Vec<(u64, Part)>,
+    pieces: u64,
     _holds: [Hold; 2],
 }
 
@@ -54,8 +54,8 @@ impl Files {
             _holds: [watermarks.hold_log(), watermarks.hold_extents()],
             source: source.clone(),
             is_open,
-            parts: VecDeque::new(),
-            reading: None,
+            parts: Vec::new(),
+            pieces: 0,
         }
     }
 
@@ -115,42 +115,47 @@ impl Files {
 impl SnapshotFiles for Files {
     fn begin(&mut self) -> io::Result<u64> {
         let bytes = self.source.manifest.len() as u64;
-        self.parts.push_back(Part {
+        let mut parts = vec![Part {
             name: "manifest".to_owned(),
             bytes,
             valid: bytes,
             root: None,
-        });
+        }];
         // The roots come first: the log must reach them.
         for shard in (0..self.source.shards).map(ShardId) {
-            self.parts.extend(self.shard(shard)?);
+            parts.extend(self.shard(shard)?);
         }
-        self.parts.extend(self.segments()?);
-        Ok(self.parts.iter().map(|part| part.bytes).sum())
+        parts.extend(self.segments()?);
+        for part in parts {
+            let pieces = part.bytes.div_ceil(PIECE_BYTES).max(1);
+            self.parts.push((self.pieces, part));
+            self.pieces += pieces;
+        }
+        Ok(self.parts.iter().map(|(_, part)| part.bytes).sum())
     }
 
-    fn read(&mut self) -> io::Result<Option<(String, Vec<u8>)>> {
+    fn read(&mut self, number: u64) -> io::Result<Option<FilePiece>> {
+        if number >= self.pieces {
+            return Ok(None);
+        }
+        let begun = self.parts.partition_point(|(first, _)| *first <= number);
+        let (first, part) = &self.parts[begun - 1];
+        let offset = (number - first) * PIECE_BYTES;
+        let file = File::open(self.source.data_dir.join(&part.name))?;
+        let mut piece = vec![0; PIECE_BYTES.min(part.bytes - offset) as usize];
+        let valid = piece.len().min(part.valid.saturating_sub(offset) as usize);
+        file.read_exact_at(&mut piece[..valid], offset)?;
+        // After the read: the holds end with the planes.
         if !self.is_open.load(Ordering::SeqCst) {
             return Err(io::Error::other("the node has closed its files"));
         }
-        let Some(part) = self.parts.front() else {
-            return Ok(None);
-        };
-        let (file, at) = match self.reading.take() {
-            Some(reading) => reading,
-            None => (File::open(self.source.data_dir.join(&part.name))?, 0),
-        };
-        let mut piece = vec![0; PIECE_BYTES.min(part.bytes - at) as usize];
-        let valid = piece.len().min(part.valid.saturating_sub(at) as usize);
-        file.read_exact_at(&mut piece[..valid], at)?;
-        if let (0, Some(root)) = (at, &part.root) {
+        if let (0, Some(root)) = (offset, &part.root) {
             put_root(&mut piece, root).map_err(io::Error::other)?;
         }
-        let (name, end) = (part.name.clone(), at + piece.len() as u64);
-        match end < part.bytes {
-            true => self.reading = Some((file, end)),
-            false => drop(self.parts.pop_front()),
-        }
-        Ok(Some((name, piece)))
+        Ok(Some(FilePiece {
+            name: part.name.clone(),
+            offset,
+            bytes: Blob(piece.into()),
+        }))
     }
 }

@@ -4,6 +4,7 @@
 //! closed and opened again from disk, so nothing that was pending needs undoing. Raft and the sockets outlive them.
 
 use std::fs::File;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -51,6 +52,7 @@ struct Server {
     /// Bounded by its senders: each kind of event is sent once for a set of planes, or on an operator's request.
     messages: Sender<Message>,
     open: Arc<Mutex<Option<OpenPlanes>>>,
+    data_dir: PathBuf,
 }
 
 impl Host for Server {
@@ -76,6 +78,13 @@ impl Host for Server {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let open = open.as_ref()?;
         Some(Box::new(Files::of(&open.source, open.is_open.clone())))
+    }
+
+    fn free_bytes(&self) -> u64 {
+        match rustix::fs::statvfs(&self.data_dir) {
+            Ok(disk) if !planted::has_no_room() => disk.f_bavail.saturating_mul(disk.f_frsize),
+            _ => 0,
+        }
     }
 }
 
@@ -111,6 +120,7 @@ impl Member {
         let server = Server {
             messages: sender.clone(),
             open: Arc::default(),
+            data_dir: config.data_dir.clone(),
         };
         let mut supervisor = Supervisor {
             open: server.open.clone(),

@@ -1,0 +1,146 @@
+//! The files of a snapshot that is being received, in `raft/incoming`.
+//!
+//! `raft/incoming-progress` says how many pieces of which transfer are durable there. So a transfer is resumed after a
+//! broken connection, and after a restart of the receiver. That file is removed before the others change in any other way.
+//! All calls block.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Component, Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::identity::{read_file, write_file};
+use crate::types::invalid;
+use crate::wire::FilePiece;
+
+/// A receiver syncs after so many bytes, so that its log's syncs do not wait for gigabytes.
+const SYNC_BYTES: u64 = 16 << 20;
+
+/// What has arrived of a transfer.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Staged {
+    transfer: u64,
+    pub pieces: u64,
+    pub bytes: u64,
+}
+
+pub struct Staging {
+    data_dir: PathBuf,
+    pub staged: Staged,
+    open: Option<(String, File)>,
+    unsynced: u64,
+}
+
+pub fn incoming(data_dir: &Path) -> PathBuf {
+    data_dir.join(crate::FOLDER).join("incoming")
+}
+
+fn progress(data_dir: &Path) -> PathBuf {
+    data_dir.join(crate::FOLDER).join("incoming-progress")
+}
+
+/// Whether a transfer can be resumed.
+pub fn is_resumable(data_dir: &Path) -> bool {
+    progress(data_dir).exists()
+}
+
+fn forget_progress(data_dir: &Path) -> io::Result<()> {
+    if !progress(data_dir).try_exists()? {
+        return Ok(());
+    }
+    fs::remove_file(progress(data_dir))?;
+    File::open(data_dir.join(crate::FOLDER))?.sync_all()
+}
+
+/// Removes what has arrived.
+pub fn discard(data_dir: &Path) -> io::Result<()> {
+    forget_progress(data_dir)?;
+    remove(&incoming(data_dir))
+}
+
+impl Staging {
+    /// Continues a transfer. What another one has left is removed.
+    pub fn open(data_dir: PathBuf, transfer: u64) -> io::Result<Staging> {
+        let saved = read_file::<Staged>(&progress(&data_dir)).ok();
+        let saved = saved.filter(|saved| saved.transfer == transfer);
+        if saved.is_none() {
+            discard(&data_dir)?;
+            // A snapshot without checkpoints must replace this node's too.
+            fs::create_dir_all(incoming(&data_dir).join("store"))?;
+        }
+        Ok(Staging {
+            data_dir,
+            staged: saved.unwrap_or(Staged {
+                transfer,
+                ..Staged::default()
+            }),
+            open: None,
+            unsynced: 0,
+        })
+    }
+
+    /// Writes the next piece.
+    pub fn write(&mut self, piece: FilePiece) -> io::Result<()> {
+        let (name, bytes) = (piece.name, piece.bytes.0);
+        if self.open.as_ref().is_none_or(|(open, _)| *open != name) {
+            self.sync_file()?;
+            let mut parts = Path::new(&name).components();
+            if !parts.all(|part| matches!(part, Component::Normal(_))) {
+                return Err(invalid(format!("a snapshot has the file {name}")));
+            }
+            let path = incoming(&self.data_dir).join(&name);
+            fs::create_dir_all(path.parent().expect("it is in the folder"))?;
+            let mut options = OpenOptions::new();
+            let file = options.write(true).create(true).truncate(false).open(path);
+            self.open = Some((name, file?));
+        }
+        let (_, file) = self.open.as_ref().expect("it was just opened");
+        file.write_all_at(&bytes, piece.offset)?;
+        self.staged.pieces += 1;
+        self.staged.bytes += bytes.len() as u64;
+        self.unsynced += bytes.len() as u64;
+        match self.unsynced >= SYNC_BYTES {
+            true => self.save(),
+            false => Ok(()),
+        }
+    }
+
+    fn sync_file(&self) -> io::Result<()> {
+        self.open.iter().try_for_each(|(_, file)| file.sync_all())
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        self.sync_file()?;
+        let dir = incoming(&self.data_dir);
+        for entry in fs::read_dir(&dir)? {
+            File::open(entry?.path())?.sync_all()?;
+        }
+        File::open(&dir)?.sync_all()?;
+        File::open(self.data_dir.join(crate::FOLDER))?.sync_all()
+    }
+
+    /// Makes the pieces so far durable. A later attempt continues after them.
+    pub fn save(&mut self) -> io::Result<()> {
+        self.unsynced = 0;
+        self.sync_all()?;
+        write_file(&progress(&self.data_dir), &self.staged)
+    }
+
+    /// Makes all pieces durable. The transfer cannot be resumed after this, because its files may be moved.
+    pub fn finish(&mut self) -> io::Result<()> {
+        self.sync_all()?;
+        forget_progress(&self.data_dir)
+    }
+}
+
+/// Removes a file or a folder, if it exists.
+pub fn remove(path: &Path) -> io::Result<()> {
+    match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
