@@ -8,13 +8,15 @@
 //! 3. A sealed row never changes. No statement can write the collection. Superusers read the sealed rows as
 //!    `pg_catalog.ndb_audit`, and `CHECK AUDIT` computes the hashes again.
 //!
-//! A crash before a row is sealed leaves it to the next start.
+//! A crash before a row is sealed leaves it to the next start. [`Layout`] spreads the sealed rows over the shards, and
+//! leaves row ids for new rows, so the size of the log never fails a statement.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use nodedb_types::audit::{BEGINNING, Hash, hash};
-use nodedb_types::{Collection, DataType, RelationName, Value};
+use nodedb_types::role::OWNER;
+use nodedb_types::{Collection, DataType, RelationName, ShardId, Value};
 
 use super::system::{self, AUDIT};
 
@@ -40,7 +42,7 @@ pub(crate) const HASH: usize = COLUMNS.len() - 1;
 /// The condition of the rows that statements see.
 pub const SEALED: &str = "number > 0";
 
-/// The log as statements read it. All rows are on the catalog's shard, so none is found by its key.
+/// The log as statements read it. Rows are not placed by the hashes of their keys, so none is found by its key.
 pub fn table() -> Arc<Collection> {
     let own = system::collection(AUDIT);
     Arc::new(Collection {
@@ -48,6 +50,71 @@ pub fn table() -> Arc<Collection> {
         key: Vec::new(),
         ..Collection::clone(&own)
     })
+}
+
+/// Most rows that a full log removes at a time.
+const REMOVED_ROWS_MAX: i64 = 4096;
+
+/// Where the sealed rows are, and how many are kept.
+///
+/// They fill a quarter of the row ids of shard 0, which also takes all unsealed rows, and then three quarters of each
+/// other shard. After that the log is full: it starts again at shard 0, and removes its oldest rows. The spare ids are for
+/// deleted rows that a snapshot still reads.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Layout {
+    shards: i64,
+    /// A quarter of one shard's row ids.
+    quarter: i64,
+}
+
+impl Layout {
+    /// The number of rows of a full log.
+    pub fn rows_max(self) -> i64 {
+        self.quarter * (3 * self.shards - 2)
+    }
+
+    /// The shard of the sealed row with this number.
+    pub fn shard_of(self, number: i64) -> ShardId {
+        let quarters = (number - 1) % self.rows_max() / self.quarter;
+        ShardId(((quarters + 2) / 3) as u16)
+    }
+
+    fn step(self) -> i64 {
+        (self.quarter / 2).clamp(2, REMOVED_ROWS_MAX)
+    }
+
+    /// The number of the oldest row of a log whose newest row is `last`.
+    pub fn first_kept(self, last: i64) -> i64 {
+        let excess = (last - self.rows_max()).max(0);
+        1 + (excess + self.step() - 1) / self.step() * self.step()
+    }
+
+    /// Whether the server warns at this row that the log will soon be full.
+    pub fn warns_at(self, number: i64) -> bool {
+        let last_tenth = self.rows_max() - self.rows_max() / 10..self.rows_max();
+        last_tenth.contains(&number) && number % self.step() == 0
+    }
+
+    /// The unsealed row that records a removal (W4), if the row with this number causes one.
+    pub fn removal_at(self, number: i64, now_us: i64) -> Option<Vec<Value>> {
+        let (first, end) = (self.first_kept(number - 1), self.first_kept(number));
+        let text = |text: &str| Value::Text(text.to_owned());
+        (first < end).then(|| {
+            vec![
+                Value::Null,
+                Value::TimestampTz(now_us),
+                text(OWNER),
+                text(OWNER),
+                Value::Null,
+                text("server"),
+                text("REMOVE AUDIT ROWS"),
+                Value::Text(format!("rows {first} to {}", end - 1)),
+                Value::Int8(end - first),
+                text("the audit log is full"),
+                Value::Null,
+            ]
+        })
+    }
 }
 
 /// The last row that is sealed.
@@ -62,6 +129,17 @@ impl Last {
         number: 0,
         hash: BEGINNING,
     };
+
+    /// The number and the hash that a sealed row names. `None` for any other row.
+    pub(crate) fn of(row: &[Value]) -> Option<Last> {
+        match (&row[NUMBER], &row[HASH]) {
+            (Value::Int8(number @ 1..), Value::Bytea(hash)) => Some(Last {
+                number: *number,
+                hash: hash[..].try_into().ok()?,
+            }),
+            _ => None,
+        }
+    }
 
     /// Makes an unsealed row the next one.
     pub(crate) fn seal(&mut self, row: &mut [Value]) {
@@ -93,6 +171,19 @@ pub struct Log {
     pub(crate) last: futures::lock::Mutex<Option<Last>>,
     /// A task is going to seal.
     pub(crate) is_due: AtomicBool,
+    /// The row ids of a collection in this data directory; 2^32 unless it is set.
+    pub row_ids: OnceLock<u64>,
+}
+
+impl Log {
+    pub(crate) fn layout(&self, shards: u16) -> Layout {
+        let row_ids = self.row_ids.get().map_or(1 << 32, |ids| *ids as i64);
+        let shards = i64::from(shards);
+        Layout {
+            shards,
+            quarter: (row_ids / shards / 4).max(1),
+        }
+    }
 }
 
 pub(crate) fn missing(number: i64) -> String {

@@ -13,12 +13,16 @@
 //! | `r` | a subscription | the name of a record of its replica | the name, NUL, and the record |
 //!
 //! Integers are big-endian, so that keys sort by them. The data is JSON.
+//!
+//! There are as many stamps as synced rows, so they are spread over the shards ([`shard_of`]). All other rows are on shard 0.
 
 use std::sync::Arc;
 
 use base64::Engine;
 use nodedb_types::properties::{Connection, Subscribed, Synced};
-use nodedb_types::{Collection, CollectionId, DataType, DatabaseId, Failure, Result, SqlState};
+use nodedb_types::{
+    Collection, CollectionId, DataType, DatabaseId, Failure, Result, ShardId, SqlState, key,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
@@ -98,6 +102,21 @@ pub fn stamps_key(database: DatabaseId, table: &Collection, row_key: &[u8]) -> V
         table.first_id(),
         &[&epoch.to_be_bytes()[..], &shortened(row_key)].concat(),
     )
+}
+
+/// This bit of a table's epoch says that its stamps are spread. An epoch from before that was possible lacks it, and its
+/// stamps stay on shard 0.
+pub const SPREAD_EPOCH: u64 = 1 << 62;
+
+/// The shard of the row of `sys.sync` with this key. Stamps are usually on the shard of their row.
+pub fn shard_of(key: &[u8], seed: u64, shards: u16) -> ShardId {
+    let stamps = Kind::parse(key).filter(|(kind, ..)| *kind == Kind::Stamps);
+    match stamps.and_then(|(.., rest)| rest.split_first_chunk()) {
+        Some((epoch, row_key)) if u64::from_be_bytes(*epoch) & SPREAD_EPOCH != 0 => {
+            key::shard_of(row_key, seed, shards)
+        }
+        _ => ShardId::CATALOG,
+    }
 }
 
 /// A value that has lost, or a change of a subscription that the server has refused.

@@ -23,8 +23,8 @@
 //! | 20 | sys.stream_options | id of a stream | its column list, filter and format ([`super::stream`]) |
 //! | 24 | sys.sync | kind, object and more | stamps, conflicts and replicas ([`super::sync`]) |
 //!
-//! Types are stored in the stable spelling of `DataType::spelling`. Every row is on shard 0,
-//! whatever its key hashes to.
+//! Types are stored in the stable spelling of `DataType::spelling`. Rows are on shard 0, whatever their keys hash
+//! to. Only sys.audit and sys.sync use the other shards too.
 
 use std::sync::Arc;
 

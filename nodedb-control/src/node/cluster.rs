@@ -1,12 +1,13 @@
 //! What the control plane knows of its cluster: its node's role, and the view `ndb_nodes`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
 use nodedb_bridge::replica::{Difference, NodeInfo, Replica};
 use nodedb_query::catalog::{ResultColumn, VirtualTable};
-use nodedb_types::{CommitTs, DataType, Result, Value};
+use nodedb_types::{CollectionId, CommitTs, DataType, DatabaseId, Result, Value};
 use tokio::sync::watch;
 
 use super::recall_table::{batch_of, columns_of};
@@ -49,6 +50,17 @@ pub enum Role {
     Leading,
 }
 
+/// What a row of the catalog belongs to.
+#[derive(Clone, Copy, Debug)]
+pub enum RowOwner {
+    Database(DatabaseId),
+    /// The row with this key in this system collection, such as the table of an index.
+    Row(CollectionId, i64),
+}
+
+/// The rows of the catalog by system collection and key, each with the timestamp of its commit and its owner.
+pub type CatalogRows = BTreeMap<(CollectionId, i64), (i64, RowOwner)>;
+
 /// Exists only on a node of a cluster.
 pub struct Cluster {
     pub raft: Box<dyn Raft>,
@@ -56,6 +68,8 @@ pub struct Cluster {
     role: watch::Sender<Role>,
     /// The snapshot at which a follower last read the catalog. Its holder alone moves the follower's clock.
     pub catalog_read_at: futures::lock::Mutex<Option<CommitTs>>,
+    /// The rows of the catalog at that snapshot. It is locked after `catalog_read_at`.
+    pub catalog_rows: futures::lock::Mutex<CatalogRows>,
 }
 
 impl Cluster {
@@ -65,6 +79,7 @@ impl Cluster {
             replica,
             role: watch::Sender::new(Role::Following),
             catalog_read_at: futures::lock::Mutex::default(),
+            catalog_rows: futures::lock::Mutex::default(),
         }
     }
 

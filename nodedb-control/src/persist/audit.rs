@@ -1,4 +1,11 @@
 //! Seals and verifies the rows of the audit log. [`crate::catalog::audit`] describes the log.
+//!
+//! One write on shard 0 replaces unsealed rows by sealed ones. A row that belongs to another shard takes three steps,
+//! which a later start can repeat:
+//!
+//! 1. That write stores it with its number negated. It is *in transit*, and statements do not see it.
+//! 2. It is put on its shard.
+//! 3. It is deleted from shard 0.
 
 use std::collections::HashMap;
 use std::ops::Bound;
@@ -15,18 +22,23 @@ use nodedb_bridge::plan::{
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::audit::BEGINNING;
 use nodedb_types::{Result, ShardId, SqlState, Value, key};
 
 use super::store;
-use crate::catalog::audit::{COLUMNS, HASH, Last, NUMBER, missing};
+use crate::catalog::audit::{COLUMNS, Last, Layout, NUMBER, missing};
 use crate::catalog::system::{self, AUDIT};
-use crate::dispatch::collect::{broken_off, unexpected};
+use crate::dispatch::collect::unexpected;
 use crate::node::Worker;
 use crate::{runtime, shutdown};
 
 /// Rows that are sealed at a time: they fit one frame of the log.
 const ROWS_AT_A_TIME: usize = 64;
+
+/// Rows that are deleted at a time from a full log.
+const REMOVED_AT_A_TIME: u64 = 1024;
+
+/// Unsealed rows have numbers below this, and rows in transit those from here to 0.
+const IN_TRANSIT_MIN: i64 = i64::MIN / 2;
 
 /// Rows that are checked at a time.
 const CHECKED_AT_A_TIME: i64 = 4096;
@@ -37,6 +49,9 @@ const SEAL_AFTER_NS: u64 = 100_000_000;
 /// Pause before another try while the disk is full, nanoseconds.
 const SEAL_AGAIN_NS: u64 = 1_000_000_000;
 
+/// All rows, in the order of their numbers.
+const ALL: (Direction, Option<u64>) = (Direction::Ascending, None);
+
 /// Rows with these numbers.
 fn numbers(low: Bound<i64>, high: Bound<i64>) -> Source {
     Source::Keys(ordered::Op::Range {
@@ -45,76 +60,85 @@ fn numbers(low: Bound<i64>, high: Bound<i64>) -> Source {
     })
 }
 
-fn unsealed() -> Source {
-    numbers(Bound::Unbounded, Bound::Excluded(0))
+fn layout(worker: &Worker) -> Layout {
+    worker.node.audit.layout(worker.node.facts.shards)
 }
 
-/// Gives `take` the first `width` columns of rows, in the order of their numbers, and their commit timestamps,
-/// until it returns false.
+/// Gives `take` the first `width` columns of rows, and their commit timestamps. The rows are those of one shard, or
+/// else of all. The order and the limit apply to each core.
 async fn read(
     worker: &Worker,
-    condition: Option<Source>,
+    (shard, condition): (Option<ShardId>, Source),
     (direction, limit): (Direction, Option<u64>),
     width: usize,
-    mut take: impl FnMut(Vec<Value>, i64) -> Result<bool>,
+    mut take: impl FnMut(Vec<Value>, i64) -> Result<()>,
 ) -> Result<()> {
     let snapshot = worker.slot.acquire();
     let statement = worker.system_statement(snapshot.snapshot());
-    let set = condition.as_ref();
     let columns = (0..width).map(OutputColumn::Column);
-    let query = SetQuery {
+    let query = Arc::new(SetQuery {
         collection: AUDIT,
-        shard: Some(ShardId::CATALOG),
-        set: set.map_or(SetExpr::All, |_| SetExpr::Source(0)),
-        sources: condition.into_iter().collect(),
+        shard,
+        set: SetExpr::Source(0),
+        sources: vec![condition],
         order: Order::Key(direction),
         limit,
         output: Output::Rows(columns.chain([OutputColumn::Version]).collect()),
         explain: false,
         hints: Default::default(),
+    });
+    let (dispatcher, op) = (&worker.dispatcher, || Op::Query(query.clone()));
+    let readers = match shard {
+        Some(shard) => vec![dispatcher.send_to(shard, &statement, op()).await],
+        None => dispatcher.broadcast(&statement, |_| op()).await,
     };
-    let op = Op::Query(Arc::new(query));
-    let mut reader = worker
-        .dispatcher
-        .send_to(ShardId::CATALOG, &statement, op)
-        .await;
-    loop {
-        let batch = match reader.next().await {
-            Some(Frame::Batch(batch)) => batch,
-            Some(Frame::End(_)) => return Ok(()),
-            Some(Frame::Failed(failure)) => return Err(failure),
-            Some(other) => return Err(unexpected(&other)),
-            None => return Err(broken_off()),
+    let mut take_frame = |frame: Frame| {
+        let Frame::Batch(batch) = &frame else {
+            return Err(unexpected(&frame));
         };
-        let column = |at| RecordBatch::column(&batch, at);
+        let column = |at| RecordBatch::column(batch, at);
         let versions = column(width).as_primitive::<Int64Type>();
         for at in 0..batch.num_rows() {
             let columns = COLUMNS[..width].iter().enumerate();
             let values = columns.map(|(n, (_, data_type, _))| value_at(column(n), at, data_type));
-            if !take(values.collect::<Result<_>>()?, versions.value(at))? {
-                return Ok(());
-            }
+            take(values.collect::<Result<_>>()?, versions.value(at))?;
         }
+        Ok(())
+    };
+    for reader in readers {
+        dispatcher.drain(reader, &mut take_frame).await?;
     }
+    Ok(())
+}
+
+/// Whole rows with their numbers, in ascending order.
+async fn read_sorted(
+    worker: &Worker,
+    which: (Option<ShardId>, Source),
+    order: (Direction, Option<u64>),
+) -> Result<Vec<(i64, Vec<Value>)>> {
+    let mut rows = Vec::new();
+    read(worker, which, order, COLUMNS.len(), |row, _| {
+        rows.push((system::integer(&row[NUMBER])?, row));
+        Ok(())
+    })
+    .await?;
+    rows.sort_by_key(|(number, _)| *number);
+    Ok(rows)
+}
+
+/// The newest sealed row, with its number.
+async fn newest(worker: &Worker) -> Result<Option<(i64, Vec<Value>)>> {
+    let sealed = (None, numbers(Bound::Excluded(0), Bound::Unbounded));
+    let last = (Direction::Descending, Some(1));
+    Ok(read_sorted(worker, sealed, last).await?.pop())
 }
 
 async fn read_last(worker: &Worker) -> Result<Last> {
-    let mut last = Last::NONE;
-    let newest = (Direction::Descending, Some(1));
-    read(worker, None, newest, COLUMNS.len(), |row, _| {
-        match (&row[NUMBER], &row[HASH]) {
-            // There are unsealed rows only.
-            (Value::Int8(..0), _) => {}
-            (Value::Int8(number), Value::Bytea(hash)) if hash.len() == BEGINNING.len() => {
-                last.number = *number;
-                last.hash.copy_from_slice(hash);
-            }
-            _ => return Err(system::corrupt("sys.audit")),
-        }
-        Ok(true)
-    })
-    .await?;
-    Ok(last)
+    match newest(worker).await? {
+        Some((_, row)) => Last::of(&row).ok_or_else(|| system::corrupt("sys.audit")),
+        None => Ok(Last::NONE),
+    }
 }
 
 /// Seals the rows of all commits so far. A caller that goes away does not stop it.
@@ -127,37 +151,130 @@ pub async fn seal(worker: &Rc<Worker>) -> Result<()> {
 
 async fn seal_all(worker: &Worker) -> Result<()> {
     let mut last = worker.node.audit.last.lock().await;
-    let mut found = Vec::new();
-    let all = (Direction::Ascending, None);
-    read(worker, Some(unsealed()), all, 1, |mut row, version| {
-        found.push((version, row.remove(NUMBER)));
-        Ok(true)
+    let (mut found, mut has_in_transit) = (Vec::new(), false);
+    let hidden = numbers(Bound::Unbounded, Bound::Excluded(0));
+    let hidden = (Some(ShardId::CATALOG), hidden);
+    read(worker, hidden, ALL, 1, |mut row, version| {
+        match system::integer(&row[NUMBER])? {
+            IN_TRANSIT_MIN.. => has_in_transit = true,
+            _ => found.push((version, row.remove(NUMBER))),
+        }
+        Ok(())
     })
     .await?;
+    if has_in_transit {
+        deliver(worker).await?;
+    }
     if found.is_empty() {
         return Ok(());
     }
     // Those of one commit stay in the order in which they were written.
     found.sort_by_key(|(version, _)| *version);
-    let mut next = match *last {
+    // It stays empty after a failed write, whose outcome is not known here.
+    let mut next = match last.take() {
         Some(last) => last,
-        None => read_last(worker).await?,
-    };
-    // What becomes of a write that fails is not known here.
-    *last = None;
-    for part in found.chunks(ROWS_AT_A_TIME) {
-        let mut rows = content(worker, part).await?;
-        let mut writes = Vec::new();
-        for (_, number) in part {
-            let row = rows.remove(&key::of(number)?);
-            let mut row = row.ok_or_else(|| system::corrupt("sys.audit"))?;
-            next.seal(&mut row);
-            writes.push(store::row_delete(number)?);
-            writes.push(store::row_write(AUDIT, &row)?);
+        None => {
+            let last = read_last(worker).await?;
+            remove_oldest(worker, last.number).await?;
+            last
         }
-        store::write(worker, AUDIT, writes).await?;
+    };
+    for part in found.chunks(ROWS_AT_A_TIME) {
+        seal_part(worker, part, &mut next).await?;
     }
     *last = Some(next);
+    Ok(())
+}
+
+/// Seals the rows with these keys as the successors of `last`.
+async fn seal_part(worker: &Worker, part: &[(i64, Value)], last: &mut Last) -> Result<()> {
+    let (layout, before) = (layout(worker), last.number);
+    let now_us = worker.node.clock.time().unix_us();
+    let mut unsealed = content(worker, part).await?;
+    let (mut writes, mut rows) = (Vec::new(), Vec::new());
+    for (_, number) in part {
+        let row = unsealed.remove(&key::of(number)?);
+        let row = row.ok_or_else(|| system::corrupt("sys.audit"))?;
+        writes.push(store::row_delete(number)?);
+        let removal = layout.removal_at(last.number + 1, now_us);
+        for mut row in removal.into_iter().chain([row]) {
+            last.seal(&mut row);
+            rows.push((last.number, row));
+        }
+    }
+    // Rows become visible in their order, so none overtakes a row in transit.
+    let mut is_in_transit = false;
+    for (number, mut row) in rows {
+        is_in_transit |= layout.shard_of(number) != ShardId::CATALOG;
+        if is_in_transit {
+            row[NUMBER] = Value::Int8(-number);
+        }
+        writes.push(store::row_write(AUDIT, &row)?);
+    }
+    store::write(worker, AUDIT, writes).await?;
+    if is_in_transit {
+        deliver(worker).await?;
+    }
+    let (rows_max, first_kept) = (layout.rows_max(), layout.first_kept(last.number));
+    if first_kept > layout.first_kept(before) {
+        tracing::warn!(
+            first_kept,
+            "the audit log is full, and removes its oldest rows"
+        );
+        remove_oldest(worker, last.number).await?;
+    } else if (before + 1..=last.number).any(|number| layout.warns_at(number)) {
+        tracing::warn!(
+            rows = last.number,
+            rows_max,
+            "the audit log is nearly full; export its oldest rows before it removes them"
+        );
+    }
+    Ok(())
+}
+
+/// Moves the rows that are in transit to their shards.
+async fn deliver(worker: &Worker) -> Result<()> {
+    let in_transit = numbers(Bound::Included(IN_TRANSIT_MIN), Bound::Excluded(0));
+    let rows = read_sorted(worker, (Some(ShardId::CATALOG), in_transit), ALL).await?;
+    let (layout, mut deletions) = (layout(worker), Vec::new());
+    let mut parts: Vec<(ShardId, Vec<_>)> = Vec::new();
+    for (negated, mut row) in rows.into_iter().rev() {
+        deletions.push(store::row_delete(&row[NUMBER])?);
+        row[NUMBER] = Value::Int8(-negated);
+        let (shard, put) = (layout.shard_of(-negated), store::row_put(AUDIT, &row)?);
+        match parts.last_mut().filter(|(of, _)| *of == shard) {
+            Some((_, puts)) => puts.push(put),
+            None => parts.push((shard, vec![put])),
+        }
+    }
+    for (shard, puts) in parts {
+        store::write_to(worker, shard, AUDIT, puts).await?;
+    }
+    store::write(worker, AUDIT, deletions).await
+}
+
+/// Deletes the rows that a log no longer keeps whose newest row is `last`.
+async fn remove_oldest(worker: &Worker, last: i64) -> Result<()> {
+    let first_kept = layout(worker).first_kept(last);
+    if first_kept == 1 {
+        return Ok(());
+    }
+    for shard in (0..worker.node.facts.shards).map(ShardId) {
+        loop {
+            let old = numbers(Bound::Excluded(0), Bound::Excluded(first_kept));
+            let some = (Direction::Ascending, Some(REMOVED_AT_A_TIME));
+            let mut deletions = Vec::new();
+            read(worker, (Some(shard), old), some, 1, |row, _| {
+                deletions.push(store::row_delete(&row[NUMBER])?);
+                Ok(())
+            })
+            .await?;
+            if deletions.is_empty() {
+                break;
+            }
+            store::write_to(worker, shard, AUDIT, deletions).await?;
+        }
+    }
     Ok(())
 }
 
@@ -170,13 +287,10 @@ async fn content(
     let keys = keys.map(|(_, number)| Ok((ShardId::CATALOG, key::of(number)?.into())));
     let keys = KeyList::of_bytes(keys.collect::<Result<Vec<_>>>()?, worker.node.facts.shards);
     let mut rows = HashMap::new();
-    let (keys, all) = (
-        Source::KeyList(Arc::new(keys)),
-        (Direction::Ascending, None),
-    );
-    read(worker, Some(keys), all, COLUMNS.len(), |row, _| {
+    let keys = (Some(ShardId::CATALOG), Source::KeyList(Arc::new(keys)));
+    read(worker, keys, ALL, COLUMNS.len(), |row, _| {
         rows.insert(key::of(&row[NUMBER])?, row);
-        Ok(true)
+        Ok(())
     })
     .await?;
     Ok(rows)
@@ -221,31 +335,36 @@ pub async fn close(worker: &Worker) {
 
 /// Computes all hashes again. Gives the last row that is right, and what is wrong with the one behind it.
 pub async fn check(worker: &Worker) -> Result<(Last, Option<String>)> {
-    let (mut last, mut end) = (Last::NONE, 0);
-    let newest = (Direction::Descending, Some(1));
-    read(worker, None, newest, 1, |row, _| {
-        end = system::integer(&row[NUMBER])?;
-        Ok(true)
-    })
-    .await?;
+    let newest_number = async || Result::Ok(newest(worker).await?.map_or(0, |(number, _)| number));
+    let (layout, mut last) = (layout(worker), Last::NONE);
+    let mut end = newest_number().await?;
     // Cores hold the numbers of the rows that they put in order.
     while last.number < end {
-        let (before, mut problem) = (last.number, None);
+        let first = layout.first_kept(end).max(last.number + 1);
         let part = numbers(
-            Bound::Excluded(before),
-            Bound::Included(before + CHECKED_AT_A_TIME),
+            Bound::Included(first),
+            Bound::Excluded(first + CHECKED_AT_A_TIME),
         );
-        let all = (Direction::Ascending, None);
-        read(worker, Some(part), all, COLUMNS.len(), |row, _| {
-            problem = last.follow(&row);
-            Ok(problem.is_none())
-        })
-        .await?;
-        if last.number == before && problem.is_none() {
-            problem = Some(missing(before + 1));
+        let rows = read_sorted(worker, (None, part), ALL).await?;
+        let now = newest_number().await?;
+        if layout.first_kept(now) > first {
+            // A full log may have removed some of them meanwhile.
+            end = now;
+            continue;
         }
-        if problem.is_some() {
-            return Ok((last, problem));
+        let mut rows = rows.iter().map(|(_, row)| row).peekable();
+        if rows.peek().is_none() {
+            return Ok((last, Some(missing(first))));
+        }
+        if first > last.number + 1 {
+            // The predecessor of the oldest row was removed, so the chain starts at that row's hash.
+            match rows.next().and_then(|row| Last::of(row)) {
+                Some(oldest) if oldest.number == first => last = oldest,
+                _ => return Ok((last, Some(missing(first)))),
+            }
+        }
+        if let Some(problem) = rows.find_map(|row| last.follow(row)) {
+            return Ok((last, Some(problem)));
         }
     }
     Ok((last, None))

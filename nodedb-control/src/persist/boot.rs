@@ -22,6 +22,7 @@ use nodedb_types::{
 use nodedb_types::{DatabaseId, NamespaceId};
 
 use super::cores::{emit_step, sweep};
+use super::scope::Scope;
 use super::{audit, sequence, store, stream_history};
 use crate::catalog::consumer::AT_COMMIT;
 use crate::catalog::database;
@@ -34,7 +35,7 @@ use crate::node::Worker;
 pub async fn boot(worker: &Rc<Worker>) -> Result<()> {
     let reports = reports(worker).await?;
     make_system_collections(worker, &reports).await?;
-    let catalogs = read(worker).await?;
+    let catalogs = read(worker, &Scope::All).await?;
     drop_orphans(worker, &reports, &catalogs).await?;
     for catalog in &catalogs {
         reconcile_streams(worker, &reports, catalog).await?;
@@ -82,14 +83,19 @@ async fn make_system_collections(worker: &Worker, reports: &[CoreReport]) -> Res
     Ok(())
 }
 
-/// The catalog of each database as its rows say.
-pub(super) async fn read(worker: &Worker) -> Result<Vec<Snapshot>> {
-    let mut shared = Snapshot::default();
-    for row in store::scan(worker, system::ROLES).await? {
-        shared = shared.with_role(Arc::new(role::read(&row)?));
+/// The catalog of each database of a scope as its rows say. If the roles or the list of databases were read, the result
+/// has at least one catalog.
+pub(super) async fn read(worker: &Worker, scope: &Scope) -> Result<Vec<Snapshot>> {
+    let (published, mut shared) = (worker.node.catalogs.shared(), Snapshot::default());
+    if scope.has_shared() {
+        for row in store::scan(worker, system::ROLES).await? {
+            shared = shared.with_role(Arc::new(role::read(&row)?));
+        }
+    } else {
+        shared = shared.sharing_with(&published);
     }
     let mut schemas = Vec::new();
-    for row in store::scan(worker, system::NAMESPACES).await? {
+    for row in scope.scan(worker, system::NAMESPACES).await? {
         match database::split_key(&row[0])? {
             (_, id) if id == NamespaceId::DATABASE.0 => {
                 shared = shared.with_database(Arc::new(database::read(&row)?))
@@ -99,6 +105,7 @@ pub(super) async fn read(worker: &Worker) -> Result<Vec<Snapshot>> {
     }
     let empty = shared
         .all_databases()
+        .filter(|known| scope.has(known.id))
         .map(|known| (known.id, shared.empty_beside(known.id)));
     let mut all = Loading(empty.collect());
     for (of, schema) in schemas {
@@ -107,25 +114,28 @@ pub(super) async fn read(worker: &Worker) -> Result<Vec<Snapshot>> {
             false => catalog.with_namespace(Arc::new(schema)),
         })?;
     }
-    let tables = read_tables(worker, &mut all).await?;
-    for (of, sequence) in sequence::read(worker, |id| tables.contains_key(&id)).await? {
+    let tables = read_tables(worker, scope, &mut all).await?;
+    for (of, sequence) in sequence::read(worker, scope, |id| tables.contains_key(&id)).await? {
         all.add(of, |catalog| catalog.with_sequence(sequence))?;
     }
     let mut catalogs: Vec<Snapshot> = all.0.into_values().collect();
-    stream_history::load(worker, &mut catalogs).await?;
+    stream_history::load(worker, scope, &mut catalogs).await?;
     let mut all = Loading(
         catalogs
             .into_iter()
             .map(|catalog| (catalog.database_id(), catalog))
             .collect(),
     );
-    for row in store::scan(worker, system::OBJECTS).await? {
+    for row in scope.scan(worker, system::OBJECTS).await? {
         match Object::from_row(&row)? {
             (_, object) if object.header().name.is_temporary() => {
                 forget(worker, system::OBJECTS, &row[0]).await?
             }
             (of, object) => all.add(of, |catalog| catalog.with_object(object))?,
         }
+    }
+    if scope.has_shared() && all.0.is_empty() {
+        return Ok(vec![Snapshot::clone(&published).sharing_with(&shared)]);
     }
     Ok(all.0.into_values().collect())
 }
@@ -148,10 +158,11 @@ impl Loading {
 /// table is gone are left from a `DROP` that was cut short after its commit point; they are deleted.
 async fn read_tables(
     worker: &Worker,
+    scope: &Scope,
     all: &mut Loading,
 ) -> Result<BTreeMap<CollectionId, DatabaseId>> {
     let mut tables = BTreeMap::new();
-    for row in store::scan(worker, system::COLLECTIONS).await? {
+    for row in scope.scan(worker, system::COLLECTIONS).await? {
         let mut collection = system::read_collection(&row)?;
         upgrade_definitions(&mut collection);
         let calls_temporary = |text: &String| {
@@ -172,7 +183,7 @@ async fn read_tables(
         }
     }
 
-    for row in store::scan(worker, system::INDEXES).await? {
+    for row in scope.scan(worker, system::INDEXES).await? {
         let mut index = system::read_index(&row)?;
         index.condition.iter_mut().for_each(upgrade);
         match tables.get(&index.collection) {
@@ -181,7 +192,7 @@ async fn read_tables(
         }
     }
     let mut streams = Vec::new();
-    for row in store::scan_with_commits(worker, system::STREAMS).await? {
+    for row in scope.scan_with_commits(worker, system::STREAMS).await? {
         let (row, commit_ts) = row.split_at(row.len() - 1);
         let mut stream = system::read_stream(row)?;
         if stream.created == AT_COMMIT {
@@ -192,7 +203,7 @@ async fn read_tables(
             false => forget(worker, system::STREAMS, &row[0]).await?,
         }
     }
-    for stream in with_options(worker, streams).await? {
+    for stream in with_options(worker, scope, streams).await? {
         all.add(tables[&stream.collection], |catalog| {
             catalog.with_stream(Arc::new(stream))
         })?;
@@ -201,8 +212,12 @@ async fn read_tables(
 }
 
 /// Gives streams their options. A stream that has lost one of its tables is deleted.
-async fn with_options(worker: &Worker, mut streams: Vec<Stream>) -> Result<Vec<Stream>> {
-    for row in store::scan(worker, system::STREAM_OPTIONS).await? {
+async fn with_options(
+    worker: &Worker,
+    scope: &Scope,
+    mut streams: Vec<Stream>,
+) -> Result<Vec<Stream>> {
+    for row in scope.scan(worker, system::STREAM_OPTIONS).await? {
         let (id, options) = stream::read_options(&row)?;
         match streams.iter_mut().find(|stream| stream.id == id) {
             Some(stream) => stream.options = options,

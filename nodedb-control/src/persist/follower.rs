@@ -8,27 +8,15 @@ use std::sync::Arc;
 
 use nodedb_types::Collection;
 use nodedb_types::role::Right;
-use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState};
+use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
+use super::scope::{self, Scope};
 use super::{boot, consumer, sequence};
-use crate::catalog::{self, system};
+use crate::catalog::{self, Snapshot, system};
 use crate::node::cluster::{Cluster, FollowerReads, Role};
 use crate::node::consumers::LogSamples;
 use crate::node::{Node, Worker};
 use crate::runtime;
-
-/// The system collections from which the catalog is read.
-const CATALOG: [CollectionId; 9] = [
-    system::COLLECTIONS,
-    system::INDEXES,
-    system::STREAMS,
-    system::STREAM_OPTIONS,
-    system::STREAM_HISTORY,
-    system::SEQUENCES,
-    system::OBJECTS,
-    system::NAMESPACES,
-    system::ROLES,
-];
 
 /// How often the clock moves without a reader. Row versions that it has not passed stay in memory.
 const ADVANCE_EVERY_NS: u64 = 200_000_000;
@@ -48,7 +36,7 @@ impl Drop for Outdated<'_> {
     }
 }
 
-/// Moves the clock to a closed timestamp, and reads the catalog again if it has changed.
+/// Moves the clock to a closed timestamp, and reads the catalogs again that have changed.
 async fn advance(worker: &Worker, cluster: &Cluster, closed: CommitTs) -> Result<()> {
     let node = &worker.node;
     let mut read_at = cluster.catalog_read_at.lock().await;
@@ -60,25 +48,54 @@ async fn advance(worker: &Worker, cluster: &Cluster, closed: CommitTs) -> Result
     if closed < node.clock.now() || closed == CommitTs(0) {
         return Ok(());
     }
-    let has_changed = |at| CATALOG.iter().any(|id| cluster.replica.changed(*id) > at);
-    if !read_at.is_none_or(has_changed) {
-        let before = node.clock.now();
+    let (before, since) = (node.clock.now(), *read_at);
+    let has_changed = |id| since.is_none_or(|at| cluster.replica.changed(id) > at);
+    if has_changed(system::ROLES) || scope::OF_DATABASES.into_iter().any(has_changed) {
+        *read_at = None;
+        read_catalogs(worker, cluster, closed, since).await?;
+        *read_at = Some(closed);
+    } else {
         node.clock.observe(closed);
-        if closed == before || cluster.replica.changed(system::SEQUENCE_VALUES) <= before {
-            return Ok(());
-        }
+    }
+    if closed > before && cluster.replica.changed(system::SEQUENCE_VALUES) > before {
         // If this is dropped or fails, the next call reads all again.
         let at = read_at.take();
         sequence::follow(worker).await?;
         *read_at = at;
-        return Ok(());
     }
+    Ok(())
+}
+
+/// Reads the catalogs that have changed after the snapshot `since`, or all without one.
+async fn read_changed(
+    worker: &Worker,
+    cluster: &Cluster,
+    since: Option<CommitTs>,
+) -> Result<Vec<Snapshot>> {
+    let mut rows = cluster.catalog_rows.lock().await;
+    if since.is_none() {
+        rows.clear();
+    }
+    let has_changed = |id| since.is_none_or(|at| cluster.replica.changed(id) > at);
+    let changed = scope::of_changes(worker, &mut rows, has_changed).await?;
+    let catalogs = boot::read(worker, &since.map_or(Scope::All, |_| changed)).await?;
+    tracing::debug!(databases = catalogs.len(), "catalogs were read");
+    Ok(catalogs)
+}
+
+/// Moves the clock to `closed`, and publishes the catalogs of that moment.
+async fn read_catalogs(
+    worker: &Worker,
+    cluster: &Cluster,
+    closed: CommitTs,
+    since: Option<CommitTs>,
+) -> Result<()> {
+    let node = &worker.node;
     // Only the new catalog says which tables have other policies.
     let _policies = node.policy_changes.announce(None);
     node.clock.observe(closed);
-    *read_at = None;
     let mut outdated = Outdated(Some(node).filter(|node| node.catalogs.shared().version() > 0));
-    let catalogs = boot::read(worker).await?;
+    let catalogs = read_changed(worker, cluster, since).await?;
     outdated.0 = None;
     node.catalogs.replace(catalogs, |catalog, before| {
         // A rewritten table has its rows from before its commit, and an older snapshot must not read it.
@@ -96,7 +113,6 @@ async fn advance(worker: &Worker, cluster: &Cluster, closed: CommitTs) -> Result
             .collect();
         catalog.succeeding(before).with_filled(&new, closed)
     });
-    *read_at = Some(closed);
     let shared = node.catalogs.shared();
     let may_log_in = |user: &str| shared.role(user).is_some_and(|r| r.has(Right::Login));
     node.sessions.end_those(|session| {

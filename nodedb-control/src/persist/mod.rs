@@ -9,6 +9,7 @@ pub mod consumer;
 pub mod cores;
 pub mod follower;
 pub mod parts;
+mod scope;
 pub mod sequence;
 pub mod store;
 mod stream_history;

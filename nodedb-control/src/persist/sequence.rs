@@ -8,6 +8,7 @@ use nodedb_types::DatabaseId;
 use nodedb_types::sequence::Position;
 use nodedb_types::{CollectionId, Result, Value};
 
+use super::scope::Scope;
 use super::{boot, store};
 use crate::catalog::database;
 use crate::catalog::sequence::{Row, Values, read_sequence};
@@ -16,14 +17,15 @@ use crate::catalog::system;
 use crate::node::Worker;
 use crate::{runtime, shutdown};
 
-/// Every sequence of the catalog with its values, for a start. Rows that nothing names any more are left
+/// Every sequence of a scope with its values. Rows that nothing names any more are left
 /// from a change that was cut short; they are deleted.
-pub(crate) async fn read(
+pub(super) async fn read(
     worker: &Worker,
+    scope: &Scope,
     exists: impl Fn(CollectionId) -> bool,
 ) -> Result<Vec<(DatabaseId, NodeSequence)>> {
     let mut definitions = Vec::new();
-    for row in store::scan(worker, system::SEQUENCES).await? {
+    for row in scope.scan(worker, system::SEQUENCES).await? {
         let sequence = read_sequence(&row)?;
         let has_owner = sequence.owner.is_none_or(|owner| exists(owner.collection));
         match has_owner && !sequence.name.is_temporary() {
@@ -33,7 +35,7 @@ pub(crate) async fn read(
     }
     let positions = positions(worker).await?;
     for key in positions.keys() {
-        if !definitions.iter().any(|(_, s)| s.values == *key) {
+        if matches!(scope, Scope::All) && !definitions.iter().any(|(_, s)| s.values == *key) {
             let id = Value::Int8(i64::from(*key));
             boot::forget(worker, system::SEQUENCE_VALUES, &id).await?;
         }

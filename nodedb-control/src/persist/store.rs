@@ -67,6 +67,12 @@ pub fn row_write(collection: CollectionId, values: &[Value]) -> Result<RowWrite>
     named(&values[0], action)
 }
 
+/// Inserts a row, or replaces the one with its key.
+pub fn row_put(collection: CollectionId, values: &[Value]) -> Result<RowWrite> {
+    let row = encode(collection, values)?;
+    named(&values[0], RowAction::Put { row })
+}
+
 /// Takes out the row with these key bytes.
 pub fn deletion(shard: ShardId, key: Box<[u8]>) -> RowWrite {
     let action = RowAction::Rewrite(Arc::new(Delete));
@@ -106,10 +112,7 @@ const ROWS_AT_A_TIME: usize = 1024;
 /// The same for many small rows.
 pub async fn put_all(worker: &Worker, collection: CollectionId, rows: &[Vec<Value>]) -> Result<()> {
     for rows in rows.chunks(ROWS_AT_A_TIME) {
-        let put = |values: &Vec<Value>| {
-            let row = encode(collection, values)?;
-            named(&values[0], RowAction::Put { row })
-        };
+        let put = |values: &Vec<Value>| row_put(collection, values);
         write(
             worker,
             collection,
@@ -127,16 +130,24 @@ pub async fn delete(worker: &Worker, collection: CollectionId, key: &Value) -> R
 
 /// Changes rows; durable when it returns.
 pub async fn write(worker: &Worker, collection: CollectionId, rows: Vec<RowWrite>) -> Result<()> {
+    write_to(worker, ShardId::CATALOG, collection, rows).await
+}
+
+/// Changes rows on one shard of a system collection that is spread over the shards; durable when it returns.
+pub async fn write_to(
+    worker: &Worker,
+    shard: ShardId,
+    collection: CollectionId,
+    mut rows: Vec<RowWrite>,
+) -> Result<()> {
+    rows.iter_mut().for_each(|row| row.shard = shard);
     let statement = worker.system_statement(worker.node.clock.now());
     let op = Op::Write(WriteBatch {
         collection,
         rows,
         returning: None,
     });
-    let reader = worker
-        .dispatcher
-        .send_to(ShardId::CATALOG, &statement, op)
-        .await;
+    let reader = worker.dispatcher.send_to(shard, &statement, op).await;
     worker.dispatcher.written(reader).await?;
     Ok(())
 }
@@ -147,26 +158,31 @@ pub async fn scan(worker: &Worker, id: CollectionId) -> Result<Vec<Vec<Value>>> 
     read(worker, id, None, width, None).await
 }
 
-/// Every row, with the timestamp of the commit that wrote it as one more value at its end.
-pub async fn scan_with_commits(worker: &Worker, id: CollectionId) -> Result<Vec<Vec<Value>>> {
-    let mut columns = first_columns(id, usize::MAX);
+/// The first `width` columns of rows for which a condition holds. Each has the timestamp of the commit that wrote it as one
+/// more value at its end.
+pub async fn read_with_commits(
+    worker: &Worker,
+    id: CollectionId,
+    condition: Option<Source>,
+    width: usize,
+) -> Result<Vec<Vec<Value>>> {
+    let mut columns = first_columns(id, width);
     columns.push((OutputColumn::Version, DataType::Int8));
-    read_columns(worker, id, None, &columns, None).await
+    read_columns(worker, id, condition, &columns, None).await
+}
+
+/// The condition for the rows with these keys.
+pub fn with_keys(worker: &Worker, keys: &[Value]) -> Result<Source> {
+    let keys = keys.iter();
+    let keys = keys.map(|key| Ok((ShardId::CATALOG, key::of(key)?.into())));
+    let keys = KeyList::of_bytes(keys.collect::<Result<Vec<_>>>()?, worker.node.facts.shards);
+    Ok(Source::KeyList(Arc::new(keys)))
 }
 
 /// The row with this key, as of now.
 pub async fn get(worker: &Worker, id: CollectionId, key: &Value) -> Result<Option<Vec<Value>>> {
-    let keys = [(ShardId::CATALOG, key::of(key)?.into())];
-    let keys = KeyList::of_bytes(keys, worker.node.facts.shards);
-    let width = system::collection(id).columns.len();
-    let rows = read(
-        worker,
-        id,
-        Some(Source::KeyList(Arc::new(keys))),
-        width,
-        None,
-    )
-    .await?;
+    let keys = with_keys(worker, std::slice::from_ref(key))?;
+    let rows = read(worker, id, Some(keys), usize::MAX, None).await?;
     Ok(rows.into_iter().next())
 }
 

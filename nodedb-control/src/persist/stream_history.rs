@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use nodedb_bridge::port::TableEvent;
 use nodedb_types::{CommitTs, Result, StreamId};
 
-use super::{boot, store};
+use super::boot;
+use super::scope::Scope;
 use crate::catalog::Snapshot;
 use crate::catalog::stream_history::{Entry, read_table};
 use crate::catalog::system::{self, STREAM_HISTORY};
 use crate::node::Worker;
 
 /// Adds the histories to the catalog at a start. Rows of dropped streams are deleted.
-pub(super) async fn load(worker: &Worker, catalogs: &mut [Snapshot]) -> Result<()> {
+pub(super) async fn load(worker: &Worker, scope: &Scope, catalogs: &mut [Snapshot]) -> Result<()> {
     let corrupt = || system::corrupt("sys.stream_history");
     let streams_of = |catalog: &Snapshot| -> Vec<StreamId> {
         catalog
@@ -24,7 +25,7 @@ pub(super) async fn load(worker: &Worker, catalogs: &mut [Snapshot]) -> Result<(
     let streams = catalogs.iter().flat_map(streams_of);
     let mut histories: BTreeMap<StreamId, Vec<Entry>> =
         streams.map(|id| (id, Vec::new())).collect();
-    for row in store::scan_with_commits(worker, STREAM_HISTORY).await? {
+    for row in scope.scan_with_commits(worker, STREAM_HISTORY).await? {
         let [key, event, table @ .., commit_ts] = &row[..] else {
             return Err(corrupt());
         };

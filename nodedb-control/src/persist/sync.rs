@@ -1,5 +1,6 @@
 //! The rows of `sys.sync`. [`crate::catalog::sync`] has their layout.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{parts, store};
-use crate::catalog::sync::COLUMNS;
+use crate::catalog::sync::{COLUMNS, shard_of};
 use crate::catalog::system::{self, SYNC};
 use crate::node::Worker;
 
@@ -144,6 +145,16 @@ pub fn delete(key: Vec<u8>) -> Result<RowWrite> {
     store::row_delete(&Value::Bytea(key))
 }
 
+/// Gives a write of `sys.sync` the shard of its key.
+pub fn place(worker: &Worker, row: &mut RowWrite) -> Result<()> {
+    let facts = &worker.node.facts;
+    let (Value::Bytea(key), _) = key::decode(&row.key, &DataType::Bytea)? else {
+        return Err(system::corrupt("sys.sync"));
+    };
+    row.shard = shard_of(&key, facts.key_seed, facts.shards);
+    Ok(())
+}
+
 /// The rows with these keys, in the order of their keys.
 pub async fn get(
     worker: &Worker,
@@ -151,30 +162,38 @@ pub async fn get(
     keys: &[Vec<u8>],
     data: Data,
 ) -> Result<Vec<Entry>> {
-    let bytes = |key: &Vec<u8>| {
-        Ok((
-            ShardId::CATALOG,
-            key::of(&Value::Bytea(key.clone()))?.into(),
-        ))
-    };
-    let keys = KeyList::of_bytes(
-        keys.iter().map(bytes).collect::<Result<Vec<_>>>()?,
-        worker.node.facts.shards,
-    );
-    read(
-        worker,
-        statement,
-        Source::KeyList(Arc::new(keys)),
-        None,
-        data,
-    )
-    .await
+    let facts = &worker.node.facts;
+    let mut by_shard: BTreeMap<ShardId, Vec<(ShardId, Box<[u8]>)>> = BTreeMap::new();
+    for key in keys {
+        let shard = shard_of(key, facts.key_seed, facts.shards);
+        let bytes = key::of(&Value::Bytea(key.clone()))?.into();
+        by_shard.entry(shard).or_default().push((shard, bytes));
+    }
+    let reads = by_shard.into_iter().map(|(shard, keys)| {
+        let keys = Source::KeyList(Arc::new(KeyList::of_bytes(keys, facts.shards)));
+        read(worker, statement, shard, keys, None, data)
+    });
+    let parts = futures::future::try_join_all(reads).await?;
+    let mut entries: Vec<Entry> = parts.into_iter().flatten().collect();
+    entries.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+    Ok(entries)
 }
 
-/// The first [`PAGE_ROWS`] rows whose keys begin with `prefix` and are greater than `after`.
+/// The first [`PAGE_ROWS`] rows whose keys begin with `prefix` and are greater than `after`. It does not find stamps.
 pub async fn page(
     worker: &Worker,
     statement: &Arc<Statement>,
+    keys: (&[u8], &[u8]),
+    data: Data,
+) -> Result<Vec<Entry>> {
+    page_of(worker, statement, ShardId::CATALOG, keys, data).await
+}
+
+/// The first [`PAGE_ROWS`] rows of one shard whose keys begin with `prefix` and are greater than `after`.
+pub async fn page_of(
+    worker: &Worker,
+    statement: &Arc<Statement>,
+    shard: ShardId,
     (prefix, after): (&[u8], &[u8]),
     data: Data,
 ) -> Result<Vec<Entry>> {
@@ -186,6 +205,7 @@ pub async fn page(
     read(
         worker,
         statement,
+        shard,
         Source::Keys(ordered::Op::Range { low, high }),
         Some(PAGE_ROWS as u64),
         data,
@@ -212,6 +232,7 @@ pub async fn scan(
 async fn read(
     worker: &Worker,
     statement: &Arc<Statement>,
+    shard: ShardId,
     source: Source,
     limit: Option<u64>,
     data: Data,
@@ -219,7 +240,7 @@ async fn read(
     let width = COLUMNS.len() - usize::from(data == Data::Without);
     let query = SetQuery {
         collection: SYNC,
-        shard: Some(ShardId::CATALOG),
+        shard: Some(shard),
         set: SetExpr::Source(0),
         sources: vec![source],
         order: Order::Key(Direction::Ascending),
@@ -230,7 +251,7 @@ async fn read(
     };
     let reader = worker
         .dispatcher
-        .send_to(ShardId::CATALOG, statement, Op::Query(Arc::new(query)))
+        .send_to(shard, statement, Op::Query(Arc::new(query)))
         .await;
     let rows = parts::values(&worker.dispatcher.batches(reader).await?, &types())?;
     rows.into_iter().map(Entry::of).collect()

@@ -16,8 +16,10 @@ use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
 use nodedb_types::{CollectionId, Failure, Result, ShardId, SqlState};
 
 use super::{Done, Drained, Target, autocommit, check_size, drain, pause, pipeline, write_bytes};
+use crate::catalog::system::SYNC;
 use crate::dispatch::route::{Pace, into_requests};
 use crate::node::Counters;
+use crate::persist::sync;
 use crate::transaction::deadlock::unless_deadlocked;
 
 use crate::transaction::two_phase::staged_bytes;
@@ -265,10 +267,32 @@ pub async fn write_system(
     caller: &StatementContext,
     command: &Command,
     collection: CollectionId,
+    mut rows: Vec<RowWrite>,
+) -> Result<u64> {
+    if collection != SYNC {
+        return write_system_part(caller, command, collection, rows).await;
+    }
+    for row in &mut rows {
+        sync::place(&caller.worker, row)?;
+    }
+    let mut changed = 0;
+    for (_, rows) in caller.worker.dispatcher.scatter(rows) {
+        changed += write_system_part(caller, command, collection, rows).await?;
+    }
+    Ok(changed)
+}
+
+/// Writes rows of a system collection that belong to one core.
+async fn write_system_part(
+    caller: &StatementContext,
+    command: &Command,
+    collection: CollectionId,
     rows: Vec<RowWrite>,
 ) -> Result<u64> {
     let dispatcher = &caller.worker.dispatcher;
-    command.open.write(ShardId::CATALOG);
+    let shard = rows.first().map_or(ShardId::CATALOG, |row| row.shard);
+    command.open.write(shard);
+    rows.iter().for_each(|row| command.open.write(row.shard));
     let mut within = TransactionRef::clone(&command.within);
     within.keeps_snapshot = false;
     let statement = caller.worker.statement(
@@ -284,7 +308,7 @@ pub async fn write_system(
         rows,
         returning: None,
     });
-    let reader = dispatcher.send_to(ShardId::CATALOG, &statement, op).await;
+    let reader = dispatcher.send_to(shard, &statement, op).await;
     let written = unless_deadlocked(caller, command, dispatcher.written(reader));
     Ok(written.await?.1)
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use nodedb_types::limits::SYNC_RETENTION_SECONDS;
-use nodedb_types::{Collection, CollectionId, DatabaseId, Result};
+use nodedb_types::{Collection, CollectionId, DatabaseId, Result, ShardId};
 
 use crate::background::{BackgroundJob, JobContext};
 use crate::catalog::sync::Kind;
@@ -23,6 +23,8 @@ const ORPHAN_SECONDS: u64 = 60;
 
 #[derive(Default)]
 pub struct SyncCleanup {
+    /// The shard that is being read, and the last key of it that was read.
+    shard: u16,
     after: Vec<u8>,
 }
 
@@ -75,8 +77,9 @@ impl BackgroundJob for SyncCleanup {
             for _ in (0..PAGES_MAX).take_while(|_| !context.must_stop()) {
                 let snapshot = worker.slot.acquire();
                 let statement = worker.system_statement(snapshot.snapshot());
+                let (shard, keys) = (ShardId(self.shard), (&[][..], &self.after[..]));
                 let mut entries =
-                    sync::page(worker, &statement, (&[], &self.after), Data::Without).await?;
+                    sync::page_of(worker, &statement, shard, keys, Data::Without).await?;
                 self.after = entries
                     .get(PAGE_ROWS - 1)
                     .map(|last| last.key.clone())
@@ -91,8 +94,9 @@ impl BackgroundJob for SyncCleanup {
                         .is_some_and(|seconds| entry.time_us + seconds * 1_000_000 < now_us)
                 });
                 if !entries.is_empty() {
-                    store::write(
+                    store::write_to(
                         worker,
+                        shard,
                         SYNC,
                         entries
                             .into_iter()
@@ -102,7 +106,10 @@ impl BackgroundJob for SyncCleanup {
                     .await?;
                 }
                 if self.after.is_empty() {
-                    break;
+                    self.shard = (self.shard + 1) % worker.node.facts.shards;
+                    if self.shard == 0 {
+                        break;
+                    }
                 }
             }
             Ok(())
