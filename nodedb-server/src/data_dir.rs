@@ -105,11 +105,7 @@ impl DataDir {
                         format!("{} has a log but no manifest", path.display()),
                     ));
                 }
-                let count = shards.unwrap_or_else(|| {
-                    processors
-                        .next_power_of_two()
-                        .clamp(limits::SHARDS_MIN, limits::SHARDS_MAX)
-                });
+                let count = shards.unwrap_or_else(|| default_shards(processors));
                 let space = IdSpace::default();
                 let manifest = Manifest {
                     format: FORMAT,
@@ -209,6 +205,22 @@ pub(crate) fn open_stopped(path: &Path) -> Result<(Manifest, File)> {
     let bytes = fs::read(&file).map_err(|e| io("cannot read", &file, &e))?;
     let manifest = read_manifest(&file, &String::from_utf8_lossy(&bytes))?;
     Ok((manifest, lock))
+}
+
+/// The shards of a data directory, which a server may have open. `None` if it does not exist yet.
+pub fn shards(path: &Path) -> Result<Option<u16>> {
+    let file = path.join("manifest");
+    match fs::read_to_string(&file) {
+        Ok(text) => Ok(Some(read_manifest(&file, &text)?.shards)),
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
+        Err(e) => Err(io("cannot read", &file, &e)),
+    }
+}
+
+/// The shards of a new data directory, unless they are given.
+pub fn default_shards(processors: u16) -> u16 {
+    let enough = processors.min(limits::SHARDS_MAX).next_power_of_two();
+    enough.max(limits::SHARDS_MIN)
 }
 
 /// What is no data directory, and no empty folder, stays as it is.

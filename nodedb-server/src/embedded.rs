@@ -55,7 +55,7 @@ impl EmbeddedNode {
             time: Arc::new(MachineTime::new()),
             is_replica: false,
         };
-        let (random, processors) = ([random_word()?, random_word()?], planes::processors());
+        let (random, processors) = ([random_word()?, random_word()?], crate::processors::count());
         let mut data_dir = DataDir::open(&config.data_dir, config.shards, processors, random)?;
         convert(&mut data_dir)?;
         let lock = data_dir.duplicate_lock()?;

@@ -14,6 +14,7 @@ pub mod memory;
 pub mod node;
 mod planes;
 mod planted;
+pub mod processors;
 mod sockets;
 mod temporary;
 pub mod time;

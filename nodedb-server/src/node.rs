@@ -61,7 +61,7 @@ impl Node {
             });
         }
         let random = [random_word()?, random_word()?];
-        let processors = planes::processors();
+        let processors = crate::processors::count();
         let mut data_dir = DataDir::open(&config.data_dir, config.shards, processors, random)?;
         convert(&mut data_dir)?;
         let sockets = Sockets::bind(config)?;

@@ -9,7 +9,6 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread::available_parallelism;
 use std::time::Duration;
 
 use nodedb_bridge::clock::{Clock, Snapshots, TimeSource};
@@ -38,6 +37,7 @@ use nodedb_types::{CoreId, Failure, Result, SqlState, limits};
 use crate::backup::{self, NodeBackups};
 use crate::config::{Config, IoSetting};
 use crate::data_dir::DataDir;
+use crate::processors::{self, Pinning};
 use crate::sockets::Addresses;
 use crate::{jobs, log, memory, temporary};
 
@@ -87,8 +87,11 @@ pub(crate) fn cannot(what: &str, error: &std::io::Error) -> Failure {
 /// How many threads of each kind run, and whether they may spin.
 pub(crate) struct Layout {
     processors: u16,
+    shards: u16,
     cores: u16,
     workers: u16,
+    /// The processors to which the cores are pinned.
+    pinning: Pinning,
 }
 
 impl Layout {
@@ -100,11 +103,17 @@ impl Layout {
                 format!("{cores} cores are more than the {shards} shards of the data directory"),
             ));
         }
-        Ok(Layout {
+        let mut layout = Layout {
             processors,
+            shards,
             cores: cores.min(shards),
             workers: (processors / 4).max(1),
-        })
+            pinning: Pinning::default(),
+        };
+        if layout.is_roomy() {
+            layout.pinning = Pinning::take(layout.cores);
+        }
+        Ok(layout)
     }
 
     /// Whether each thread can have a processor of its own.
@@ -118,15 +127,11 @@ impl Layout {
     }
 }
 
-pub(crate) fn processors() -> u16 {
-    available_parallelism().map_or(1, |n| n.get().min(usize::from(u16::MAX)) as u16)
-}
-
 impl Planes {
     /// Returns when the cores have replayed their logs. The catalog is still empty.
     pub fn open(setup: &Setup, data_dir: DataDir) -> Result<Planes> {
         let (config, manifest) = (&setup.config, &data_dir.manifest);
-        let layout = Layout::of(config, manifest.shards, processors())?;
+        let layout = Layout::of(config, manifest.shards, processors::count())?;
         let clock = Arc::new(Clock::new(setup.time.clone()));
         clock.set_following(setup.is_replica);
         let snapshots = Snapshots::new(usize::from(layout.workers), clock.clone());
@@ -162,6 +167,8 @@ impl Planes {
         let node = nodedb_control::node::Node::new(facts, clock, Some(executor), Box::new(unknown));
         // The node was just made, so nobody has plugged anything in.
         let _ = node.offload.set(offload);
+        let row_ids = u64::from(manifest.extent_ids) * u64::from(manifest.extents);
+        let _ = node.audit.row_ids.set(row_ids);
         connect_consumers(&node, config, log_hold);
         let traces = crate::traces::start(&config.traces, &node)?;
         if let Some(files) = &setup.files {
@@ -323,6 +330,15 @@ pub(crate) fn log_start(config: &Config, layout: &Layout, addresses: Addresses) 
         settings = settings.join(", "),
         "the server has started"
     );
+    if config.cores.is_none()
+        && let Some(detail) = processors::unused(layout.processors, layout.shards)
+    {
+        tracing::warn!(
+            detail,
+            hint = processors::UNUSED_ADVICE,
+            "this machine has more processors than the data directory has shards"
+        );
+    }
     for (variable, similar) in &config.ignored {
         tracing::warn!(
             variable,
@@ -385,7 +401,7 @@ fn executor(config: &Config, cores: u16) -> Result<Executor> {
     let files = temporary::files(config, cores)
         .map_err(|e| cannot("cannot use the folder for temporary files", &e))?;
     let config = ExecutorConfig {
-        threads: usize::from((processors() / 2).clamp(1, 16)),
+        threads: usize::from((processors::count() / 2).clamp(1, 16)),
         queries_max: QUERIES_MAX,
         temporary_files: files,
     };
@@ -478,7 +494,7 @@ fn start_cores(
         };
         let thread = ThreadConfig {
             io,
-            pin_to: layout.is_roomy().then_some(usize::from(core.0)),
+            pin_to: layout.pinning.of_core(core.0),
         };
         let tx = tx.clone();
         let notify = move || {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use indicatif::HumanBytes;
 use nodedb_server::config::IoSetting;
-use nodedb_server::{Config, memory};
+use nodedb_server::{Config, data_dir, memory, processors};
 
 use crate::serve::Settings;
 use crate::shell::Exit;
@@ -74,6 +74,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("io_uring", io_uring),
     ("open files", open_files),
     ("memory", memory),
+    ("cores", cores),
     ("file system", file_system),
     ("disk space", disk_space),
     ("sync time", sync_time),
@@ -173,6 +174,26 @@ fn memory(config: &Config) -> io::Result<Finding> {
         finding(Level::Warning, fact, advice)
     } else {
         good(fact)
+    }
+}
+
+fn cores(config: &Config) -> io::Result<Finding> {
+    let processors = processors::count();
+    let existing = data_dir::shards(&config.data_dir);
+    let existing = existing.map_err(|failure| io::Error::other(failure.to_string()))?;
+    let shards = existing.or(config.shards);
+    let shards = shards.unwrap_or_else(|| data_dir::default_shards(processors));
+    match (config.cores, processors::unused(processors, shards)) {
+        (Some(cores), _) if cores > shards => {
+            let fact = format!("{cores} cores are more than the {shards} shards");
+            let advice = "Lower --cores, or create a data directory with more --shards.";
+            finding(Level::Error, fact, advice)
+        }
+        (None, Some(fact)) => finding(Level::Warning, fact, processors::UNUSED_ADVICE),
+        (cores, _) => good(format!(
+            "{} for {shards} shards",
+            cores.unwrap_or(processors)
+        )),
     }
 }
 

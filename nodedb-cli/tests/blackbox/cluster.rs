@@ -1,5 +1,7 @@
 //! A cluster of real processes, as each kind of client sees it. `oracles/cluster/` has the faults and the histories.
 
+mod limits;
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
@@ -40,10 +42,14 @@ impl Cluster {
     }
 
     /// Node n has n cores.
-    fn start(&self, node: usize, other: Option<&Server>) -> Server {
+    fn command(&self, node: usize) -> Command {
         let cores = node.to_string();
         let options = ["--cluster-port", "0", "--resp-port", "0", "--cores", &cores];
-        let mut command = serving(&self.data(node), &options);
+        serving(&self.data(node), &options)
+    }
+
+    fn start(&self, node: usize, other: Option<&Server>) -> Server {
+        let mut command = self.command(node);
         if let Some(other) = other {
             let peer = address(&other.ready, "peer=").to_string();
             command.args(["--join", &peer, "--join-token", &self.token]);

@@ -258,3 +258,74 @@ async fn fill(client: &Client) {
     }
     check(client).await;
 }
+
+/// A server whose collections have [`IDS`] row ids.
+fn with_few_ids(folder: &Folder, cores: u32) -> Server {
+    let manifest = folder.path().join("manifest");
+    if !manifest.exists() {
+        std::fs::write(manifest, MANIFEST).expect("a manifest");
+    }
+    Server::start(folder.path(), Start { cores, io: "auto" })
+}
+
+async fn numbers<const N: usize>(client: &Client, sql: &str) -> [i64; N] {
+    let row = client.query_one(sql, &[]).await.expect(sql);
+    std::array::from_fn(|at| row.get(at))
+}
+
+#[tokio::test]
+async fn a_full_audit_log_blocks_nothing_and_records_what_it_removes() {
+    const UPDATES: i64 = 50;
+    let folder = Folder::new("audit");
+    let mut server = with_few_ids(&folder, 2);
+    let setup = "CREATE TABLE t (id INT PRIMARY KEY) WITH (audit = true); CREATE ROLE r; INSERT INTO t VALUES (1)";
+    rows(&server.connect().await, setup).await;
+    let summary =
+        "SELECT min(number), max(number), count(*), count(DISTINCT number) FROM ndb_audit";
+    let mut updated = 0;
+    for round in 1..=30 {
+        let update = "UPDATE t SET id = 1;".repeat(UPDATES as usize);
+        rows(&server.connect().await, &update).await;
+        updated += UPDATES;
+        if round % 10 == 0 {
+            // The kill meets the sealing, which this statement begins.
+            let client = server.connect().await;
+            let sealing = tokio::spawn(async move { client.batch_execute("CHECK AUDIT").await });
+            tokio::task::yield_now().await;
+            server.kill();
+            drop(sealing);
+            server = with_few_ids(&folder, 1 + round as u32 / 10 % 4);
+        }
+        let client = server.connect().await;
+        let [first, last, count, distinct] = numbers(&client, summary).await;
+        assert_eq!([count, distinct], [last - first + 1; 2], "round {round}");
+        // Each removal takes 32 rows and adds one. The log keeps 640, far more than shard 0 has ids.
+        assert_eq!(last, 3 + updated + (first - 1) / 32, "round {round}");
+        assert!(first == 1 || count > 600, "{count} rows are kept");
+        let checked = &rows(&client, "CHECK AUDIT").await[0];
+        assert_eq!((&checked[0], &checked[2]), (&Some(last.to_string()), &None));
+    }
+    let client = server.connect().await;
+    let [first] = numbers(&client, "SELECT min(number) FROM ndb_audit").await;
+    let removal = "SELECT objects FROM ndb_audit WHERE command = 'REMOVE AUDIT ROWS' ORDER BY number DESC LIMIT 1";
+    let expected = format!("rows {} to {}", first - 32, first - 1);
+    assert_eq!(rows(&client, removal).await, [[Some(expected)]]);
+    rows(&client, "DROP TABLE t; CREATE TABLE u (a INT); DROP ROLE r").await;
+}
+
+#[tokio::test]
+async fn a_synced_table_has_more_rows_than_one_shard_has_ids() {
+    let folder = Folder::new("stamps");
+    let server = with_few_ids(&folder, 2);
+    let client = server.connect().await;
+    for sql in [
+        "CREATE TABLE t (id INT PRIMARY KEY, n INT) WITH (sync = true)",
+        "INSERT INTO t SELECT id, 0 FROM generate_series(1, 700) id",
+        "UPDATE t SET n = 1",
+        "DELETE FROM t WHERE id > 600",
+    ] {
+        client.batch_execute(sql).await.expect(sql);
+    }
+    let found = numbers(&client, "SELECT count(*), sum(n) FROM t").await;
+    assert_eq!(found, [600, 600]);
+}

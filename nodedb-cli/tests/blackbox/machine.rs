@@ -42,6 +42,29 @@ fn the_doctor_says_what_to_change_and_leaves_nothing() {
 }
 
 #[test]
+#[cfg(debug_assertions)]
+fn more_cores_or_processors_than_shards_are_reported() {
+    let folder = Folder::new("cores");
+    let (data, log) = (folder.path().join("data"), folder.path().join("log"));
+    let mut command = serving(&data, &["--shards", "4", "--log-file"]);
+    command
+        .arg(&log)
+        .env("NODEDB_TEST_FAULT", "eight_processors");
+    let server = Server::launch(&mut command).expect("a server");
+    let doctor = "NODEDB_TEST_FAULT=eight_processors $0 doctor --data-dir data";
+    let (_, said) = run(&folder, doctor);
+    assert!(said.contains("warning cores only 4 of 8"), "{said}");
+    let (_, said) = run(&folder, &format!("{doctor} --cores 4"));
+    assert!(said.contains("ok cores 4 for 4 shards"), "{said}");
+    let (code, said) = run(&folder, &format!("{doctor} --cores 8"));
+    assert_eq!(code, Some(1), "{said}");
+    assert!(said.contains("error cores 8 cores are more"), "{said}");
+    assert!(server.terminate().success());
+    let logged = std::fs::read_to_string(log).expect("a log");
+    assert!(logged.contains("only 4 of 8 processors"), "{logged}");
+}
+
+#[test]
 fn settings_name_their_origin_and_hide_secrets() {
     let folder = Folder::new("config");
     let line = "printf 'cores = 3\\npg_port = 1\\njoin_token = \"ndb1-x\"' >n.toml; \

@@ -1,0 +1,78 @@
+//! Chooses the processors to which cores are pinned, and compares the number of cores with that of the shards.
+//!
+//! A core is pinned only to a processor of the process's affinity mask that no other node has claimed. A claim is a socket
+//! with an abstract name, so it needs no file and ends with its process. Nodes in different network namespaces do not see
+//! each other's claims.
+
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::thread::available_parallelism;
+
+use nodedb_bridge::schedule;
+
+/// The processors that this process may use.
+pub fn count() -> u16 {
+    if let Some(planted) = crate::planted::processors() {
+        return planted;
+    }
+    available_parallelism().map_or(1, |n| n.get().min(usize::from(u16::MAX)) as u16)
+}
+
+/// Says so if a machine has more processors than a data directory can use for cores.
+pub fn unused(processors: u16, shards: u16) -> Option<String> {
+    (processors > shards)
+        .then(|| format!("only {shards} of {processors} processors run cores, one for each shard"))
+}
+
+/// What to do about [`unused`] processors.
+pub const UNUSED_ADVICE: &str =
+    "The number of shards is fixed. For more cores, load a dump into a new data directory.";
+
+/// One processor for each core of this node, or none at all. Dropping it releases them.
+#[derive(Default)]
+pub(crate) struct Pinning(Vec<(usize, UnixDatagram)>);
+
+impl Pinning {
+    /// Pinning a processor for each of `cores`, if so many are free.
+    pub fn take(cores: u16) -> Pinning {
+        Pinning::among("nodedb-processor", &schedule::processors(), cores)
+    }
+
+    fn among(prefix: &str, allowed: &[usize], cores: u16) -> Pinning {
+        let claim = |processor: &usize| {
+            let name = SocketAddr::from_abstract_name(format!("{prefix}-{processor}")).ok()?;
+            Some((*processor, UnixDatagram::bind_addr(&name).ok()?))
+        };
+        let cores = usize::from(cores);
+        let claimed: Vec<_> = allowed.iter().filter_map(claim).take(cores).collect();
+        match claimed.len() == cores {
+            true => Pinning(claimed),
+            false => Pinning::default(),
+        }
+    }
+
+    /// The processor of a core; `None` if the cores are not pinned.
+    pub fn of_core(&self, core: u16) -> Option<usize> {
+        let claim = self.0.get(usize::from(core));
+        claim.map(|(processor, _)| *processor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_nodes_get_different_processors_of_the_mask() {
+        let prefix = format!("nodedb-test-{}", std::process::id());
+        let take = |cores| Pinning::among(&prefix, &[4, 5, 8, 9, 11], cores);
+        let of = |claims: &Pinning| [0, 1].map(|core| claims.of_core(core));
+        let (first, second) = (take(2), take(2));
+        assert_eq!(of(&first), [Some(4), Some(5)]);
+        assert_eq!(of(&second), [Some(8), Some(9)]);
+        assert_eq!(of(&take(2)), [None, None], "one is not enough");
+        assert_eq!(of(&take(1)), [Some(11), None]);
+        drop(first);
+        assert_eq!(of(&take(2)), [Some(4), Some(5)]);
+    }
+}
