@@ -9,14 +9,17 @@
 //! * [`live`]: the event plane passes writes to the live queries that they concern.
 //! * [`upcall`]: a core notifies control.
 //! * [`replica`]: the cores of a cluster node exchange records with its Raft thread.
+//! * [`set_aside`]: the tables that a core could not load or apply a record to.
 //! * [`port`]: traits for services that one plane offers another.
 //! * [`plan`], [`key_operation`], [`op`]: plans, commands by key, and the contracts of index
 //!   methods.
 //! * [`trace`]: the spans that follow a statement across the planes.
 //! * [`schedule`], [`offload`]: thread priorities, and threads for long computations.
+//! * [`share`], [`threads`], [`descriptors`]: fair shares of what all clients use.
 
 pub mod account;
 pub mod clock;
+pub mod descriptors;
 pub mod event;
 pub mod expression;
 mod ffi;
@@ -31,6 +34,9 @@ pub mod replica;
 pub mod reply;
 pub mod request;
 pub mod schedule;
+pub mod set_aside;
+pub mod share;
+pub mod threads;
 pub mod trace;
 pub mod upcall;
 pub mod wake;

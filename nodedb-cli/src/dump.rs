@@ -14,6 +14,7 @@ mod history;
 mod models;
 mod routines;
 mod schema;
+mod storage;
 mod sync;
 mod triggers;
 mod types;
@@ -35,6 +36,10 @@ use schema::{Schema, Table};
 
 /// The server over PostgreSQL's protocol.
 pub const URL: &str = "postgres://nodedb@127.0.0.1:6432/nodedb";
+/// The dump's session runs no code of a user (S3): it finds only `pg_catalog`, cannot write, and refuses a view that has
+/// taken the name of a table or a sequence. With the empty path, every name in a definition comes with its schema.
+const SETTINGS: &str = "SET search_path = ''; SET default_transaction_read_only = on; \
+    SET restrict_nonsystem_relation_kind = 'view'";
 /// Bytes of rows in one `COPY`, about: each is a statement that must fit a server's memory.
 const COPY_BYTES: usize = 8 << 20;
 
@@ -55,6 +60,14 @@ pub struct Dump {
     /// Leave out who may do what: GRANT, REVOKE and ALTER DEFAULT PRIVILEGES
     #[arg(long)]
     no_privileges: bool,
+}
+
+impl Dump {
+    /// The search path of the session that loads it. An empty one keeps the objects of the target from capturing its names.
+    /// PostgreSQL needs `public` for the operators of extensions, which stored definitions write without a schema.
+    fn search_path(&self) -> &'static str {
+        if self.postgres { "public" } else { "''" }
+    }
 }
 
 /// Connects over PostgreSQL's protocol.
@@ -134,6 +147,7 @@ async fn write_file(client: &Client, dump: &Dump, path: &Path) -> Result<()> {
 }
 
 async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()> {
+    ask(client, SETTINGS).await?;
     // A role that does not see all rows is told so, and does not dump a part of them.
     ask(client, "SET row_security = off").await?;
     // Every session reads these forms as the same values.
@@ -146,19 +160,25 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()>
     let synced = sync::read(client, dump).await?;
     let models = models::read(client, dump).await?;
     writeln!(out, "-- NodeDB dump\n\nSET client_encoding = 'UTF8';")?;
-    // Stored definitions name tables of `public` without a schema. A schema with the loader's name must not capture them.
-    writeln!(out, "SET search_path = public;\n")?;
+    writeln!(out, "SET search_path = {};\n", dump.search_path())?;
     out.write_all(models.definitions.as_bytes())?;
     out.write_all(schema.before.as_bytes())?;
     ask(client, "BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
-    for table in &schema.tables {
+    // A view may need the history of a table, so the rows of such a table cannot wait for the views.
+    let versioned = history::tables(client).await?;
+    let is_late = |table: &&Table| table.has_names && !versioned.contains(&table.name);
+    for table in schema.tables.iter().filter(|table| !is_late(table)) {
         copy(client, table, out).await?;
     }
     history::write(client, dump, &schema.tables, out).await?;
     let periods = history::periods(client, dump, &schema.tables).await?;
     let events = events::read(client, dump).await?;
-    ask(client, "COMMIT").await?;
     out.write_all(events.topics.as_bytes())?;
+    out.write_all(schema.derived.as_bytes())?;
+    for table in schema.tables.iter().filter(is_late) {
+        copy(client, table, out).await?;
+    }
+    ask(client, "COMMIT").await?;
     // Whatever value is in a row was taken from its sequence before.
     for name in &schema.sequences {
         let position = ask(client, &format!("SELECT last_value, is_called FROM {name}")).await?;
@@ -168,7 +188,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()>
         let (name, last) = (literal(name), position.text(0));
         writeln!(
             out,
-            "SELECT setval({name}, {last}, '{}');",
+            "SELECT pg_catalog.setval({name}, {last}, '{}');",
             position.text(1)
         )?;
     }

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use nodedb_bridge::descriptors::{self, Eviction, Opening, Openings};
+use nodedb_bridge::share::Claimant;
 use openraft::BasicNode;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::driver::LEASE;
 use crate::link::closed_timestamp;
-use crate::shared::{Event, Shared};
+use crate::shared::{Event, LAGGING, Shared};
+use crate::transport::Client;
 use crate::types::{NodeId, invalid, lock};
 use crate::wire::{
     self, CONNECT_MAX, GREETING_BYTES_MAX, Hello, MESSAGE_BYTES_MAX, Purpose, Request, Response,
@@ -19,26 +21,26 @@ use crate::wire::{
 };
 use crate::{check, monitor, snapshot};
 
-/// Connections that have not yet shown who they are. More are closed.
-const OPENING_MAX: usize = 1024;
 /// A connection without a request for so long is closed. Its other end may be gone.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const NODES_MAX: usize = 16;
+/// Before a transfer, the new leader must apply the committed entries within this time.
+const SUCCESSOR_LAG_MAX: Duration = Duration::from_secs(5);
+const SUCCESSOR_POLL: Duration = Duration::from_millis(20);
 
 pub async fn accept(shared: Arc<Shared>, listener: TcpListener) {
-    let opening = Arc::new(Semaphore::new(OPENING_MAX));
+    let openings = Openings::default();
     loop {
         let Ok((socket, from)) = listener.accept().await else {
             // reason: out of file descriptors; nothing tells when one is free again.
             tokio::time::sleep(Duration::from_millis(10)).await;
             continue;
         };
-        let Ok(permit) = opening.clone().try_acquire_owned() else {
-            continue;
-        };
+        let most = descriptors::reserve() / 4;
+        let opening = openings.enter(Claimant::of_address(from.ip()), most);
         let shared = shared.clone();
         tokio::spawn(async move {
-            let served = match within(CONNECT_MAX, open(&shared, socket, permit)).await {
+            let served = match within(CONNECT_MAX, open(&shared, socket, opening)).await {
                 Ok(Some((stream, hello))) => serve(&shared, stream, hello).await,
                 other => other.map(drop),
             };
@@ -46,6 +48,8 @@ pub async fn accept(shared: Arc<Shared>, listener: TcpListener) {
                 tracing::debug!(%from, "a connection of another node has ended: {error}");
             }
         });
+        // An evicted connection closes its socket meanwhile.
+        tokio::task::yield_now().await;
     }
 }
 
@@ -53,13 +57,24 @@ pub async fn accept(shared: Arc<Shared>, listener: TcpListener) {
 async fn open(
     shared: &Shared,
     mut socket: TcpStream,
-    permit: OwnedSemaphorePermit,
+    (opening, eviction): (Opening, Eviction),
 ) -> io::Result<Option<(Stream, Hello)>> {
     socket.set_nodelay(true)?;
-    match wire::read_purpose(&mut socket).await? {
+    let mut evicted = Box::pin(eviction.happened());
+    let purpose = tokio::select! {
+        purpose = wire::read_purpose(&mut socket) => purpose?,
+        () = &mut evicted => return Ok(None),
+    };
+    match purpose {
         Purpose::Authority => wire::send(&mut socket, &shared.identity.authority).await?,
-        Purpose::Relay => shared.host.relay(socket.into_std()?, permit),
-        Purpose::Requests => return greet(shared, socket).await.map(Some),
+        Purpose::Relay => {
+            let socket = descriptors::check(socket)?.into_std()?;
+            shared.host.relay(socket, opening, evicted);
+        }
+        Purpose::Requests => tokio::select! {
+            greeted = greet(shared, socket) => return greeted.map(Some),
+            () = evicted => {}
+        },
     }
     Ok(None)
 }
@@ -128,20 +143,17 @@ async fn answer(
         Request::TransferLeader(r) => {
             Response::TransferLeader(raft.handle_transfer_leader(r).await.map_err(E::other)?)
         }
-        Request::Snapshot {
-            vote,
-            position,
-            bytes,
-        } => {
-            let received = snapshot::receive(shared, stream, (vote, position, bytes)).await;
+        Request::Snapshot(transfer) => {
+            let received = snapshot::receive(shared, stream, transfer).await;
             received.inspect_err(|error| tracing::warn!("a snapshot was not copied: {error}"))?
         }
+        Request::Abandon => snapshot::abandoned(shared).await?,
         Request::Status => Response::Status(shared.status()),
         Request::ReadPoint => read_point(shared).await,
         Request::Digests(index) => check::digests(shared, index).await,
         Request::Nodes => Response::Nodes(shared.members()),
         Request::Remove(node) => remove(shared, node).await,
-        Request::Transfer(node) => transfer(shared, node),
+        Request::Transfer(node) => transfer(shared, node).await,
         Request::SetPassword(password) => set_password(shared, password).await,
     })
 }
@@ -193,7 +205,7 @@ async fn admit(shared: &Shared, address: String) -> io::Result<Response> {
     Ok(Response::Joined(Box::new(shared.identity.issue(node)?)))
 }
 
-async fn remove(shared: &Shared, node: NodeId) -> Response {
+async fn remove(shared: &Arc<Shared>, node: NodeId) -> Response {
     let _alone = shared.changing.lock().await;
     let members = shared.members();
     if shared.leading().is_none() {
@@ -211,7 +223,7 @@ async fn remove(shared: &Shared, node: NodeId) -> Response {
         return Response::Refused(why);
     }
     if node == shared.id() {
-        return match transfer(shared, None) {
+        return match transfer(shared, None).await {
             Response::Done => ask_leader(shared),
             other => other,
         };
@@ -235,21 +247,45 @@ async fn set_password(shared: &Shared, password: String) -> Response {
     }
 }
 
+/// Waits until a node's cores have applied all entries that are committed now. Its last status may be a second old, and
+/// shows a problem only after seconds of lag.
+async fn until_applied(shared: &Arc<Shared>, node: NodeId) -> io::Result<()> {
+    let (client, committed) = (Client::new(shared, node), shared.committed.borrow().index());
+    loop {
+        match client.ask(Request::Status).await {
+            Ok(Response::Status(status)) if status.applied >= committed => return Ok(()),
+            // reason: the node does not report its progress by itself.
+            _ => tokio::time::sleep(SUCCESSOR_POLL).await,
+        }
+    }
+}
+
 /// Begins a handover. The client watches for its end.
-fn transfer(shared: &Shared, to: Option<NodeId>) -> Response {
+async fn transfer(shared: &Arc<Shared>, to: Option<NodeId>) -> Response {
     if shared.leading().is_none() {
         return ask_leader(shared);
     }
     let Some(to) = to.or_else(|| shared.successor()) else {
         return Response::Refused("no other voter is healthy".to_owned());
     };
-    match shared.members().iter().find(|member| member.id == to) {
-        None => Response::Refused(format!("there is no node {to}")),
-        Some(_) if to == shared.id() => Response::Done,
-        Some(member) if !member.is_voter || !member.is_healthy() => {
-            Response::Refused(format!("node {to} is not a healthy voter"))
-        }
-        Some(_) => {
+    let members = shared.members();
+    let Some(member) = members.iter().find(|member| member.id == to) else {
+        return Response::Refused(format!("there is no node {to}"));
+    };
+    if to == shared.id() {
+        return Response::Done;
+    }
+    let refused = |why: &str| Response::Refused(format!("node {to} is not a healthy voter: {why}"));
+    if let Some(problem) = member.problem() {
+        return refused(problem);
+    }
+    if !member.is_voter {
+        return refused("it is a learner");
+    }
+    match within(SUCCESSOR_LAG_MAX, until_applied(shared, to)).await {
+        Err(_) => refused(LAGGING),
+        Ok(()) if shared.leading().is_none() => ask_leader(shared),
+        Ok(()) => {
             shared.host.tell(Event::HandOver(to));
             Response::Done
         }

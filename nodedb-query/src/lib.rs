@@ -46,18 +46,21 @@ pub use bind::{
     policy_condition, reads_of, rows_seen, stream_filter, type_over, view_of, view_types,
 };
 pub use bind::{Bucket, Incremental};
-pub use bind::{CallSite, check_body, declared_type, is_built_in, result_of, routine_of};
 pub use bind::{
-    Conflict, Shape, Variable, VariableUse, Variables, bind_with, no_record_field,
+    CallSite, check_body, declared_type, has_built_in_meaning, is_built_in, result_of, routine_of,
+};
+pub use bind::{
+    Conflict, Shape, Variable, VariableUse, Variables, bind_stored, bind_with, no_record_field,
     unassigned_record,
 };
+pub use bind::{Derived, seeks_in_document};
 pub use bind::{PartitionCheck, is_same_condition};
 pub use bind::{Place, check_column_type, check_domain, rebound, resolve_type};
 pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_view};
 pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutions};
 pub use bind::{async_trigger, trigger_condition, truncate_triggers};
 pub use bind::{graph_of, is_policy_shadowed, is_view_shadowed};
-pub use catalog_tables::{CatalogCache, table_oid};
+pub use catalog_tables::{CatalogCache, find_relation, is_system_relation, table_oid};
 pub use collation::checked_collation;
 pub use executor::{
     Executor, ExecutorConfig, Outline, RelationalPlan, Reports, RowStream, RunContext, ScanItem,
@@ -65,7 +68,7 @@ pub use executor::{
 };
 pub use explain::{Analyzed, Explained, explain};
 pub use expr::simple::{Inputs, SimpleExpression, assigned, is_same_type, value_bytes};
-pub use expr::types::casts_on_assignment;
+pub use expr::types::{casts_on_assignment, plain as without_modifiers};
 pub use function::subscript::{with_element, with_slice};
 pub use function::{Argument, Function, Returns, Volatility, add_in, reference};
 pub use text_search::TextSettings;
@@ -76,4 +79,13 @@ pub mod functions {
     pub use crate::aggregate::{AGGREGATES, Aggregate, aggregates};
     pub use crate::function::set::set_functions;
     pub use crate::function::{Argument, reference};
+}
+
+/// An option of `ADD PRIMARY KEY` that also makes the table system-versioned. `pg_dump` carries it, so that the views which
+/// read the table's history can be restored.
+pub const VERSIONING_OPTION: &str = "system_versioning";
+
+/// Whether a foreign key can refer to the columns of an index.
+pub fn is_referable(index: &nodedb_types::Index) -> bool {
+    index.unique.is_some_and(|unique| unique.guard.is_none())
 }

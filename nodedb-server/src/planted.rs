@@ -1,5 +1,6 @@
 //! Faults that a debug build has on purpose when `NODEDB_TEST_FAULT` names them. `oracles/cluster/` shows with
-//! `--planted` that its checks notice each. A release build ignores the variable.
+//! `--planted` that its checks notice each, and the black-box tests plant failures of indexes.
+//! `NODEDB_TEST_THRESHOLDS` is the other switch for tests. A release build ignores both variables.
 
 use nodedb_cluster::link;
 use nodedb_data::core;
@@ -8,17 +9,52 @@ fn is_planted(name: &str) -> bool {
     cfg!(debug_assertions) && std::env::var("NODEDB_TEST_FAULT").is_ok_and(|fault| fault == name)
 }
 
+/// Lowers all size thresholds if `NODEDB_TEST_THRESHOLDS` is `low`, so that a few rows take the paths for large data.
+pub fn apply_thresholds() {
+    if std::env::var("NODEDB_TEST_THRESHOLDS").is_ok_and(|value| value == "low") {
+        nodedb_types::lower_thresholds();
+    }
+}
+
 pub fn of_raft() -> link::Faults {
     link::Faults {
         answer_before_quorum: is_planted("answer_before_quorum"),
         ignore_numbers: is_planted("ignore_numbers"),
         no_lease_check: is_planted("no_lease_check"),
+        feed_nothing: is_planted("feed_nothing"),
     }
+}
+
+/// Whether a leader finds no room for the log of a node that catches up.
+pub fn has_no_room() -> bool {
+    is_planted("no_room")
+}
+
+/// A number of processors that replaces the machine's.
+pub fn processors() -> Option<u16> {
+    is_planted("eight_processors").then_some(8)
 }
 
 pub fn of_cores() -> core::Faults {
     core::Faults {
         release_decisions_early: is_planted("release_decisions_early"),
+        in_index: index_fault(),
+        fail_updates: is_planted("fail_updates"),
         ..core::Faults::default()
     }
+}
+
+/// `index_fails` or `index_panics` for all index methods, or for one with a suffix such as `:gin`.
+fn index_fault() -> Option<core::IndexFault> {
+    let methods = nodedb_bridge::op::CONTRACTS
+        .iter()
+        .map(|of| Some(of.method));
+    methods
+        .chain([None])
+        .flat_map(|method| [false, true].map(|panics| core::IndexFault { method, panics }))
+        .find(|fault| {
+            let effect = if fault.panics { "panics" } else { "fails" };
+            let suffix = fault.method.map(|method| format!(":{method}"));
+            is_planted(&format!("index_{effect}{}", suffix.unwrap_or_default()))
+        })
 }

@@ -7,6 +7,7 @@ use crate::comment::Comments;
 use crate::datatype::CatalogType;
 use crate::failure::{Failure, Object, Result};
 use crate::id::{CollectionId, IndexId, NamespaceId, SchemaVersion, ShardId, StreamId};
+use crate::limits::COLUMNS_MAX;
 use crate::name::{PUBLIC, RelationName};
 use crate::properties::{IndexProperties, TableProperties};
 use crate::row::{RowView, ValueRef};
@@ -467,6 +468,17 @@ impl Collection {
     }
 }
 
+/// Fails with 54011 for more columns than a row can have. Dropped and hidden columns count.
+pub fn check_width(columns: usize) -> Result<()> {
+    match columns > COLUMNS_MAX {
+        false => Ok(()),
+        true => Err(Failure::new(
+            SqlState::TooManyColumns,
+            format!("tables can have at most {COLUMNS_MAX} columns"),
+        )),
+    }
+}
+
 /// Whether the labels of all enum values in a key are known. A core may not have them.
 fn has_labels(key: &Value) -> bool {
     match key {
@@ -483,6 +495,9 @@ pub enum IndexState {
     WriteOnly,
     /// Complete; plans may use it.
     Public,
+    /// It has failed on this node, and plans do without it until `REINDEX`. Only the catalog of the binder has this
+    /// state. It is never stored in a definition.
+    Invalid,
 }
 
 /// How an ordered index sorts a column.
@@ -549,6 +564,13 @@ impl Index {
     pub fn operator_class_at(&self, at: usize) -> Option<&str> {
         let class = self.operator_class.as_deref()?.split(',').nth(at);
         class.filter(|class| !class.is_empty())
+    }
+
+    /// The 55000 of a statement that needs this index while it is invalid.
+    pub fn invalid(&self) -> Failure {
+        let message = format!("index \"{}\" is invalid", self.name);
+        Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+            .with_hint("Rebuild it with REINDEX. CHECK COLLECTION shows the cause.")
     }
 
     /// Columns whose values are in an entry of a unique index.

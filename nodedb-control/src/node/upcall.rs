@@ -1,4 +1,4 @@
-//! Handles messages from the cores: the state of the disk, and finished checkpoints.
+//! Handles messages from the cores: the state of the disk, invalid indexes, and finished checkpoints.
 
 use std::sync::atomic::Ordering;
 
@@ -10,6 +10,13 @@ use super::Worker;
 pub fn answer(worker: &Worker, upcall: Upcall) {
     match upcall {
         Upcall::DiskFull { is_full, .. } => note_space(worker, is_full),
+        Upcall::SetAside { shard, table, why } => {
+            tracing::error!(
+                table,
+                shard = shard.0,
+                "a table is set aside and cannot be used: {why}"
+            );
+        }
         Upcall::ReadOnly { core, why } => {
             worker.node.counters.read_only.store(1, Ordering::Relaxed);
             let (core, detail) = (core.0, why.detail());
@@ -18,6 +25,15 @@ pub fn answer(worker: &Worker, upcall: Upcall) {
                 detail,
                 "the node is read-only until it is restarted: {why}"
             );
+        }
+        Upcall::IndexInvalid { index, name, why } => {
+            if worker.node.catalogs.invalidate_index(index) {
+                tracing::error!(
+                    index = &*name.spelling(),
+                    cause = why.to_string(),
+                    "an index is invalid until REINDEX"
+                );
+            }
         }
         Upcall::Checkpointed {
             core,

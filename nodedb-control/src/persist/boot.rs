@@ -22,25 +22,28 @@ use nodedb_types::{
 use nodedb_types::{DatabaseId, NamespaceId};
 
 use super::cores::{emit_step, sweep};
+use super::scope::Scope;
 use super::{audit, sequence, store, stream_history};
 use crate::catalog::consumer::AT_COMMIT;
 use crate::catalog::database;
 use crate::catalog::object::Object;
 use crate::catalog::snapshot::Snapshot;
-use crate::catalog::{namespace, role, serial, stream, system};
+use crate::catalog::{namespace, role, serial, stream, system, trigger};
 use crate::node::Worker;
+use crate::{runtime, shutdown};
 
 /// Reads the catalog, drops what has no row in it, and publishes it.
 pub async fn boot(worker: &Rc<Worker>) -> Result<()> {
     let reports = reports(worker).await?;
     make_system_collections(worker, &reports).await?;
-    let catalogs = read(worker).await?;
+    let catalogs = read(worker, &Scope::All).await?;
     drop_orphans(worker, &reports, &catalogs).await?;
     for catalog in &catalogs {
         reconcile_streams(worker, &reports, catalog).await?;
     }
     reconcile_names(worker, &catalogs).await?;
     super::consumer::load_all(worker).await?;
+    super::restored::load(worker).await?;
     worker.node.catalogs.replace(catalogs, Snapshot::succeeding);
     // What a crash has left.
     audit::seal_soon(worker);
@@ -82,14 +85,19 @@ async fn make_system_collections(worker: &Worker, reports: &[CoreReport]) -> Res
     Ok(())
 }
 
-/// The catalog of each database as its rows say.
-pub(super) async fn read(worker: &Worker) -> Result<Vec<Snapshot>> {
-    let mut shared = Snapshot::default();
-    for row in store::scan(worker, system::ROLES).await? {
-        shared = shared.with_role(Arc::new(role::read(&row)?));
+/// The catalog of each database of a scope as its rows say. If the roles or the list of databases were read, the result
+/// has at least one catalog.
+pub(super) async fn read(worker: &Worker, scope: &Scope) -> Result<Vec<Snapshot>> {
+    let (published, mut shared) = (worker.node.catalogs.shared(), Snapshot::default());
+    if scope.has_shared() {
+        for row in store::scan(worker, system::ROLES).await? {
+            shared = shared.with_role(Arc::new(role::read(&row)?));
+        }
+    } else {
+        shared = shared.sharing_with(&published);
     }
     let mut schemas = Vec::new();
-    for row in store::scan(worker, system::NAMESPACES).await? {
+    for row in scope.scan(worker, system::NAMESPACES).await? {
         match database::split_key(&row[0])? {
             (_, id) if id == NamespaceId::DATABASE.0 => {
                 shared = shared.with_database(Arc::new(database::read(&row)?))
@@ -99,41 +107,66 @@ pub(super) async fn read(worker: &Worker) -> Result<Vec<Snapshot>> {
     }
     let empty = shared
         .all_databases()
+        .filter(|known| scope.has(known.id))
         .map(|known| (known.id, shared.empty_beside(known.id)));
     let mut all = Loading(empty.collect());
     for (of, schema) in schemas {
+        if all.is_orphan(of) {
+            forget(worker, system::NAMESPACES, &database::key(of, schema.id.0)).await?;
+            continue;
+        }
         all.add(of, |catalog| match schema.name.is_empty() {
             true => catalog.without_namespace(PUBLIC),
             false => catalog.with_namespace(Arc::new(schema)),
         })?;
     }
-    let tables = read_tables(worker, &mut all).await?;
-    for (of, sequence) in sequence::read(worker, |id| tables.contains_key(&id)).await? {
-        all.add(of, |catalog| catalog.with_sequence(sequence))?;
+    let tables = read_tables(worker, scope, &mut all).await?;
+    for (of, sequence) in sequence::read(worker, scope, |id| tables.contains_key(&id)).await? {
+        let key = Value::Int8(sequence.definition.id.0.into());
+        match all.is_orphan(of) {
+            true => forget(worker, system::SEQUENCES, &key).await?,
+            false => all.add(of, |catalog| catalog.with_sequence(sequence))?,
+        }
     }
     let mut catalogs: Vec<Snapshot> = all.0.into_values().collect();
-    stream_history::load(worker, &mut catalogs).await?;
+    stream_history::load(worker, scope, &mut catalogs).await?;
     let mut all = Loading(
         catalogs
             .into_iter()
             .map(|catalog| (catalog.database_id(), catalog))
             .collect(),
     );
-    for row in store::scan(worker, system::OBJECTS).await? {
+    for row in scope.scan(worker, system::OBJECTS).await? {
         match Object::from_row(&row)? {
-            (_, object) if object.header().name.is_temporary() => {
+            (of, object) if object.header().name.is_temporary() || all.is_orphan(of) => {
                 forget(worker, system::OBJECTS, &row[0]).await?
             }
             (of, object) => all.add(of, |catalog| catalog.with_object(object))?,
         }
     }
-    Ok(all.0.into_values().collect())
+    if scope.has_shared() && all.0.is_empty() {
+        return Ok(vec![Snapshot::clone(&published).sharing_with(&shared)]);
+    }
+    let catalogs = all.0.into_values();
+    Ok(catalogs.map(trigger::without_orphans).collect())
 }
 
 /// The catalogs while they are read.
 struct Loading(BTreeMap<DatabaseId, Snapshot>);
 
 impl Loading {
+    /// Whether a row of this database has outlived it. Such a row is deleted, and does not fail the start (N1).
+    fn is_orphan(&self, of: DatabaseId) -> bool {
+        let is_orphan = !self.0.contains_key(&of);
+        if is_orphan {
+            tracing::warn!(
+                database = of.0,
+                "removing a catalog row of a dropped database"
+            );
+        }
+        is_orphan
+    }
+
     fn add(&mut self, to: DatabaseId, add: impl FnOnce(Snapshot) -> Snapshot) -> Result<()> {
         let catalog = self
             .0
@@ -148,10 +181,11 @@ impl Loading {
 /// table is gone are left from a `DROP` that was cut short after its commit point; they are deleted.
 async fn read_tables(
     worker: &Worker,
+    scope: &Scope,
     all: &mut Loading,
 ) -> Result<BTreeMap<CollectionId, DatabaseId>> {
     let mut tables = BTreeMap::new();
-    for row in store::scan(worker, system::COLLECTIONS).await? {
+    for row in scope.scan(worker, system::COLLECTIONS).await? {
         let mut collection = system::read_collection(&row)?;
         upgrade_definitions(&mut collection);
         let calls_temporary = |text: &String| {
@@ -162,9 +196,9 @@ async fn read_tables(
             column.default.take_if(|text| calls_temporary(text));
         }
         // Temporary tables end with their session, however that has ended.
-        match collection.name.is_temporary() {
+        let of = database::of_row(&row)?;
+        match collection.name.is_temporary() || all.is_orphan(of) {
             false => {
-                let of = database::of_row(&row)?;
                 tables.insert(collection.id, of);
                 all.add(of, |catalog| catalog.with_collection(Arc::new(collection)))?;
             }
@@ -172,7 +206,7 @@ async fn read_tables(
         }
     }
 
-    for row in store::scan(worker, system::INDEXES).await? {
+    for row in scope.scan(worker, system::INDEXES).await? {
         let mut index = system::read_index(&row)?;
         index.condition.iter_mut().for_each(upgrade);
         match tables.get(&index.collection) {
@@ -181,7 +215,7 @@ async fn read_tables(
         }
     }
     let mut streams = Vec::new();
-    for row in store::scan_with_commits(worker, system::STREAMS).await? {
+    for row in scope.scan_with_commits(worker, system::STREAMS).await? {
         let (row, commit_ts) = row.split_at(row.len() - 1);
         let mut stream = system::read_stream(row)?;
         if stream.created == AT_COMMIT {
@@ -192,7 +226,7 @@ async fn read_tables(
             false => forget(worker, system::STREAMS, &row[0]).await?,
         }
     }
-    for stream in with_options(worker, streams).await? {
+    for stream in with_options(worker, scope, streams).await? {
         all.add(tables[&stream.collection], |catalog| {
             catalog.with_stream(Arc::new(stream))
         })?;
@@ -201,8 +235,12 @@ async fn read_tables(
 }
 
 /// Gives streams their options. A stream that has lost one of its tables is deleted.
-async fn with_options(worker: &Worker, mut streams: Vec<Stream>) -> Result<Vec<Stream>> {
-    for row in store::scan(worker, system::STREAM_OPTIONS).await? {
+async fn with_options(
+    worker: &Worker,
+    scope: &Scope,
+    mut streams: Vec<Stream>,
+) -> Result<Vec<Stream>> {
+    for row in scope.scan(worker, system::STREAM_OPTIONS).await? {
         let (id, options) = stream::read_options(&row)?;
         match streams.iter_mut().find(|stream| stream.id == id) {
             Some(stream) => stream.options = options,
@@ -305,7 +343,8 @@ async fn drop_orphans(
             })?;
             // An `ALTER TABLE` that was cut short has told it otherwise.
             let wanted = collection.of_cores();
-            if known.any(|known| known.of_cores() != wanted) {
+            let is_set_aside = report.set_aside.contains(&collection.id);
+            if !is_set_aside && known.any(|known| known.of_cores() != wanted) {
                 let step = SchemaStep::CreateCollection(Arc::new(wanted));
                 undo(worker, core, step).await?;
             }
@@ -390,13 +429,26 @@ async fn reconcile_names(worker: &Worker, catalogs: &[Snapshot]) -> Result<()> {
 }
 
 /// The next id of a kind, durable before it is used, so that no id names two objects in turn.
-/// The caller holds the lock of schema changes.
-pub(crate) async fn next_id(worker: &Worker, kind: &str, first: u32) -> Result<u32> {
+pub(crate) async fn next_id(worker: &Rc<Worker>, kind: &'static str, first: u32) -> Result<u32> {
     next_ids(worker, kind, first, 1).await
 }
 
 /// The same for several ids; gives the last of them.
-pub(crate) async fn next_ids(worker: &Worker, kind: &str, first: u32, count: u32) -> Result<u32> {
+pub(crate) async fn next_ids(
+    worker: &Rc<Worker>,
+    kind: &'static str,
+    first: u32,
+    count: u32,
+) -> Result<u32> {
+    let own = worker.clone();
+    // In its own task: the caller may be dropped, and the lock must last until the core has written the counter.
+    let task = async move { advance_counter(&own, kind, first, count).await };
+    let drawn = runtime::spawn(&*worker.runtime, task).await;
+    drawn.unwrap_or_else(|| Err(shutdown::terminated()))
+}
+
+async fn advance_counter(worker: &Worker, kind: &str, first: u32, count: u32) -> Result<u32> {
+    let _lock = worker.node.ids.lock().await;
     let rows = store::scan(worker, system::COUNTERS).await?;
     let mut last = first - 1;
     for row in &rows {

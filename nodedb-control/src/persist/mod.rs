@@ -9,6 +9,8 @@ pub mod consumer;
 pub mod cores;
 pub mod follower;
 pub mod parts;
+pub mod restored;
+mod scope;
 pub mod sequence;
 pub mod store;
 mod stream_history;

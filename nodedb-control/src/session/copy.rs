@@ -16,7 +16,7 @@ use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::{LoadRow, OnConflict, RowAction, RowList, RowWrite, at_line};
 use nodedb_query::catalog::{SessionInfo, Setting};
 use nodedb_query::plan::{Command, WritePlan, WriteSource};
@@ -27,7 +27,7 @@ use nodedb_types::budget;
 use nodedb_types::limits::{MERGED_POINTS_BYTES_MAX, ROW_BYTES_MAX};
 use nodedb_types::schema::AtCommit;
 use nodedb_types::trigger::Event;
-use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Value};
+use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Value, threshold};
 use sqlparser::ast;
 
 use super::Session;
@@ -42,15 +42,12 @@ use crate::transaction::StatementContext;
 use crate::write;
 use crate::write::load::Load;
 pub use binary::ReadBinary;
-use columns::{Columns, Input};
+use columns::{Columns, Input, named_type};
 pub use merge::Merging;
 use nodedb_sql::parse::{self, Parsed};
 use nodedb_sql::statement::copy::{CopyFrom, CopyTo};
 use options::Options;
 pub use options::OutOptions;
-
-/// Time after which the rows of one piece of data let other sessions run, nanoseconds.
-const STRETCH_NS: u64 = 20_000_000;
 
 /// A COPY that receives rows.
 pub struct CopyIn {
@@ -96,13 +93,13 @@ impl Held {
     /// Rows that are handled before other sessions have their turn.
     const ROWS_AT_A_TIME: usize = 2048;
 
-    fn new(worker: &Worker) -> Held {
+    fn new(account: Arc<MemoryAccount>) -> Held {
         Held {
             rows: RowList::default(),
             shards: Vec::new(),
             bytes: 0,
             charged: 0,
-            memory: Charge::new(worker.node.account()),
+            memory: Charge::new(account),
         }
     }
 
@@ -217,6 +214,14 @@ impl Session {
         self.begin_rows(collection, positions, options, text, read_binary)
     }
 
+    /// Begins a COPY without columns: each empty line is a row of defaults.
+    pub fn copy_defaults(&self, table: Arc<Collection>) -> Result<CopyIn> {
+        self.check_writable("COPY FROM")?;
+        let none = |_: &[u8], _: &DataType, _| Err(Failure::internal("the rows are text"));
+        let options = Options::new(&[], &table, &[], Default::default())?;
+        self.begin_rows(table, Vec::new(), options, &"COPY".into(), none)
+    }
+
     /// Begins to write rows whose values the caller has read, as a COPY writes them. `positions`: the columns that
     /// have values. `text`: what is shown as the statement.
     pub fn write_rows(
@@ -263,10 +268,6 @@ impl Session {
         let mut caller = self.caller(bound.schema_versions().clone(), &limits);
         caller.sequences = self.sequence_calls(&bound, false);
         environment.sequences = caller.sequences.clone().map(|calls| calls as _);
-        let has_exclusion = self
-            .catalog()
-            .indexes_of(collection.id)
-            .any(|index| index.properties.exclusion.is_some());
         Ok(CopyIn {
             bounds: self.catalog().deciding_bounds(&collection),
             running: self.activity().run(text, &Arc::default()),
@@ -284,10 +285,9 @@ impl Session {
                 positions,
                 options,
             },
-            held: Held::new(&self.worker),
+            held: Held::new(self.account()),
             load: None,
-            // A load has no exclusion stage.
-            is_held: bound.holds_rows() || has_exclusion,
+            is_held: bound.holds_rows(),
             triggering: bound.holds_rows().then_some(bound),
             expects_duplicates: false,
             _span: span,
@@ -308,12 +308,20 @@ fn bind_insert(
     let columns = positions
         .iter()
         .map(|at| Sql::name(&collection.columns[*at].name));
+    let value = |(number, at): (usize, &usize)| match named_type(&collection.columns[*at]) {
+        Some(of) => sql!(
+            "CAST({}::text AS {})",
+            Sql::parameter(number),
+            Sql::catalog_type(of)
+        ),
+        None => Sql::parameter(number),
+    };
     let rows = match positions.len() {
         0 => sql!("DEFAULT VALUES"),
-        count => sql!(
+        _ => sql!(
             "({}) OVERRIDING SYSTEM VALUE VALUES ({})",
             Sql::list(columns),
-            Sql::list((1..=count).map(Sql::parameter)),
+            Sql::list((1..).zip(positions).map(value)),
         ),
     };
     let (table, on_conflict) = (
@@ -425,29 +433,18 @@ impl CopyIn {
         if is_large && (self.is_binary() || data.contains(&b'\n') || data.contains(&b'\r')) {
             Box::pin(self.take_large_row()).await?;
         }
-        let (runtime, computes) = (self.caller.worker.runtime.clone(), !self.takes_cells());
-        let mut pause_ns = runtime.now_ns() + STRETCH_NS;
-        while budget::scope(|| self.take_row(false))? {
-            // Defaults and checks can take any time.
-            if computes && runtime.now_ns() >= pause_ns {
-                runtime.sleep_until(runtime.now_ns() + 1).await;
-                self.caller.limits.check()?;
-                pause_ns = runtime.now_ns() + STRETCH_NS;
-            }
-        }
+        while self.take_row(false).await? {}
         self.send_full().await
     }
 
     /// Adds a row from the values of its columns, which are taken. `line`: where it comes from. The inner failure is
     /// about this row alone, which is left out.
-    pub fn push(
+    pub async fn push(
         &mut self,
-        values: &mut Vec<Value>,
+        values: &mut [Value],
         line: u64,
     ) -> Result<std::result::Result<(), Failure>> {
-        std::mem::swap(&mut self.values, values);
-        let made = self.make_row(line);
-        std::mem::swap(&mut self.values, values);
+        let made = self.make_row(values, line).await;
         match made.map_err(|f| self.redacted(f)) {
             Err(failure) if is_of_row(&failure) => Ok(Err(failure)),
             made => made.map(Ok),
@@ -482,7 +479,7 @@ impl CopyIn {
     async fn send_full(&mut self) -> Result<()> {
         let load_bytes_min = self.caller.worker.node.facts.load_bytes_min;
         let held_max = match self.expects_duplicates {
-            true => MERGED_POINTS_BYTES_MAX,
+            true => threshold(MERGED_POINTS_BYTES_MAX, 128),
             false => load_bytes_min,
         };
         if self.load.is_none() && !self.is_held && self.held.bytes > held_max {
@@ -495,7 +492,7 @@ impl CopyIn {
         }
     }
 
-    /// Rows go to the cores from now on. Those of a table that refers to itself are held until all are there.
+    /// Rows go to the cores from now on. If the constraints of the table need all rows at once, they are held instead.
     async fn begin_load(&mut self) -> Result<()> {
         let table = self.columns.collection.clone();
         let begun = loop {
@@ -510,7 +507,7 @@ impl CopyIn {
             return Ok(());
         };
         let load = self.load.insert(load);
-        let held = std::mem::replace(&mut self.held, Held::new(&self.caller.worker));
+        let held = std::mem::replace(&mut self.held, Held::new(self.caller.account()));
         for (at, (shard, held)) in held.iter().enumerate() {
             let row = NewRow {
                 shard,
@@ -534,7 +531,7 @@ impl CopyIn {
             return self.finish().await;
         };
         let written = async {
-            while self.take_row(true)? {}
+            while self.take_row(true).await? {}
             bound = self.renew()?.unwrap_or(bound.clone());
             let rows = || self.held.rows.iter().map(|row| row.row);
             session.copy_with_triggers(&bound, rows, &self.caller).await
@@ -574,7 +571,7 @@ impl CopyIn {
     }
 
     async fn write(&mut self) -> Result<u64> {
-        while self.take_row(true)? {}
+        while self.take_row(true).await? {}
         if self.expects_duplicates && self.load.is_none() {
             self.merge_held().await?;
             if self.held.bytes > self.caller.worker.node.facts.load_bytes_min {
@@ -680,15 +677,20 @@ impl CopyIn {
     }
 
     /// Takes the next row; false when there is none. `is_last`: there is no more data.
-    fn take_row(&mut self, is_last: bool) -> Result<bool> {
+    async fn take_row(&mut self, is_last: bool) -> Result<bool> {
         let row = self.input.next(is_last);
         let read = match row {
             Ok(None) => return self.check_size(self.input.pending_bytes()).map(|()| false),
-            Ok(Some(row)) => self.columns.read(row, &mut self.values),
+            Ok(Some(row)) => budget::scope(|| self.columns.read(row, &mut self.values)),
             Err(failure) => Err(failure),
         };
         let made = match read {
-            Ok(true) => self.make_row(self.input.line()),
+            Ok(true) => {
+                let mut values = std::mem::take(&mut self.values);
+                let made = self.make_row(&mut values, self.input.line()).await;
+                self.values = values;
+                made
+            }
             Ok(false) => Ok(()),
             Err(failure) => Err(failure),
         };
@@ -697,8 +699,9 @@ impl CopyIn {
             .map_err(|failure| at_line(failure, name, self.input.line()))
     }
 
-    fn make_row(&mut self, line: u64) -> Result<()> {
-        let made = self.maker.make(&mut self.values)?;
+    async fn make_row(&mut self, values: &mut [Value], line: u64) -> Result<()> {
+        self.make(values).await?;
+        let made = self.maker.last();
         match &mut self.load {
             Some(load) => load.push(made, line)?,
             None => self.held.push(made, line)?,
@@ -719,7 +722,7 @@ impl CopyIn {
         Err(Failure::new(
             SqlState::ProgramLimitExceeded,
             format!(
-                "COPY into a table with triggers, partitions, a history or a foreign key to itself takes at most {max} bytes"
+                "COPY into a table with triggers, partitions, a history, an exclusion constraint or a foreign key to itself takes at most {max} bytes"
             ),
         )
         .with_hint("Load the rows in several statements."))

@@ -33,6 +33,7 @@
 //! | [`kept`] | memory that stays between statements |
 //! | `database` | admission to a database, and creating and dropping one |
 //! | [`authority`] | the current role, `SET ROLE` |
+//! | `maintenance` | the sessions of background jobs |
 //! | `confined`, `trace` | sessions that can only read; the spans of statements |
 
 pub mod access_token;
@@ -57,6 +58,7 @@ pub mod kept;
 pub mod key_operation;
 mod listing;
 pub mod live;
+mod maintenance;
 mod model;
 pub mod notices;
 mod notification;
@@ -86,6 +88,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::GetRow;
+use nodedb_bridge::share::Claimant;
 use nodedb_query::catalog::{ResultColumn, SessionInfo};
 use nodedb_query::plan::{self, Environment, Plan, WritePlan};
 use nodedb_query::{BindContext, Bound};
@@ -170,7 +173,8 @@ impl Session {
     ) -> Result<Session> {
         let settings = Settings::new(&role.name, parameters)?;
         let node = &worker.node;
-        let place = node.sessions.enter(secret, |id| {
+        let claimant = Claimant::of_role(role);
+        let place = node.sessions.enter(claimant, secret, |id| {
             let (clock, logging) = (node.clock.clone(), node.facts.logging);
             Activity::new(
                 id,
@@ -180,6 +184,10 @@ impl Session {
                 logging,
             )
         })?;
+        if origin.client.is_none() {
+            // It is registered, so `DROP DATABASE` either ends it or is seen here.
+            crate::ddl::locks::check_not_dropped(worker)?;
+        }
         let info = SessionInfo {
             user: role.name.to_string(),
             role: role.id,
@@ -208,6 +216,7 @@ impl Session {
                 id: role.id,
                 name: role.name.clone(),
                 is_of_node: false,
+                tables: Vec::new(),
                 is_exclusive: false,
                 is_read_only,
                 is_confined: false,
@@ -226,7 +235,7 @@ impl Session {
                 policies: Cell::new(node.policy_changes.epoch()),
                 is_export: false,
             },
-            kept: kept::Kept::new(node, statistics::Counted::new(worker, origin)),
+            kept: kept::Kept::new(node, claimant, statistics::Counted::new(worker, origin)),
             inner: Rc::default(),
             is_pausing: false,
         };
@@ -333,13 +342,11 @@ impl Session {
         let version = self.catalog_version();
         let plans = &self.worker.plans;
         let text = &parsed.text;
-        if let Some(found) = plans.get(
-            text,
-            declared,
-            &self.role,
-            &self.info,
-            (self.worker.database(), version),
-        ) {
+        let version = (self.worker.database(), version);
+        // A job has more rights on its tables than a client of the same role, so they share no plans.
+        if !self.login.is_of_node
+            && let Some(found) = plans.get(text, declared, &self.role, &self.info, version)
+        {
             return Ok(found);
         }
         let prepared = self.bind(parsed.clone(), declared, None)?;
@@ -352,6 +359,7 @@ impl Session {
         let has_own_schema = self.transaction().is_some_and(|o| !o.schema.is_empty());
         if let Kind::Bound(bound) = &prepared.kind
             && !has_own_schema
+            && !self.login.is_of_node
             && (!bound.schema_versions().is_empty()
                 || prepared.variables.is_some()
                 || bound.calls_routines())
@@ -373,6 +381,7 @@ impl Session {
             Some(done) => (done.snapshot, Some(done.bound), done.memory),
             None => (self.catalog(), None, None),
         };
+        self.check_tables(&parsed, &snapshot)?;
         let catalog_version = snapshot.version();
         let (hints, uses) = (declared.hints, Cell::new(Vec::new()));
         let variables = |all: &Arc<nodedb_query::Variables>| {
@@ -527,6 +536,7 @@ impl Session {
             return Ok(None);
         }
         self.check_filled(bound)?;
+        self.check_views(bound)?;
         let read = bound.row_read(parameters, node.facts.key_seed, node.facts.shards)?;
         Ok(read.map(|get| RowRead {
             schema_versions: bound.schema_versions().clone(),
@@ -544,6 +554,9 @@ impl Session {
         let mut prepared = prepared.clone();
         for attempt in 0.. {
             prepared = self.current(prepared).await?;
+            if let Kind::Bound(bound) | Kind::Explain { bound, .. } = &prepared.kind {
+                self.check_views(bound)?;
+            }
             let policies = self.preparing.policies.get();
             let sequences = match &prepared.kind {
                 Kind::Bound(bound) if !bound.calls_routines() => self.sequence_calls(bound, false),
@@ -597,7 +610,9 @@ impl Session {
                         }
                         Kind::Utility => false,
                     };
-                    if !has_waited && self.worker.node.is_following() {
+                    // The cores know of an invalid index before the catalog does.
+                    if !has_waited && (self.worker.node.is_following() || failure.needs_new_plan())
+                    {
                         let later = follower::later_catalog(&self.worker, prepared.catalog_version);
                         Box::pin(limits.guard(later)).await?;
                     }

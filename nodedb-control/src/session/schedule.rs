@@ -101,8 +101,13 @@ impl BackgroundJob for Schedules {
     }
 }
 
-fn is_paused(worker: &Worker, schedule: &Schedule) -> bool {
-    worker.node.sessions.consumers.of(schedule.id).is_paused()
+/// Whether a schedule is paused, or held since a restore.
+pub(super) fn is_paused(worker: &Worker, schedule: &Schedule) -> bool {
+    let (consumers, kind) = (
+        &worker.node.sessions.consumers,
+        crate::catalog::consumer::Kind::Schedule,
+    );
+    consumers.of(schedule.id).is_paused() || consumers.held.holds(kind, schedule.id)
 }
 
 /// The newest run of a schedule, as of now.
@@ -198,6 +203,8 @@ impl Task {
             if worker.node.shutdown.has_begun() || failure.code() == SqlState::TooManyConnections {
                 return Err(failure);
             }
+            // Its row would outlive the database.
+            crate::ddl::locks::check_not_dropped(worker)?;
             run.sqlstate = Some(failure.sqlstate().to_owned());
             finish(&mut run, worker, started_ns, "failed", failure.message());
         }

@@ -14,6 +14,7 @@ pub mod locks;
 pub mod messages;
 pub mod notifications;
 pub mod read_set;
+mod replay;
 pub mod routine_calls;
 pub mod sequence_calls;
 pub mod two_phase;
@@ -32,6 +33,7 @@ use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::role::Right;
 use nodedb_types::{
     CollectionId, CommitTs, CoreId, Failure, Result, SchemaVersion, ShardId, SqlState, TxnId,
+    threshold,
 };
 
 use crate::catalog::pending::{Leftover, Pending};
@@ -506,7 +508,7 @@ impl Transaction {
         let (open, by) = (self.clone(), caller.clone());
         let check = self.validate();
         let task = async move {
-            let is_small = open.written.get() <= SMALL_ROWS_MAX;
+            let is_small = open.written.get() <= threshold(SMALL_ROWS_MAX, 1);
             let node = &open.worker.node;
             let announced =
                 stream_history::announce(&node.stream_commits, &node.clock, &open.schema);
@@ -593,9 +595,13 @@ impl Transaction {
         self.shards.take();
         let steps = self.schema.undo(0);
         let relations = self.relations.take();
-        let is_empty = cores.is_empty() && steps.is_empty();
+        if cores.is_empty() && steps.is_empty() {
+            drop(relations);
+            self.worker.node.victims.remove(self.id);
+            return None;
+        }
         let (worker, txn) = (self.worker.clone(), self.id);
-        (!is_empty).then_some(async move {
+        Some(async move {
             abort(worker, txn, cores, steps).await;
             drop(relations);
         })

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use nodedb_bridge::offload::Offload;
-use nodedb_types::{CoreId, ShardId};
+use nodedb_types::{CoreId, ShardId, threshold};
 
 use crate::store::ids::IdSpace;
 
@@ -26,8 +26,21 @@ pub struct Faults {
     pub forget_outcomes: bool,
     /// A follower lets the Raft log release a decision before the outcome is in its WAL.
     pub release_decisions_early: bool,
+    /// An update of a user's table cannot be applied.
+    pub fail_updates: bool,
     /// A task of the core panics.
     pub panics_in: Option<PanicIn>,
+    /// Indexes cannot apply an update of their columns. They can still be built.
+    pub in_index: Option<IndexFault>,
+}
+
+/// How an index method fails on purpose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IndexFault {
+    /// Its name, such as `gin`. `None` stands for all methods.
+    pub method: Option<&'static str>,
+    /// It panics instead of returning an error.
+    pub panics: bool,
 }
 
 /// Where a core panics on purpose.
@@ -101,8 +114,8 @@ impl CoreConfig {
             space: IdSpace::default(),
             fixed_bytes_max: usize::MAX,
             data_bytes_max: usize::MAX,
-            load_chunk_bytes_min: nodedb_types::limits::LOAD_CHUNK_BYTES_MIN,
-            columnar_interval_ns: COLUMNAR_INTERVAL_NS,
+            load_chunk_bytes_min: threshold(nodedb_types::limits::LOAD_CHUNK_BYTES_MIN, 64),
+            columnar_interval_ns: threshold(COLUMNAR_INTERVAL_NS, 20_000_000),
             page_faults: false,
             small_segments: false,
             offload: None,

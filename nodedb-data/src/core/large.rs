@@ -11,14 +11,14 @@ use nodedb_bridge::expression::Rewrite;
 use nodedb_bridge::plan::{LoadRow, RowList, at_line};
 use nodedb_bridge::request::Statement;
 use nodedb_types::datatype::Physical;
-use nodedb_types::limits::ROW_BYTES_MAX;
+use nodedb_types::history::room_to_end;
+use nodedb_types::limits::{ROW_BYTES_MAX, VERSION_END_BYTES};
 use nodedb_types::row::{RowView, stub};
 use nodedb_types::{Failure, Result, ShardId, SqlState};
 
 use super::reply::Reply;
 use super::state::State;
 use super::transaction::Transaction;
-use super::write::check_row;
 use crate::large::{LargeBytes, PIECE_UNITS};
 use crate::offload::{Rewriter, Task};
 use crate::shard::apply::units_of;
@@ -75,8 +75,9 @@ impl State {
         table: &Table,
         row: &[u8],
     ) -> Result<Vec<u8>> {
-        let (stub, values) = stub::split(row, &candidates(table, &RowView::new(row)?)?)?;
-        check_row(table, &stub)?;
+        let room = room_to_end(&table.collection(), row)?;
+        let (stub, values) = stub::split(row, &candidates(table, &RowView::new(row)?)?, room)?;
+        transaction.check_row(table, &stub)?;
         let mut left: usize = values.iter().map(|value| value.len()).sum();
         let reservation = table.log.borrow_mut().reserve(left);
         self.spend_large(units_of(1, 4 * stub.len())).await;
@@ -137,7 +138,9 @@ impl State {
         table: &Table,
         row: &mut Box<[u8]>,
     ) -> Result<()> {
-        if row.len() > ROW_BYTES_MAX {
+        if row.len() + VERSION_END_BYTES > ROW_BYTES_MAX
+            && row.len() + room_to_end(&table.collection(), row)? > ROW_BYTES_MAX
+        {
             let large = LargeBytes::uncharged(task, std::mem::take(row).into_vec());
             *row = Box::pin(self.store_large(task, transaction, table, large.as_ref()))
                 .await?

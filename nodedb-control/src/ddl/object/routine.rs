@@ -14,12 +14,14 @@ use nodedb_types::access::ObjectKind;
 use nodedb_types::name::SearchPath;
 use nodedb_types::{CollectionId, Failure, RelationName, Result, SqlState};
 
+use crate::catalog::Snapshot;
 use crate::catalog::dependency::Address;
 use crate::catalog::object::{Kind, Object};
 use crate::catalog::pending::Change;
-use crate::catalog::routines::callers_of_routine;
+use crate::catalog::routines::{callers_of_routine, captured_by};
 use crate::ddl::change::{DdlContext, Outcome};
 use crate::ddl::stop::Stop;
+use crate::ddl::table::derived;
 use crate::ddl::{cascade, locks, namespace};
 
 /// `body_path`: the search path with which the body of a new routine is checked. `None`: it is not checked.
@@ -29,12 +31,8 @@ pub async fn run(
     body_path: Option<Arc<SearchPath>>,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let before = ddl.catalog();
     match statement {
-        RoutineStatement::Create(new) => {
-            create(ddl, &new, body_path, stop).await?;
-            super::hold_used(ddl, &before, stop).await?;
-        }
+        RoutineStatement::Create(new) => create(ddl, &new, body_path, stop).await?,
         RoutineStatement::Alter(signature, alteration) => {
             alter(ddl, &signature, &alteration, stop).await?
         }
@@ -79,13 +77,14 @@ async fn create(
             check_replacement(&old, &new)?;
             (new.id, new.access, new.comments) = (old.id, old.access.clone(), old.comments.clone());
             check_no_cycle(ddl, &new)?;
-            redefine(ddl, &old, new).await?;
+            redefine(ddl, &old, new, stop).await?;
         }
         None => {
             new.id = super::new_id(ddl, stop).await?;
             new.access = ddl.access_of_new(ObjectKind::Routine, name.schema());
+            let before = ddl.catalog();
             super::insert(ddl, Object::routine(Arc::new(new))).await?;
-            check_captures_nothing(ddl, &key)?;
+            check_captures_nothing(ddl, &before, &key)?;
         }
     }
     match ddl.catalog().routine(&key) {
@@ -227,8 +226,13 @@ fn check_replacement(old: &Routine, new: &Routine) -> Result<()> {
     Ok(())
 }
 
+/// Stores another definition under the same key, and computes the values again that tables store of it.
+async fn redefine(ddl: &DdlContext, old: &Routine, new: Routine, stop: &mut Stop) -> Result<()> {
+    derived::recomputing(ddl, old, replace_for_callers(ddl, old, new), stop).await
+}
+
 /// Stores another definition under the same key. Those that call it must go on doing so.
-async fn redefine(ddl: &DdlContext, old: &Routine, new: Routine) -> Result<()> {
+async fn replace_for_callers(ddl: &DdlContext, old: &Routine, new: Routine) -> Result<()> {
     let before = callers_of_routine(&ddl.catalog(), old);
     replace(ddl, new).await?;
     let after = callers_of_routine(&ddl.catalog(), old);
@@ -242,8 +246,9 @@ async fn redefine(ddl: &DdlContext, old: &Routine, new: Routine) -> Result<()> {
         .with_hint("A check constraint, a generated column or an index can only call a function in SQL whose body is one expression."))
 }
 
-/// Fails with 0A000 if a stored definition would call a routine that has just got its name.
-fn check_captures_nothing(ddl: &DdlContext, key: &RelationName) -> Result<()> {
+/// Fails with 0A000 if a stored definition would call a routine that has just got its name, or could no longer
+/// choose among the overloads.
+fn check_captures_nothing(ddl: &DdlContext, before: &Snapshot, key: &RelationName) -> Result<()> {
     let catalog = ddl.catalog();
     let Some(routine) = catalog.routine(key) else {
         return Ok(());
@@ -255,7 +260,7 @@ fn check_captures_nothing(ddl: &DdlContext, key: &RelationName) -> Result<()> {
                 | Address::Table(_)
         ) || caller.is_expression()
     };
-    match callers_of_routine(&catalog, routine)
+    match captured_by(&catalog, before, routine)
         .into_iter()
         .find(is_by_name)
     {
@@ -291,7 +296,7 @@ pub(in crate::ddl) async fn change(
         Alteration::Options(options) => {
             new.set_options(options)?;
             check_leakproof(ddl, &new, Some(&old))?;
-            return redefine(ddl, &old, new).await;
+            return redefine(ddl, &old, new, stop).await;
         }
         Alteration::Rename(to) => old.name.beside(name::fold(to)?),
         Alteration::SetSchema(schema) => {
@@ -322,6 +327,7 @@ pub(in crate::ddl) async fn change(
         );
     }
     let was_valid = old.form != Form::Quoted && is_valid(ddl, &old);
+    let before = ddl.catalog();
     ddl.note(Change::DropObject(Object::routine(old)));
     replace(ddl, new).await?;
     if was_valid
@@ -333,7 +339,7 @@ pub(in crate::ddl) async fn change(
         let what = "renaming a function whose unquoted body names its arguments beside a table";
         return Err(Failure::unsupported(what).with_hint("Drop it, and create it again."));
     }
-    check_captures_nothing(ddl, &key)
+    check_captures_nothing(ddl, &before, &key)
 }
 
 /// Puts the new name of a table or a type into the signatures that have it.

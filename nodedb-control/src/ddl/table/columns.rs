@@ -21,7 +21,7 @@ use nodedb_types::limits::ADDED_DEFAULT_BYTES_MAX;
 use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::schema::{Check, DOCUMENT};
 use nodedb_types::{
-    Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value, row,
+    Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value, row, threshold,
 };
 use sqlparser::ast::{DataType as SqlType, Expr, ObjectName, Value as SqlValue};
 
@@ -236,7 +236,7 @@ async fn default_value(ddl: &DdlContext, collection: &Collection, at: usize) -> 
 async fn is_default_large(ddl: &DdlContext, collection: &Collection, at: usize) -> Result<bool> {
     let value = default_value(ddl, collection, at).await?;
     let encoded = row::encode(&[value], &[collection.columns[at].data_type])?;
-    Ok(encoded.len() > ADDED_DEFAULT_BYTES_MAX)
+    Ok(encoded.len() > threshold(ADDED_DEFAULT_BYTES_MAX, 16))
 }
 
 /// What rows from before columns were added have in them, with one more.
@@ -287,7 +287,7 @@ pub async fn drop(
         computed.map(|(generated, _)| *generated).collect()
     };
     let generated = computed(&reads(collection)?);
-    let sequences = sequence::lock_owned(ddl, collection.id, at).await?;
+    let sequences = sequence::lock_owned(ddl, collection.id, at, stop).await?;
     let dependents = || dependents_of(ddl, collection, at, &generated, &sequences);
     let column = Address::part(table, Part::Column, name);
     let notices = cascade::drop_dependents(ddl, &column, dependents, cascade, stop).await?;
@@ -606,9 +606,6 @@ async fn set_type(
     check_index_conditions(ddl, &changed)?;
     check_literals_keep_meaning(ddl, collection, &changed, &name)?;
     let catalog = ddl.catalog();
-    for index in catalog.indexes_of(collection.id) {
-        constraint::check_index(&changed, index)?;
-    }
     let own = collection.references.iter();
     let own = own.filter(|r| r.columns.contains(&at));
     let others = catalog.references_to(collection.id);
@@ -618,6 +615,9 @@ async fn set_type(
         .chain(others)
         .map(|(of, r)| (of.id, r.clone()));
     let both: Vec<_> = both.collect();
+    for (of, _) in &both {
+        ddl.lock_exclusive(*of, stop).await?;
+    }
     if using.is_none()
         && definition::is_wider(from, to)
         && !is_computed

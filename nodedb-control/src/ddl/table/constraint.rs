@@ -2,6 +2,7 @@
 //! foreign keys.
 
 use nodedb_bridge::op;
+use nodedb_query::is_referable;
 use nodedb_sql::statement::table::{Constraint, ConstraintKind, ForeignKey};
 use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::schema::ReferenceTiming;
@@ -133,12 +134,6 @@ pub fn unique_index(
     };
     (contract.check_index)(collection, &index)?;
     Ok(index)
-}
-
-/// Whether a collection can have an index that another definition of it had.
-pub fn check_index(collection: &Collection, index: &Index) -> Result<()> {
-    let contract = op::contract(&index.method).ok_or_else(|| Failure::internal("no such index"))?;
-    (contract.check_index)(collection, index).map(drop)
 }
 
 fn positions(collection: &Collection, columns: &[Ident], what: &str) -> Result<Vec<usize>> {
@@ -311,7 +306,7 @@ fn reference(
         return Err(Failure::new(SqlState::InvalidColumnReference, message));
     }
     check_generated(collection, &reference)?;
-    let is_unique = |index: &Index| index.is_key() && reference.is_to(&index.columns);
+    let is_unique = |index: &Index| is_referable(index) && reference.is_to(&index.columns);
     let has_index = is_own && indexes.iter().any(is_unique)
         || catalog.indexes_of(to.id).any(|index| is_unique(index));
     if !reference.is_to(&to.key) && !has_index {

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{RowAction, RowWrite, SchemaStep};
+use nodedb_query::VERSIONING_OPTION;
 use nodedb_query::array::is_array;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -14,8 +15,8 @@ use nodedb_types::history::{
     self, COLUMNS, OPEN, PENDING_COMMIT, PENDING_US, VERSION, Versioning, column_named,
 };
 use nodedb_types::{
-    Collection, CollectionId, CommitTs, DataType, Engine, Failure, Index, RelationName, Result,
-    SqlState, Value, text,
+    Collection, CommitTs, DataType, Engine, Failure, Index, RelationName, Result, SqlState, Value,
+    text,
 };
 use sqlparser::ast::ObjectName;
 
@@ -23,10 +24,11 @@ use super::rewrite::{self, Values};
 use super::{columns, create, options};
 use crate::catalog::pending::Change;
 use crate::ddl::change::{self, DdlContext};
+use crate::ddl::object;
 use crate::ddl::stop::Stop;
-use crate::persist::boot;
 use crate::persist::cores::everywhere;
 use crate::transaction::StatementContext;
+use crate::transaction::locks::table;
 use crate::write::put_hidden;
 
 pub const RETENTION: &str = "history_retention";
@@ -115,6 +117,22 @@ pub async fn add(
     // An older snapshot does not see the versions.
     ddl.note(Change::FillCollection(table.id));
     publish(ddl, changed, stop).await
+}
+
+/// Adds system versioning if the options of a new primary key ask for it.
+pub(super) async fn add_with_key(
+    ddl: &DdlContext,
+    name: &RelationName,
+    options: &[(String, String)],
+    stop: &mut Stop,
+) -> Result<()> {
+    for (_, value) in options.iter().filter(|(own, _)| own == VERSIONING_OPTION) {
+        if text::parse(value, &DataType::Bool)? == Value::Bool(true) {
+            let table = ddl.catalog().require(name)?.clone();
+            Box::pin(add(ddl, &table, None, stop)).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Writes the first versions of a table that gets a history. `starts`: the time, the commit and the role of rows that have no
@@ -247,14 +265,13 @@ async fn with_history(
     stop: &mut Stop,
 ) -> Result<Collection> {
     let (mut changed, first) = (table.clone(), table.columns.len());
-    create::check_width(first + COLUMNS.len())?;
     changed.columns.extend(
         (first..)
             .zip(COLUMNS)
             .map(|(at, (_, of))| columns::dropped(at, of)),
     );
     changed.properties.versioning = Some(Versioning {
-        history: new_id(ddl, stop).await?,
+        history: object::new_id(ddl, stop).await?,
         first,
         since_us,
         retention: None,
@@ -266,7 +283,6 @@ async fn with_history(
 
 /// Stores a definition from [`with_history`], and gives the history the table's indexes.
 async fn publish(ddl: &DdlContext, table: Collection, stop: &mut Stop) -> Result<()> {
-    let lock = stop.unless(ddl.worker().node.changes.lock()).await?;
     for index in ddl.catalog().indexes_by_age(table.id) {
         let (mut index, job) = (Index::clone(index), change::index_job(&ddl.caller, index));
         let built = change::build_on_history(ddl, &table, &index, &job, stop).await;
@@ -274,15 +290,8 @@ async fn publish(ddl: &DdlContext, table: Collection, stop: &mut Stop) -> Result
         index.properties.history = built?;
         ddl.replace_index(index).await?;
     }
-    drop(lock);
-    ddl.replace(table).await
-}
 
-pub(in crate::ddl) async fn new_id(ddl: &DdlContext, stop: &mut Stop) -> Result<CollectionId> {
-    let _lock = stop.unless(ddl.worker().node.changes.lock()).await?;
-    boot::next_id(ddl.worker(), "collection", CollectionId::FIRST_USER.0)
-        .await
-        .map(CollectionId)
+    ddl.replace(table).await
 }
 
 /// Creates an empty history on the cores.
@@ -414,6 +423,10 @@ pub(super) async fn write_pending(
     let (pending, committed): (Vec<_>, Vec<_>) = rows.into_iter().partition(|write| {
         matches!(&write.action, RowAction::Insert { row, .. } if history::stamped(row, first, CommitTs(0)).is_ok_and(|own| own.is_some()))
     });
+    if !pending.is_empty() {
+        // The shared lock tells later schema changes that the transaction has rows in the table.
+        table::share(caller, to.table_id()).await?;
+    }
     put_hidden(caller, caller.require_command()?, to.id, pending).await?;
     Ok(committed)
 }

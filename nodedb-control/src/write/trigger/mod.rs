@@ -91,6 +91,7 @@ async fn call(caller: &StatementContext, mut call: Invocation) -> Result<Option<
         let message = "could not serialize access due to a concurrent change of a trigger";
         Failure::new(SqlState::SerializationFailure, message).without_retry()
     })?;
+    let _firing = super::sync::Firing::enter(caller, call.trigger.as_ref());
     match routines.invoke(call).await? {
         Returned::Trigger(row) => Ok(row),
         _ => Err(Failure::internal("a trigger function has returned no row")),
@@ -106,7 +107,7 @@ pub(crate) async fn for_statement(
     transitions: &Transitions,
 ) -> Result<()> {
     for trigger in triggers.of(timing, false, event) {
-        if !trigger.applies(None, None)? {
+        if !caller.computer().fires(trigger, None, None).await? {
             continue;
         }
         let mut invocation = invocation(table, trigger);
@@ -187,7 +188,7 @@ pub(super) async fn after(
         );
         for trigger in triggers.of(Timing::After, true, event) {
             caller.limits.check()?;
-            if !trigger.applies(old, new)? {
+            if !caller.computer().fires(trigger, old, new).await? {
                 continue;
             }
             let mut invocation = invocation(table, trigger);

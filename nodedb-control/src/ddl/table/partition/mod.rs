@@ -119,7 +119,12 @@ fn key_column(ddl: &DdlContext, table: &mut Collection, part: &Expr) -> Result<u
         return Err(invalid("cannot use constant expression as partition key"));
     }
     let data_type = ddl.bind(|context| nodedb_query::type_over(&of, &text, context))?;
-    index::computed(table, index::shown_in_index(&part)?, text, data_type)
+    Ok(index::computed(
+        table,
+        index::shown_in_index(&part)?,
+        text,
+        data_type,
+    ))
 }
 
 /// Locks a table that the role owns, which must be partitioned.
@@ -271,7 +276,7 @@ pub async fn attach(
 /// Fails with 23514 unless all rows of a locked table are within its bounds.
 async fn check_rows(ddl: &DdlContext, name: &RelationName, is_default: bool) -> Result<()> {
     let table = ddl.catalog().require(name)?.clone();
-    let check = ddl.bind(|context| PartitionCheck::new(&table, context))?;
+    let check = Arc::new(ddl.bind(|context| PartitionCheck::new(&table, context))?);
     let columns = check
         .columns
         .iter()
@@ -284,11 +289,18 @@ async fn check_rows(ddl: &DdlContext, name: &RelationName, is_default: bool) -> 
         ),
         false => format!("partition constraint of relation \"{name}\" is violated by some row"),
     };
-    entries::for_each_batch(ddl, table.id, columns.collect(), async |batch| match check
-        .holds(&batch)?
-    {
-        true => Ok(()),
-        false => Err(Failure::new(SqlState::CheckViolation, message.clone())),
+    entries::for_each_batch(ddl, table.id, columns.collect(), async |batch| {
+        let (check, batch) = (check.clone(), batch.clone());
+        let holds = move || check.holds(&batch);
+        match ddl
+            .caller
+            .computer()
+            .run(nodedb_query::plan::Cost::Unknown, holds)
+            .await?
+        {
+            true => Ok(()),
+            false => Err(Failure::new(SqlState::CheckViolation, message.clone())),
+        }
     })
     .await
 }
@@ -430,6 +442,43 @@ pub async fn alter(
     }
     inherit::follow(ddl, &before, (name, is_only), stop).await?;
     Ok(outcome)
+}
+
+/// Drops a column that a cascade has reached, with what depends on it, unless it is gone already. All tables of a partition
+/// tree lose it, each before its partitions. Returns notices about the dependents.
+pub(in crate::ddl) async fn drop_column(
+    ddl: &DdlContext,
+    table: &Collection,
+    name: &str,
+    stop: &mut Stop,
+) -> Result<Vec<Failure>> {
+    let (catalog, mut notices) = (ddl.catalog(), Vec::new());
+    let Some(column) = table.column(name).map(|at| &table.columns[at]) else {
+        return Ok(notices);
+    };
+    let operation = Operation::DropColumn {
+        name: ident(name),
+        if_exists: true,
+        cascade: true,
+    };
+    let mut root = table;
+    while let Some(parent) = catalog.parent(root)
+        && let Some(at) = parent.column(name)
+    {
+        if parent.columns[at].is_generated != column.is_generated {
+            // Only this partition needs what is dropped.
+            check_operation(root, &operation, false)?;
+        }
+        root = parent;
+    }
+    for own in lock_tree(ddl, &root.name, stop).await? {
+        let outcome =
+            super::alter::alter_if(ddl, &own, operation.clone(), &|_| Ok(()), stop).await?;
+        if let Outcome::Noted(own) = outcome {
+            notices.extend(own);
+        }
+    }
+    Ok(notices)
 }
 
 /// Refuses what would make a partition differ from its parent. `leaves_partitions`: the statement says `ONLY`.
