@@ -417,7 +417,7 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
     }
 
     fn row_statistics(&self, ranking: &Ranking, row: &RowView<'_>) -> Result<TextStatistics> {
-        self.0.row_statistics(own(&*ranking.0), row)
+        self.valid()?.row_statistics(own(&*ranking.0), row)
     }
 
     fn poll_walk(

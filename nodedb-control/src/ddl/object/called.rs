@@ -156,8 +156,7 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
     let called = routines.iter().map(|routine| routine.name.clone());
     let names: BTreeSet<_> = called.chain(uses.built_in_names()).collect();
     for name in &names {
-        stop.unless(table::share(&caller, locks::routine_name(name)))
-            .await??;
+        ddl.share(locks::routine_name(name), stop).await?;
     }
     let (now, installed) = (ddl.catalog(), ddl.catalog().extensions());
     let is_known =

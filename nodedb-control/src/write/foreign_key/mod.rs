@@ -451,7 +451,7 @@ async fn present(
         .find(|index| index.unique.is_some_and(|own| own.entries == collection));
     let mut wanted = BTreeMap::new();
     for values in keys {
-        let key = keys::referenced_key(&to, index, reference, &order, values)?;
+        let key = keys::referenced_key(&to, index.map(Arc::as_ref), reference, &order, values)?;
         let key = key.ok_or_else(|| not_present(of, reference, &to, values))?;
         wanted.insert(key, values);
     }
