@@ -298,7 +298,7 @@ impl TableEntry {
             None => out.push(u8::from(self.dropped)),
             Some(mark) => {
                 out.push(2 + u8::from(mark.has_skipped));
-                put_text(out, &mark.why);
+                put_text(out, &mark.why).expect("a reason is cut to REASON_CHARS_MAX");
             }
         }
         out.extend_from_slice(&self.next_id.to_le_bytes());

@@ -159,8 +159,6 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
         ddl.share(locks::routine_name(name), stop).await?;
     }
     let (now, installed) = (ddl.catalog(), ddl.catalog().extensions());
-    let is_known =
-        |new: &Arc<Routine>| uses.own.contains(&new.id) || before.routine(&new.key()).is_some();
     let is_kept = |old: &Routine| {
         let new = now.routine(&old.key());
         // Whether the cores can evaluate a function in SQL depends on its body.
@@ -176,6 +174,8 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
             |new: &&Routine| !own.contains(&new.id) && before.routine_by_id(new.id).is_none();
         used.iter().any(is_new)
     };
+    let is_known =
+        |new: &Arc<Routine>| uses.own.contains(&new.id) || before.routine(&new.key()).is_some();
     let is_current = routines.iter().all(|old| is_kept(old))
         && names
             .iter()
