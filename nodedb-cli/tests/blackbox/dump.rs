@@ -282,7 +282,7 @@ async fn an_async_trigger_is_loaded_only_with_its_owner() {
         let _ = other.simple_query(statement).await;
     }
     let count = async |of: &str| texts(&other, &format!("SELECT count(*) FROM {of}")).await;
-    assert_eq!(count("pg_trigger").await, count("t").await);
+    assert_eq!(count("pg_trigger").await, count("public.t").await);
     assert!(written.contains(" ASYNC EXECUTE "), "{written}");
 }
 

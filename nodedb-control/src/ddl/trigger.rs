@@ -308,7 +308,16 @@ async fn lock_function(
     definition: &Definition,
     stop: &mut Stop,
 ) -> Result<CollectionId> {
-    let (schema, name) = nodedb_sql::name::relation(&definition.function)?;
+    // Dumps write a built-in function with its schema.
+    let parts = definition
+        .function
+        .0
+        .iter()
+        .filter_map(|part| part.as_ident());
+    let (schema, name) = match &Vec::from_iter(parts.map(nodedb_sql::name::lowered))[..] {
+        [schema, name] if schema == "pg_catalog" => (Some(schema.clone()), name.clone()),
+        _ => nodedb_sql::name::relation(&definition.function)?,
+    };
     let missing = || {
         let message = format!(
             "function {}() does not exist",
