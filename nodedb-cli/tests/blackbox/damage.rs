@@ -102,6 +102,30 @@ fn assert_named(data: &Path) {
     );
 }
 
+/// Changes one bit of a block of shard 2.
+fn flip(data: &Path, block: usize) {
+    let path = data.join("store/shard-002.data");
+    let mut bytes = fs::read(&path).expect("a shard");
+    bytes[block * 8192 + 5] ^= 1;
+    fs::write(&path, bytes).expect("a shard");
+}
+
+/// Damages the first block of shard 2 of which `ndb check` then says this. A page comes before the table of its group.
+fn damage(data: &Path, what: &str) -> usize {
+    let is_wanted = |block: &usize| {
+        flip(data, *block);
+        let is_wanted = ndb(&["check"], data).1.contains(what);
+        if !is_wanted {
+            flip(data, *block);
+        }
+        is_wanted
+    };
+    let bytes = fs::metadata(data.join("store/shard-002.data"))
+        .expect("a shard")
+        .len();
+    (2..bytes as usize / 8192).find(is_wanted).expect(what)
+}
+
 const TABLES: &str =
     "CREATE TABLE lost (id INT PRIMARY KEY, body TEXT); CREATE TABLE kept (id INT PRIMARY KEY)";
 
@@ -255,21 +279,7 @@ async fn a_table_that_cannot_be_loaded_keeps_its_blocks() {
         .await;
         assert!(server.terminate().success());
 
-        let path = data.join("store/shard-002.data");
-        let flip = |block: usize| {
-            let mut bytes = fs::read(&path).expect("a shard");
-            bytes[block * 8192 + 5] ^= 1;
-            fs::write(&path, bytes).expect("a shard");
-        };
-        let blocks = fs::metadata(&path).expect("a shard").len() as usize / 8192;
-        // In the order of the file, a page comes before the table of its group.
-        let block = (2..blocks).find(|block| {
-            flip(*block);
-            let is_wanted = ndb(&["check"], &data).1.contains(what);
-            flip(*block);
-            is_wanted
-        });
-        flip(block.expect(what));
+        let block = damage(&data, what);
         for cores in ["1", "4"] {
             let server = start(&data, cores, "").expect("a start");
             let client = server.connect().await;
@@ -286,7 +296,7 @@ async fn a_table_that_cannot_be_loaded_keeps_its_blocks() {
             assert!(server.terminate().success());
             assert_named(&data);
         }
-        flip(block.expect(what));
+        flip(&data, block);
         let server = start(&data, "2", "").expect("a start");
         let client = server.connect().await;
         assert_eq!(
@@ -314,4 +324,34 @@ fn a_member_of_a_cluster_that_has_lost_its_identity_does_not_start_alone() {
     alone.stderr(fs::File::create(data.with_file_name("log")).expect("a log"));
     assert!(Server::launch(&mut alone).is_err());
     assert!(logged(&data).contains("raft/identity"));
+}
+
+#[tokio::test]
+async fn a_damaged_index_is_built_again_and_its_table_works() {
+    let folder = Folder::new("index-damage");
+    let data = folder.path().join("data");
+    let server = start(&data, "2", "").expect("a start");
+    let client = server.connect().await;
+    rows(
+        &client,
+        "CREATE TABLE t AS SELECT generate_series(1, 200) AS n",
+    )
+    .await;
+    rows(&client, "CREATE INDEX by_n ON t (n)").await;
+    assert!(server.terminate().success());
+    damage(&data, "of the index \"by_n\"");
+    for cores in ["1", "4"] {
+        let server = start(&data, cores, "").expect("a start");
+        let client = server.connect().await;
+        assert_eq!(
+            value(&client, "SELECT count(*) FROM t WHERE n > 50").await,
+            "150"
+        );
+        for sql in ["CHECK COLLECTION t", "CHECKPOINT", "CHECKPOINT"] {
+            assert!(rows(&client, sql).await.is_empty());
+        }
+        assert!(server.terminate().success());
+        let (is_good, said) = ndb(&["check"], &data);
+        assert!(is_good, "{said}");
+    }
 }

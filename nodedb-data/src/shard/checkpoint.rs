@@ -683,33 +683,55 @@ impl LoadTable<'_, '_> {
             let Some(index_snapshot) = &index.index_snapshot else {
                 continue;
             };
-            let added = table.find_index(index.definition.id);
-            let added = added.expect("it was added");
-            if let Some(cause) = invalid_cause(&index_snapshot.header) {
-                added.method.borrow_mut().invalidate(cause);
-                added.built.set(u32::MAX);
-                self.skip_index_snapshot(index_snapshot, file).await?;
-                continue;
+            let (id, count) = (index.definition.id, self.reader.count());
+            match self.index(&table, id, index_snapshot, parts, file).await {
+                // The rows are whole, so the start builds the index from them.
+                Err(failure) if is_of_table(&failure) => {
+                    let (groups, extents) = index_snapshot.extents();
+                    self.reader.keep(count, &groups, extents).await?;
+                    table.reset_index(id);
+                }
+                loaded => loaded?,
             }
-            // One that another release has written is built from the rows.
-            let version = index_snapshot
-                .header
-                .first_chunk()
-                .map(|v| u16::from_le_bytes(*v));
-            if version.is_some_and(|v| v != added.method.borrow().snapshot_version()) {
-                self.skip_index_snapshot(index_snapshot, file).await?;
-                continue;
-            }
-            let kept = self.index_snapshot(&added, index_snapshot, file).await?;
-            // So is one whose method refuses the snapshot.
-            if added.check_valid().is_err() {
-                table.reset_index(index.definition.id);
-                continue;
-            }
-            parts.insert(index.definition.id, kept);
-            added.built.set(u32::MAX);
         }
         Ok(Rc::new(table))
+    }
+
+    /// Loads an index that was added to its table.
+    async fn index(
+        &mut self,
+        table: &Table,
+        id: IndexId,
+        index_snapshot: &SnapshotEntry,
+        parts: &mut Parts,
+        file: &StoreFile,
+    ) -> Result<()> {
+        let added = table.find_index(id);
+        let added = added.expect("it was added");
+        if let Some(cause) = invalid_cause(&index_snapshot.header) {
+            added.method.borrow_mut().invalidate(cause);
+            added.built.set(u32::MAX);
+            self.skip_index_snapshot(index_snapshot, file).await?;
+            return Ok(());
+        }
+        // One that another release has written is built from the rows.
+        let version = index_snapshot
+            .header
+            .first_chunk()
+            .map(|v| u16::from_le_bytes(*v));
+        if version.is_some_and(|v| v != added.method.borrow().snapshot_version()) {
+            self.skip_index_snapshot(index_snapshot, file).await?;
+            return Ok(());
+        }
+        let kept = self.index_snapshot(&added, index_snapshot, file).await?;
+        // So is one whose method refuses the snapshot.
+        if added.check_valid().is_err() {
+            table.reset_index(id);
+            return Ok(());
+        }
+        parts.insert(id, kept);
+        added.built.set(u32::MAX);
+        Ok(())
     }
 
     async fn key_pages(&mut self, tables: &[(u32, Extent)]) -> Result<PageStore> {

@@ -284,8 +284,9 @@ impl TableEntry {
             .iter()
             .filter_map(|i| i.index_snapshot.as_ref())
         {
-            groups.extend(snapshot.pages.iter().flatten());
-            parts.extend(snapshot.parts.iter().flat_map(|(_, extents)| extents));
+            let (own_groups, own_parts) = snapshot.extents();
+            groups.extend(own_groups);
+            parts.extend(own_parts);
         }
         (groups, parts)
     }
@@ -364,6 +365,17 @@ impl TableEntry {
             },
             indexes: list(fields, IndexEntry::decode)?,
         })
+    }
+}
+
+impl SnapshotEntry {
+    /// The groups of its pages, and the extents of its parts.
+    pub fn extents(&self) -> (PageGroups, Vec<Extent>) {
+        let parts = self.parts.iter().flat_map(|(_, extents)| extents);
+        (
+            self.pages.clone().unwrap_or_default(),
+            parts.copied().collect(),
+        )
     }
 }
 

@@ -144,7 +144,7 @@ pub struct StoreFile {
     /// First blocks of the extents that were written outside of a checkpoint, since the last one
     /// began.
     unnamed: RefCell<Option<BTreeSet<u32>>>,
-    /// First blocks of the extents of tables that could not be loaded. They are not freed before the next start.
+    /// First blocks of the extents of tables and indexes that could not be loaded. They are not freed before the next start.
     kept: RefCell<BTreeSet<u32>>,
 }
 
@@ -619,7 +619,7 @@ impl<'a> ExtentReader<'a> {
         self.seen.len()
     }
 
-    /// Keeps the extents of a table that could not be loaded from being overwritten: those that were read after the
+    /// Keeps the extents of a table or an index that could not be loaded from being overwritten: those that were read after the
     /// first `count`, these groups with their pages as far as they can be found, and the other extents.
     pub async fn keep(
         &mut self,
@@ -638,8 +638,9 @@ impl<'a> ExtentReader<'a> {
             }
         }
         kept.extend(self.seen.drain(count..));
-        let mut blocks = self.file.kept.borrow_mut();
+        let mut blocks = BTreeSet::new();
         kept.retain(|extent| blocks.insert(extent.block));
+        self.file.kept.borrow_mut().extend(blocks);
         self.seen.extend(kept);
         Ok(())
     }
