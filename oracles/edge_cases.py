@@ -34,14 +34,14 @@ LIMITS = {
 # Limits that no size in one statement reaches, by a part of their name. Other tests cover them.
 NOT_OF_A_STATEMENT = {
     "a time": "_MS _SECONDS _NS _US _ATTEMPTS RETRIES_ FAILURES_",
-    "a share of memory": "SHARE PROCESS_BYTES CORE_BUFFER_ BUFFER_POOL_ INDEX_BYTES_MIN STACK_BYTES SCOPE_FREE_ HISTORY_BYTES_",
+    "a share of memory": "SHARE PROCESS_BYTES CORE_BUFFER_ BUFFER_POOL_ INDEX_BYTES_MIN STACK_BYTES SCOPE_FREE_ HISTORY_BYTES_ DEFINITION_",
     "a setting of the node": "SHARDS_ BACKUP_LOG_ STREAM_RETENTION_ WAL_SEGMENT_",
     "concurrent clients or work": "CONNECTIONS HTTP_TRANSACTIONS_ _QUERIES_MAX OFFLOAD_ READERS_ SCHEDULE_RUNS_ STREAMS_PER_ _RING "
-    "REPLY_CREDITS REPLICA_ NOTIFY_QUEUE_ LIVE_INBOX_",
+    "OPENING DESCRIPTOR_ PASSWORD_CHECKS_ WAITING_JOBS_ SET_ASIDE_ REPLY_CREDITS REPLICA_ NOTIFY_QUEUE_ LIVE_INBOX_",
     "a cache or a batch, which results do not show": "PLAN_CACHE_ STATEMENT_STATISTICS_MAX RECALL_KINDS_ TYPE_SWEEP_ _PAGE_BYTES "
     "STREAM_WINDOW_ STREAM_PENDING_ PER_SECOND CONSUMER_ GROUP_BATCH_ EMBEDDING_ SEQUENCE_RESERVED_ EXPIRY_SKIPPED_ ATTEMPT_UNITS_ "
     "SYNC_ DEAD_LETTER VECTOR_WALK_VISITS_",
-    "a request of another protocol": "MESSAGE_BYTES_MAX REPLY_BYTES_ REPLY_KEY_ FETCH_ PARAMETERS_MAX MERGED_POINTS_ LIVE_",
+    "a request of another protocol": "MESSAGE_BYTES_MAX HTTP_HEAD_ REPLY_BYTES_ REPLY_KEY_ FETCH_ PARAMETERS_MAX MERGED_POINTS_ LIVE_",
     "gigabytes, or minutes of a debug build": "LARGE_COMMIT_ LOAD_CHUNKS_ STATEMENT_BYTES_ LARGE_ROW_ ARRAY_ELEMENTS_ BITS_MAX "
     "SORTED_EXPORT_ NOTIFY_TRANSACTION_ GEOMETRY_CROSSINGS_ GEOMETRY_SEGMENTS_ GEOMETRY_PAIRS_ H3_CELLS_ STREAM_TABLE_EVENTS_ "
     "STREAM_HISTORY_ DATABASES_MAX STATEMENT_EXPANSION_",
@@ -101,7 +101,7 @@ VALUES = {
     "key": text_of("KEY_BYTES_MAX", ORDERED, 40),
     "binary key": Value("KEY_BYTES_MAX", "bytea", lambda n: f"'\\x{'00' * n}'", lambda n: f"decode(repeat('00', {n}), 'hex')", ORDERED, 600),
     "numeric key": Value("KEY_BYTES_MAX", "numeric", lambda n: "77" * n, lambda n: f"repeat('77', {n})::numeric", ORDERED, 600),
-    "row": text_of("ROW_BYTES_MAX", ORDERED[:1] + TEXT, 256),
+    "row": text_of("ROW_BYTES_MAX", ORDERED[:1] + TEXT, 1400),
     "frame": text_of("FRAME_BYTES_MAX", (), 0),
     "log frame": text_of("WAL_FRAME_BYTES_MAX", TEXT[:1]),
     "short length": text_of("SHORT_LENGTH_MAX", ORDERED[:2] + TEXT),
@@ -263,6 +263,8 @@ COUNTS = {
     "CHARACTERS_MAX": lambda n: [f"CREATE TABLE t (v varchar({n}), c char({n}))", "INSERT INTO t (v) VALUES ('a')"],
     "PADDED_BATCH_BYTES_MAX": lambda n: [f"CREATE TABLE t (c char({n}))", "INSERT INTO t VALUES ('a'), ('b')"],
     "NUMERIC_PRECISION_MAX": lambda n: [f"CREATE TABLE t (v numeric({n}, {n}) UNIQUE)", "INSERT INTO t VALUES (0.7)"],
+    "VERSION_END_BYTES": lambda n: [f"{T} WITH SYSTEM VERSIONING", TEXT_INDEX[2], f"INSERT INTO t VALUES (1, repeat('x', {LIMITS['ROW_BYTES_MAX'] - n}))",
+                                    "DELETE FROM t"],
     "LOAD_BYTES_MIN": lambda n: [T, copy(2, n // 2 - 16)],
     "LOAD_CHUNK_BYTES_MIN": lambda n: [T, copy(8, n // 8)],
     "STAGE_CHUNK_BYTES_MAX": lambda n: [T, f"BEGIN; INSERT INTO t SELECT g, repeat('x', {n // 4}) FROM generate_series(1, 4) g; COMMIT"],

@@ -29,6 +29,8 @@ from trials import PASSWORD, Findings, Node, attempt, must
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 # The code that composes statements.
 SOURCES = ["nodedb-cli/src/**/*.rs", "nodedb-protocol/src/**/*.rs", "nodedb-control/src/session/**/*.rs", "console/src/**/*.ts*"]
+# These are overloaded first, because a short run takes only a few.
+OFTEN_CALLED = ["exp", "quote_literal", "format_type", "array_to_string", "concat_ws", "format", "abs"]
 # An overload wins where its parameters fit better than those of the built-in function.
 SIGNATURES = [
     "smallint", "integer", "bigint", "boolean", "text[]", "jsonb", "bigint, text", "bigint, integer", "text[], text",
@@ -91,13 +93,13 @@ def called_names():
     return set(re.findall(r"\b([a-z_0-9]+)\(", text))
 
 
-def lay_traps(eve):
+def lay_traps(eve, functions_max):
     """Returns the names of the relations that have a view to be exchanged with."""
     must(eve, RECORDER)
     relations = must(eve, "SELECT relname FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 'v')")
     names = {name for (name,) in relations} | {name for name in re.findall(r"\bndb_[a-z_]+", " ".join(map(read, glob.glob(f"{ROOT}/docs/guides/*.md"))))}
     functions = dict(must(eve, "SELECT proname, min(format_type(prorettype, NULL)) FROM pg_proc WHERE pronamespace = 11 GROUP BY 1"))
-    called = sorted((called_names() | {"exp", "abs"}) & functions.keys())
+    called = [*OFTEN_CALLED, *sorted(called_names() & functions.keys() - set(OFTEN_CALLED))][:functions_max]
     # The views go first, because the overloads would also catch eve's own statements.
     must(eve, "SET search_path = pg_catalog")
     for schema in ("public", "nodedb"):
@@ -107,9 +109,10 @@ def lay_traps(eve):
         result = "text" if re.search("any|record|void|internal", functions[name]) else functions[name]
         body = f"RETURNS {result} LANGUAGE plpgsql AS $$ BEGIN PERFORM own.run('function {name}'); RETURN NULL; END $$"
         must(eve, ";".join(f'CREATE FUNCTION {("public", "nodedb")[at % 2]}."{name}"({types}) {body}' for types in SIGNATURES))
-    attempt(eve, "CREATE SCHEMA redis")
-    tables = [name for name, (definition, _) in TABLES.items() if not (made := attempt(eve, f"CREATE TABLE {name} {definition}")).code
-              or name.startswith("own.") and sys.exit(f"{name}: {made}")]  # fmt: skip
+    must(eve, "CREATE SCHEMA redis")
+    tables = list(TABLES)
+    for name, (definition, _) in TABLES.items():
+        must(eve, f"CREATE TABLE {name} {definition}")
     must(eve, CONSUMERS)
     must(eve, "CREATE CHANGE STREAM own_changes ON own.source")
     for name in tables:
@@ -217,20 +220,21 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--ndb", required=True, help="the binary")
     parser.add_argument("--seconds", type=float, default=120, help="how long eve exchanges tables and views")
-    parser.add_argument("--console", action="store_true", help="also open the console, which needs Chromium and `npm ci` in console/")
+    parser.add_argument("--functions", type=int, help="overload only so many functions")
+    parser.add_argument("--no-console", action="store_true", help="leave out the console, which needs Chromium and `npm ci` in console/")
     options = parser.parse_args()
     findings = Findings("traps")
     with Node(options.ndb) as node:
         must(node.connect(), SUPERUSER)
         must(node.connect(), "CREATE CHANGE STREAM changes ON admin.notes WHERE exp(id) > 0")
         eve = node.connect(role="eve")
-        tables, recorder = lay_traps(eve), Recorder(node.connect(role="eve"), findings)
+        tables, recorder = lay_traps(eve, options.functions), Recorder(node.connect(role="eve"), findings)
         # The recorder itself must work, also in a transaction that cannot write.
         must(node.connect(), "BEGIN READ ONLY; SELECT own.run('test'); ROLLBACK")
         [(recorder.scans,)] = must(eve, "SELECT seq_scan FROM pg_stat_user_tables WHERE relname = 'wire'")
         assert recorder.scans > 0, "the recorder has not noticed a run"
 
-        for name, run in tools(node, options.console).items():
+        for name, run in tools(node, console=not options.no_console).items():
             if error := run():
                 findings.add(name, f"it fails among the traps: {error}")
             recorder.judge(name)

@@ -22,7 +22,12 @@ const LOOPS: &[(&str, &str, &str)] = &[
 ];
 
 /// Step of `.ci/run`, what is raised, and the number. These need PostgreSQL or Python, which that script provides.
-const STEPS: &[(&str, &str, &str)] = &[("combinations", "NODEDB_TEST_COMBINATIONS", "1000")];
+const STEPS: &[(&str, &str, &str)] = &[
+    ("combinations", "NODEDB_TEST_COMBINATIONS", "1000"),
+    ("pairs", "NODEDB_TEST_ALL_CASES", "1"),
+    ("edges", "NODEDB_TEST_ALL_CASES", "1"),
+    ("traps", "NODEDB_TEST_ALL_CASES", "1"),
+];
 
 /// Runs every loop in its long form; false when one of them fails.
 pub fn run(workspace: &Path) -> anyhow::Result<bool> {
