@@ -344,12 +344,7 @@ impl Search<'_> {
                 all.push(part(Part::Index, &index.name));
             }
         }
-        for stream in self.catalog.streams_of(table.id) {
-            let mut filter = stream.options.filter.iter();
-            if filter.any(|text| self.finds(CallSite::OfRow(table, text))) {
-                all.push(part(Part::Stream, stream.shown_name()));
-            }
-        }
+        // The filter of a change stream calls only built-in functions, also beside an overload.
         let checks = table
             .checks
             .iter()
