@@ -46,8 +46,9 @@ fn the_doctor_says_what_to_change_and_leaves_nothing() {
 fn more_cores_or_processors_than_shards_are_reported() {
     let folder = Folder::new("cores");
     let (data, log) = (folder.path().join("data"), folder.path().join("log"));
-    let mut command = serving(&data, &["--shards", "4", "--log-file"]);
+    let mut command = serving(&data, &["--shards", "4"]);
     command
+        .arg("--log-file")
         .arg(&log)
         .env("NODEDB_TEST_FAULT", "eight_processors");
     let server = Server::launch(&mut command).expect("a server");
