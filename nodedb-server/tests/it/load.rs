@@ -359,13 +359,15 @@ fn constraints_do_not_depend_on_the_size_of_a_copy() {
             for pad in ["x".to_owned(), "x".repeat(3000)] {
                 let create = format!("CREATE TABLE t (a numeric, b int, pad text, {constraint})");
                 client.batch_execute(&create).await.expect("creates");
+                client.batch_execute("BEGIN").await.expect("begins");
                 let sink = client.copy_in(COPY).await.expect("begins");
                 pin_mut!(sink);
                 let rows = (1..=200).map(|a| format!("{a}\t1"));
                 let rows = rows.chain(last.iter().map(|row| (*row).to_owned()));
                 let lines: String = rows.map(|row| format!("{row}\t{pad}\n")).collect();
                 sink.send(Bytes::from(lines)).await.expect("is sent");
-                let failure = sink.finish().await.err();
+                let copied = sink.finish().await;
+                let failure = copied.and(client.batch_execute("COMMIT").await).err();
                 let found = failure.as_ref().and_then(Error::code).map(|own| own.code());
                 assert_eq!(found, expected, "{constraint} {last:?} {}", pad.len());
                 let problems = client.query("CHECK COLLECTION t", &[]).await;

@@ -77,6 +77,14 @@ pub fn require(collection: &Collection, name: &str) -> Result<usize> {
     })
 }
 
+/// The condition of rows that `NOT NULL` refuses. `IS NULL` would also hold for a row value whose fields are all NULL.
+pub(super) fn violates_not_null(column: &Column) -> Sql {
+    match column.data_type {
+        DataType::Record(_) => sql!("num_nulls({}) = 1", Sql::name(&column.name)),
+        _ => sql!("{} IS NULL", Sql::name(&column.name)),
+    }
+}
+
 /// The 23502 of rows that have a NULL where there may be none.
 fn has_nulls(collection: &Collection, column: &str) -> Failure {
     let table = &collection.name;
@@ -222,13 +230,17 @@ async fn default_value(ddl: &DdlContext, collection: &Collection, at: usize) -> 
     let Some(default) = &column.default else {
         return Ok(Value::Null);
     };
+    // A cast would cut a value that is too long. An assignment refuses it, as when a row is written (C1).
+    let unlimited = nodedb_query::without_modifiers(column.data_type);
     let query = sql!(
         "SELECT CAST({} AS {})",
         Sql::stored(default)?,
-        Sql::data_type(&column.data_type)
+        Sql::data_type(&unlimited)
     );
     match ddl.first_row(&collection.name, &query).await? {
-        Some(row) => value_at(RecordBatch::column(&row, 0), 0, &column.data_type),
+        Some(row) => {
+            value_at(RecordBatch::column(&row, 0), 0, &unlimited)?.coerce(&column.data_type)
+        }
         None => Err(Failure::internal("an expression without a value")),
     }
 }
@@ -402,8 +414,8 @@ pub async fn alter(
         ColumnChange::DropDefault => column.default = None,
         ColumnChange::SetNotNull => {
             column.not_null = true;
-            let (from, column) = (Sql::relation(table), Sql::name(&name));
-            let nulls = sql!("SELECT 1 FROM {} WHERE {} IS NULL LIMIT 1", from, column);
+            let (from, is_null) = (Sql::relation(table), violates_not_null(column));
+            let nulls = sql!("SELECT 1 FROM {} WHERE {} LIMIT 1", from, is_null);
             if ddl.first_row(table, &nulls).await?.is_some() {
                 return Err(has_nulls(collection, &name));
             }

@@ -21,7 +21,7 @@ use nodedb_types::{Collection, Failure, RelationName, Result};
 use sqlparser::ast::{DataType as SqlType, Expr};
 
 use super::alter::orphans;
-use super::columns::require;
+use super::columns::{require, violates_not_null};
 use super::{constraint, create, definition};
 use crate::ddl::change::DdlContext;
 use crate::execute::nested::RunAs;
@@ -209,10 +209,8 @@ impl Subject<'_> {
     }
 
     async fn nulls(&self, columns: &[usize]) -> Result<u64> {
-        let nulls = self
-            .names(columns)
-            .into_iter()
-            .map(|name| sql!("{} IS NULL", name));
+        let all = &self.collection.columns;
+        let nulls = columns.iter().map(|at| violates_not_null(&all[*at]));
         self.rows_where(Sql::join(" OR ", nulls)).await
     }
 
