@@ -181,7 +181,10 @@ impl Graph<'_> {
         for (table, trigger) in super::trigger::all(&self.snapshot.catalog) {
             let object = Object("pg_trigger", collection_oid(trigger.id), 0);
             self.add(object, relation(table_oid(&table)), AUTOMATIC);
-            if let Some(oid) = super::trigger::original(&self.snapshot.catalog, &table, &trigger) {
+            // `pg_dump` writes no statement for the copies in between, so the first original is needed too.
+            let catalog = &self.snapshot.catalog;
+            let levels = std::iter::successors(Some(table.clone()), |own| catalog.parent(own));
+            for oid in levels.map_while(|own| super::trigger::original(catalog, &own, &trigger)) {
                 self.add(object, Object("pg_trigger", oid, 0), OF_PARTITION);
             }
             self.add(
