@@ -54,19 +54,6 @@ impl Address {
         }
     }
 
-    /// Whether it is a part of a table that is stored as an expression.
-    pub fn is_expression(&self) -> bool {
-        use Part::{Column, Constraint, Default, Index, Policy, Stream};
-        matches!(
-            self,
-            Address::Part(
-                _,
-                Column | Constraint | Default | Index | Policy | Stream,
-                _
-            ) | Address::OfType(_, Constraint, _)
-        )
-    }
-
     /// Whether it is one of `targets`, or a part of one.
     pub fn is_within(&self, targets: &[Address]) -> bool {
         targets.iter().any(|target| match (self, target) {

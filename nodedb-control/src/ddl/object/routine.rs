@@ -15,7 +15,7 @@ use nodedb_types::name::SearchPath;
 use nodedb_types::{CollectionId, Failure, RelationName, Result, SqlState};
 
 use crate::catalog::Snapshot;
-use crate::catalog::dependency::Address;
+use crate::catalog::dependency::{Address, Part};
 use crate::catalog::object::{Kind, Object};
 use crate::catalog::pending::Change;
 use crate::catalog::routines::{callers_of_routine, captured_by};
@@ -253,16 +253,9 @@ fn check_captures_nothing(ddl: &DdlContext, before: &Snapshot, key: &RelationNam
     let Some(routine) = catalog.routine(key) else {
         return Ok(());
     };
-    let is_by_name = |caller: &Address| {
-        matches!(
-            caller,
-            Address::Object(Kind::Type | Kind::View | Kind::Graph | Kind::Routine, _)
-                | Address::Table(_)
-        ) || caller.is_expression()
-    };
     match captured_by(&catalog, before, routine)
         .into_iter()
-        .find(is_by_name)
+        .find(|caller| is_by_name(caller, routine))
     {
         None => Ok(()),
         Some(caller) => Err(Failure::unsupported(
@@ -282,6 +275,11 @@ async fn alter(
     stop: &mut Stop,
 ) -> Result<()> {
     change(ddl, owned(ddl, signature, stop).await?, alteration, stop).await
+}
+
+/// Whether a caller has the name of a routine in its text. A trigger has the id of its function, but its `WHEN` has names.
+fn is_by_name(caller: &Address, routine: &Routine) -> bool {
+    !(routine.is_trigger() && matches!(caller, Address::Part(_, Part::Trigger, _)))
 }
 
 /// Alters a locked routine.
@@ -315,11 +313,10 @@ pub(in crate::ddl) async fn change(
         let message = format!("function {shown} already exists in schema \"{schema}\"");
         return Err(Failure::new(SqlState::DuplicateFunction, message));
     }
-    let is_by_name =
-        |caller: &Address| !matches!(caller, Address::Part(..)) || caller.is_expression();
+
     if let Some(caller) = callers_of_routine(&ddl.catalog(), &old)
         .into_iter()
-        .find(is_by_name)
+        .find(|caller| is_by_name(caller, &old))
     {
         return Err(
             Failure::unsupported("renaming a function that a definition calls")
