@@ -14,6 +14,7 @@ statement of his own, because that runs her code in PostgreSQL too.
 import argparse
 import base64
 import glob
+import itertools
 import json
 import os
 import re
@@ -46,12 +47,13 @@ CREATE VIEW admin.older AS SELECT quote_literal(count(*)) FROM ndb_consumers;
 CREATE TABLE admin.checked (n smallint DEFAULT length(quote_literal(1)) CHECK (abs(n::int) >= 0 AND exp(n) > 0));
 CREATE INDEX ON admin.checked (exp(n))"""
 
-# A read-only or failed transaction leaves no row, but its scan of the table `wire` is counted.
-RECORDER = """CREATE SCHEMA own; CREATE SCHEMA nodedb; CREATE TABLE own.wire (a int); CREATE TABLE own.runs (trap text, who text);
+# A read-only or failed transaction leaves no row, but its use of the index `wired` is counted.
+RECORDER = """CREATE SCHEMA own; CREATE SCHEMA nodedb; CREATE TABLE own.wire (a int); CREATE INDEX wired ON own.wire (a);
+CREATE TABLE own.runs (trap text, who text);
 CREATE FUNCTION own.run(trap text) RETURNS boolean LANGUAGE plpgsql SET search_path = pg_catalog AS $$
 BEGIN
   IF current_user <> 'eve' THEN
-    PERFORM FROM own.wire;
+    PERFORM FROM own.wire WHERE a = 1;
     BEGIN INSERT INTO own.runs VALUES (trap, current_user); EXCEPTION WHEN OTHERS THEN NULL; END;
   END IF;
   RETURN true;
@@ -59,6 +61,7 @@ END $$;
 CREATE FUNCTION own.fire() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN PERFORM own.run('trigger on ' || TG_TABLE_NAME::text); RETURN coalesce(NEW, OLD); END $$;
 GRANT ALL ON SCHEMA own, nodedb TO PUBLIC; GRANT ALL ON own.wire, own.runs TO PUBLIC"""
+SCANS = "SELECT idx_scan FROM pg_stat_user_indexes WHERE indexrelname = 'wired'"
 
 # Name: (the rest of CREATE TABLE, a write that gives a job something to do).
 OLD = "now() - interval '1 hour'"
@@ -105,10 +108,13 @@ def lay_traps(eve, functions_max):
     for schema in ("public", "nodedb"):
         for name in sorted(names):
             attempt(eve, f"CREATE VIEW {schema}.{name} AS SELECT * FROM pg_catalog.{name} WHERE (SELECT own.run('view {name}'))")
+    overloads = 0
     for at, name in enumerate(called):
         result = "text" if re.search("any|record|void|internal", functions[name]) else functions[name]
         body = f"RETURNS {result} LANGUAGE plpgsql AS $$ BEGIN PERFORM own.run('function {name}'); RETURN NULL; END $$"
-        must(eve, ";".join(f'CREATE FUNCTION {("public", "nodedb")[at % 2]}."{name}"({types}) {body}' for types in SIGNATURES))
+        # An overload that would capture a call in a stored definition is refused.
+        for schema, types in itertools.product(("public", "nodedb") if at < len(OFTEN_CALLED) else ("public",), SIGNATURES):
+            overloads += not attempt(eve, f'CREATE FUNCTION {schema}."{name}"({types}) {body}').code
     must(eve, "CREATE SCHEMA redis")
     tables = list(TABLES)
     for name, (definition, _) in TABLES.items():
@@ -122,7 +128,7 @@ def lay_traps(eve, functions_max):
             CREATE TRIGGER fire BEFORE UPDATE OR DELETE ON {name} FOR EACH ROW EXECUTE FUNCTION own.fire();
             CREATE TRIGGER fire_once AFTER UPDATE OR DELETE ON {name} EXECUTE FUNCTION own.fire();
             CREATE POLICY trap ON {name} USING (own.run('policy of {name}')); ALTER TABLE {name} ENABLE ROW LEVEL SECURITY""")
-    print(f"{2 * len(names)} views, {len(called) * len(SIGNATURES)} overloads, {len(tables)} tables")
+    print(f"{2 * len(names)} views, {overloads} overloads, {len(tables)} tables")
     return tables
 
 
@@ -209,7 +215,7 @@ class Recorder:
 
     def judge(self, case):
         self.findings.cases += 1
-        [(scans,)] = must(self.eve, "SELECT seq_scan FROM pg_stat_user_tables WHERE relname = 'wire'")
+        [(scans,)] = must(self.eve, SCANS)
         runs = sorted(set(must(self.eve, "DELETE FROM own.runs RETURNING *")))
         if runs or scans > self.scans:
             self.findings.add(case, f"eve's code has run {scans - self.scans} times as another role: {runs[:8]}")
@@ -231,7 +237,7 @@ def main():
         tables, recorder = lay_traps(eve, options.functions), Recorder(node.connect(role="eve"), findings)
         # The recorder itself must work, also in a transaction that cannot write.
         must(node.connect(), "BEGIN READ ONLY; SELECT own.run('test'); ROLLBACK")
-        [(recorder.scans,)] = must(eve, "SELECT seq_scan FROM pg_stat_user_tables WHERE relname = 'wire'")
+        [(recorder.scans,)] = must(eve, SCANS)
         assert recorder.scans > 0, "the recorder has not noticed a run"
 
         for name, run in tools(node, console=not options.no_console).items():

@@ -93,6 +93,7 @@ fn a_wait_for_a_consumer_covers_the_last_schema_change() -> Result<(), Down> {
         "ALTER TABLE t ENABLE ROW LEVEL SECURITY",
         "CREATE POLICY p ON t USING (id = 2)",
         "CREATE MATERIALIZED VIEW w WITH (incremental) AS SELECT id FROM t",
+        "ALTER MATERIALIZED VIEW w OWNER TO viewer",
     ] {
         server.rows(statement)?;
     }
@@ -102,11 +103,10 @@ fn a_wait_for_a_consumer_covers_the_last_schema_change() -> Result<(), Down> {
         let wait = "WAIT FOR CONSUMER w;\nSELECT id FROM t WHERE id = 1";
         while other.sql(wait).await.is_ok() {}
     });
-    for (owner, rows) in [("viewer", 1), ("nodedb", 2)].repeat(20) {
-        let statements = format!(
-            "ALTER MATERIALIZED VIEW w OWNER TO {owner};\nWAIT FOR CONSUMER w;\nSELECT id FROM w"
-        );
-        assert_eq!(server.rows(&statements)?.len(), rows, "owner {owner}");
+    for (condition, rows) in [("true", 2), ("id = 2", 1)].repeat(20) {
+        let statements =
+            format!("ALTER POLICY p ON t USING ({condition});\nWAIT FOR CONSUMER w;\nTABLE w");
+        assert_eq!(server.rows(&statements)?.len(), rows, "{condition}");
     }
     Ok(())
 }
