@@ -283,7 +283,7 @@ fn a_start_builds_an_index_again_whose_page_is_damaged() {
                 crate::core::Progress::Broken(_)
             )
         });
-        if !is_broken {
+        if !is_broken && !node.is_set_aside() {
             check(&mut node);
             started += 1;
         }
