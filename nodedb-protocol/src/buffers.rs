@@ -1,21 +1,24 @@
 //! A limit for the large messages that all connections hold together (law P5).
 //!
 //! A client can leave a message half sent or an answer unread for as long as it likes. That memory does not come from
-//! the statements' pool, so such a client can only make other large messages fail.
+//! the statements' pool, so such a client can only make other large messages fail, and each role has its share (B2).
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use nodedb_bridge::share::{Claimant, allowance};
 use nodedb_types::limits::VALUE_BYTES_MAX;
 use nodedb_types::{Failure, Result, SqlState};
 
 /// A buffer up to this size is not counted, bytes.
 pub const UNCOUNTED_BYTES_MAX: usize = 256 << 10;
 
-/// The bytes in large buffers of one node.
+/// The bytes in large buffers of one node, as one claimant sees them.
 pub struct Buffers {
-    used: AtomicUsize,
+    /// Of all claimants that have any.
+    used: Arc<Mutex<BTreeMap<Claimant, usize>>>,
+    claimant: Claimant,
     limit: usize,
 }
 
@@ -29,9 +32,23 @@ impl Buffers {
     /// `limit`: in bytes; it is raised to the size of the largest value.
     pub fn new(limit: usize) -> Arc<Buffers> {
         Arc::new(Buffers {
-            used: AtomicUsize::new(0),
+            used: Arc::default(),
+            claimant: Claimant::Superuser,
             limit: limit.max(VALUE_BYTES_MAX),
         })
+    }
+
+    /// The same buffers for a client that has logged in.
+    pub fn of(&self, claimant: Claimant) -> Arc<Buffers> {
+        Arc::new(Buffers {
+            used: self.used.clone(),
+            claimant,
+            limit: self.limit,
+        })
+    }
+
+    fn used(&self) -> MutexGuard<'_, BTreeMap<Claimant, usize>> {
+        self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Counts a buffer, unless it is small. Fails with 53200 at the limit; a buffer that is the only one never fails.
@@ -39,21 +56,25 @@ impl Buffers {
         if bytes <= UNCOUNTED_BYTES_MAX {
             return Ok(None);
         }
-        let others = self.used.fetch_add(bytes, Ordering::Relaxed);
-        let buffers = self.clone();
-        let reservation = Reservation { buffers, bytes };
-        if others > 0 && others + bytes > self.limit {
+        let mut used = self.used();
+        let own = used.get(&self.claimant).copied().unwrap_or(0);
+        let total = used.values().sum();
+        if total > 0 && bytes > allowance(self.claimant, self.limit, total, own) {
             return Err(Failure::new(SqlState::OutOfMemory, "out of memory")
                 .with_detail("Large messages of connections have used up their memory.")
                 .with_hint("Try again later, or start the server with more --memory."));
         }
-        Ok(Some(reservation))
+        used.insert(self.claimant, own + bytes);
+        let buffers = self.clone();
+        Ok(Some(Reservation { buffers, bytes }))
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.buffers.used.fetch_sub(self.bytes, Ordering::Relaxed);
+        let (mut used, claimant) = (self.buffers.used(), self.buffers.claimant);
+        let own = used.remove(&claimant).unwrap_or(0) - self.bytes;
+        used.extend((own > 0).then_some((claimant, own)));
     }
 }
 

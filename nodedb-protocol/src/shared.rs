@@ -3,7 +3,9 @@
 use std::sync::{Arc, OnceLock};
 
 use nodedb_bridge::descriptors::Eviction;
+use nodedb_bridge::share::Claimant;
 use nodedb_control::node::Node;
+use nodedb_types::role::Role;
 use tokio::sync::mpsc;
 
 use crate::admission::Connections;
@@ -37,6 +39,13 @@ pub struct Shared {
     pub peers: OnceLock<Box<dyn Peers>>,
     /// Brings relayed connections to the HTTP listener.
     pub(crate) relayed_http: OnceLock<mpsc::Sender<(Stream, Eviction)>>,
+}
+
+impl Shared {
+    /// The large messages of connections, within the share of a role.
+    pub fn buffers_of(&self, role: &Role) -> Arc<Buffers> {
+        self.buffers.of(Claimant::of_role(role))
+    }
 }
 
 /// Gives a node its listeners' state.

@@ -123,6 +123,8 @@ async fn connections_leave_descriptors_to_the_store_and_to_other_roles() {
 
     run(&node.root, "ALTER ROLE nodedb PASSWORD 'pw'").await;
     let others = ["resp=", "points="].map(|name| address(&server.ready, name));
+    // Half of the descriptors, less the clients that have logged in.
+    let room = 80 - (sessions.len() + 3);
     let mut silent = Vec::new();
     for port in [server.http, server.pg, server.native]
         .into_iter()
@@ -138,19 +140,17 @@ async fn connections_leave_descriptors_to_the_store_and_to_other_roles() {
             }
             silent.push(socket);
         }
-        // There is room for fewer, so the oldest is closed.
-        let oldest = silent.len() - 40;
-        assert!(matches!(
-            silent[oldest].read(&mut [0]).await,
-            Ok(0) | Err(_)
-        ));
+        // The last one that is evicted shows that the listener has accepted all.
+        let evicted = silent.len() - room - 1;
+        let end = silent[evicted].read(&mut [0]).await;
+        assert!(matches!(end, Ok(0) | Err(_)));
     }
     let root = postgres(server.pg, "nodedb", "pw")
         .await
         .expect("a superuser logs in");
     assert_eq!(write_segments(&root).await, "00000");
 
-    let long = format!("X: {}\r\n", "a".repeat(100_000));
+    let long = format!("X: {}\r\n", "a".repeat(200_000));
     let reply = ask(server, "GET /healthz", &long, b"").await;
     assert!(reply.is_none_or(|reply| reply.status == 431));
 }
@@ -201,6 +201,29 @@ async fn a_role_leaves_memory_to_others() {
     for number in 0..3 {
         run(&bob, &hold(number)).await;
     }
+}
+
+#[tokio::test]
+async fn a_role_leaves_room_for_large_messages() {
+    let node = Node::start("shares-messages").await;
+    // An unnamed portal keeps its message until the transaction ends.
+    let text = "x".repeat(2 << 20);
+    let keep = async |client: &Client| {
+        run(client, "BEGIN").await;
+        client
+            .query_one("SELECT $1::text IS NULL", &[&text])
+            .await
+            .is_ok()
+    };
+    let mut sessions = Vec::new();
+    while sessions.len() < 40 {
+        sessions.push(node.connect("eve").await);
+        if !keep(&sessions[sessions.len() - 1]).await {
+            break;
+        }
+    }
+    assert!(sessions.len() < 40);
+    assert!(keep(&node.connect("bob").await).await);
 }
 
 /// On a worker, each of these would fail with 54001 after half a second.

@@ -109,7 +109,7 @@ impl Session {
     }
 
     /// In whose share the session works.
-    pub(super) fn claimant(&self) -> Claimant {
+    pub fn claimant(&self) -> Claimant {
         self.kept.statements.claimant()
     }
 

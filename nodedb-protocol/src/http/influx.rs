@@ -103,13 +103,13 @@ fn target(query: &str) -> Result<Target> {
     Ok(Target::new(&database, precision))
 }
 
-fn contents(server: &Server, headers: &HeaderMap, body: Bytes) -> Result<Bytes> {
+fn contents(server: &Server, role: &Role, headers: &HeaderMap, body: Bytes) -> Result<Bytes> {
     let encoding = headers.get(header::CONTENT_ENCODING).map(|e| e.as_bytes());
     match encoding {
         None | Some(b"" | b"identity") => Ok(body),
         Some(b"gzip") => match gunzip(&body, POINTS_BYTES_MAX) {
             Ok(contents) => {
-                let mut counted = Counted::new(&server.node.shared().buffers);
+                let mut counted = Counted::new(&server.node.shared().buffers_of(role));
                 counted.resize(contents.len())?;
                 Ok(counted.attach(contents))
             }
@@ -134,7 +134,7 @@ pub(super) async fn write(
 ) -> Response {
     let read = body.and_then(|body| {
         let target = target(query.as_deref().unwrap_or_default())?;
-        Ok((target, contents(&server, &headers, body)?))
+        Ok((target, contents(&server, &role, &headers, body)?))
     });
     let (target, text) = match read {
         Ok(read) => read,

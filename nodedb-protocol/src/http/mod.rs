@@ -366,7 +366,12 @@ async fn query(
     };
     let (begun_tx, begun) = oneshot::channel::<Begun>();
     let (pieces_tx, pieces) = mpsc::channel::<Bytes>(PIECES);
-    let reply = Reply::new(shape, begun_tx, pieces_tx, &server.node.shared().buffers);
+    let reply = Reply::new(
+        shape,
+        begun_tx,
+        pieces_tx,
+        &server.node.shared().buffers_of(&role),
+    );
     let submitted = match headers.get(transactions::HEADER) {
         Some(token) => server
             .transactions

@@ -1,11 +1,13 @@
 //! Reads the body of a request within its size limit and the node's limit for large buffers.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
 use axum::http::{HeaderMap, StatusCode, header};
 use futures::StreamExt;
+use nodedb_types::role::Role;
 use nodedb_types::{Failure, Result, SqlState};
 use serde::de::DeserializeOwned;
 
@@ -67,8 +69,13 @@ pub(super) fn incomplete() -> Failure {
 }
 
 async fn read(request: Request, server: &Server, bytes_max: usize) -> Result<Bytes> {
+    let shared = server.node.shared();
+    let buffers = match request.extensions().get::<Arc<Role>>() {
+        Some(role) => shared.buffers_of(role),
+        None => shared.buffers.clone(),
+    };
     let mut chunks = request.into_body().into_data_stream();
-    let (mut body, mut counted) = (Vec::new(), Counted::new(&server.node.shared().buffers));
+    let (mut body, mut counted) = (Vec::new(), Counted::new(&buffers));
     while let Some(chunk) = chunks.next().await {
         let chunk = chunk.map_err(|_| incomplete())?;
         if body.len() + chunk.len() > bytes_max {

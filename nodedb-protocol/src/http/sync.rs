@@ -84,6 +84,7 @@ async fn answer<T: DeserializeOwned + Send + 'static>(
         Ok(body) => body,
         Err(failure) => return failed(&failure),
     };
+    let buffers = server.node.shared().buffers_of(&role);
     let (mut sender, reply) = oneshot::channel();
     let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
         Box::pin(async move {
@@ -107,7 +108,7 @@ async fn answer<T: DeserializeOwned + Send + 'static>(
         submitted?;
         let mut text = reply.await.map_err(|_| stopping())??;
         text.push('\n');
-        let mut counted = Counted::new(&server.node.shared().buffers);
+        let mut counted = Counted::new(&buffers);
         counted.resize(text.len())?;
         Result::Ok(counted.attach(text.into_bytes()))
     };

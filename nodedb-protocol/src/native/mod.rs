@@ -192,8 +192,10 @@ impl Connection {
         let ended = sign.clone();
         let (requests, mut ahead) = mpsc::channel(AHEAD_MAX);
         let seen = cancelled.clone();
+        self.buffers = self.buffers.of(session.claimant());
+        let buffers = self.buffers.clone();
         let reading = async move {
-            let end = read_requests(read, &requests, &seen, &sign, worker).await;
+            let end = read_requests(read, &requests, &seen, &sign, &buffers, worker).await;
             // The client is gone or cannot be followed: nobody waits for what runs.
             sign.raise();
             end
@@ -600,12 +602,13 @@ async fn read_requests(
     requests: &mpsc::Sender<Queued>,
     cancelled: &Cancelled,
     sign: &nodedb_control::node::cancel::Cancel,
+    buffers: &Arc<Buffers>,
     worker: &Worker,
 ) -> Result<(), End> {
     // The last COPY, and where its data goes.
     let mut copying: Option<(u32, mpsc::Sender<copy::Piece>)> = None;
     loop {
-        let mut counted = Counted::new(&worker.node.shared().buffers);
+        let mut counted = Counted::new(buffers);
         let (header, payload) =
             read_frame(read, wire::PAYLOAD_BYTES_MAX, Some(&mut counted)).await?;
         if header.kind != Kind::Request {

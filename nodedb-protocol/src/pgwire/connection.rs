@@ -70,6 +70,7 @@ pub async fn serve(stream: Stream, worker: Rc<Worker>) {
             Counters::add(&worker.node.counters.connections, 1);
             let _connected = session.activity().connected();
             let idle = Cell::new(false);
+            socket.buffers = socket.buffers.of(session.claimant());
             socket.notices = session.notices().clone();
             let mut connection = Connection {
                 extended: Extended::default(),

@@ -45,7 +45,7 @@ pub struct Socket {
     room: usize,
     pub out: BytesMut,
     /// Both buffers are counted here while the socket waits for its client.
-    buffers: Arc<Buffers>,
+    pub(super) buffers: Arc<Buffers>,
     /// Those of the session, once there is one.
     pub notices: Rc<Notices>,
     /// Of the session, as it was when the present message or statement began.

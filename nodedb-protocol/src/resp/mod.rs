@@ -116,11 +116,14 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
 async fn run(stream: &mut Stream, mut client: Client, idle: &Cell<bool>, buffers: &Arc<Buffers>) {
     let (mut parser, mut buffer) = (Parser::default(), BytesMut::new());
     let mut out = Vec::new();
-    let mut counted = Counted::new(buffers);
+    let (mut counted, mut buffers) = (Counted::new(buffers), buffers.clone());
     let begun = tokio::time::Instant::now();
     let mut is_opening = true;
     loop {
-        is_opening &= !client.is_known();
+        if let Some(session) = client.session.as_ref().filter(|_| is_opening) {
+            buffers = buffers.of(session.claimant());
+            (counted, is_opening) = (Counted::new(&buffers), false);
+        }
         let limits = if client.is_known() { KNOWN } else { UNKNOWN };
         let (requests, mut broken) = parsed(&mut parser, &mut buffer, limits, client.is_known());
         if let Err(failure) = counted.resize(buffer.len()) {
@@ -135,7 +138,7 @@ async fn run(stream: &mut Stream, mut client: Client, idle: &Cell<bool>, buffers
                     buffer: &mut buffer,
                     counted: &mut counted,
                     out: &mut out,
-                    buffers,
+                    buffers: &buffers,
                 };
                 if !Box::pin(wire.serve_blocked(&mut client, idle)).await {
                     return;
@@ -172,7 +175,7 @@ async fn run(stream: &mut Stream, mut client: Client, idle: &Cell<bool>, buffers
             client.close();
         }
         if (client.is_closing() || out.len() >= REPLIES_BYTES)
-            && !send_all(stream, std::mem::take(&mut out), buffers).await
+            && !send_all(stream, std::mem::take(&mut out), &buffers).await
         {
             return;
         }

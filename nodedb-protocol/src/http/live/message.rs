@@ -1,15 +1,14 @@
 //! The events of live queries as JSON. Server-sent events and WebSocket carry the same objects.
 
 use std::fmt::Write;
+use std::sync::Arc;
 
 use axum::body::Bytes;
-use nodedb_control::node::Node;
 use nodedb_control::session::live::{Event, Update};
 use nodedb_types::{Failure, Result};
 
-use crate::buffers::Counted;
+use crate::buffers::{Buffers, Counted};
 use crate::http::body::{columns_json, failure_json, row_json};
-use crate::shared::Listening;
 
 /// Rows that are encoded before the worker's other tasks run.
 const ROWS_PER_TURN: usize = 1024;
@@ -38,8 +37,8 @@ impl Framing<'_> {
     }
 
     /// The first message: the columns and all rows.
-    pub(super) async fn rows(self, update: &Update, node: &Node) -> Result<Bytes> {
-        let mut counted = Counted::new(&node.shared().buffers);
+    pub(super) async fn rows(self, update: &Update, buffers: &Arc<Buffers>) -> Result<Bytes> {
+        let mut counted = Counted::new(buffers);
         let mut text = self.begin("rows");
         // Writing to a string does not fail.
         let _ = write!(
@@ -62,7 +61,7 @@ impl Framing<'_> {
     }
 
     /// One event of a later update.
-    pub(super) fn event(self, update: &Update, at: usize, node: &Node) -> Result<Bytes> {
+    pub(super) fn event(self, update: &Update, at: usize, buffers: &Arc<Buffers>) -> Result<Bytes> {
         let event = &update.events[at];
         let mut text = self.begin(event.kind.name()) + ",";
         members(event, update, &mut text)?;
@@ -73,7 +72,7 @@ impl Framing<'_> {
             text.push_str(",\"more\":true");
         }
         text.push_str(self.end());
-        let mut counted = Counted::new(&node.shared().buffers);
+        let mut counted = Counted::new(buffers);
         counted.resize(text.len())?;
         Ok(counted.attach(text.into_bytes()))
     }

@@ -32,6 +32,7 @@ use super::received::Received;
 use super::request::{Query, Text};
 use super::{Server, failed, problem};
 use crate::login::Admitted;
+use crate::shared::Listening;
 use message::Framing;
 
 pub(super) const PATH: &str = "/v1/live";
@@ -217,10 +218,11 @@ async fn send(
     pieces: &mpsc::Sender<Bytes>,
 ) -> Result<()> {
     let node = session.worker.node.clone();
+    let buffers = node.shared().buffers.of(session.claimant());
     let put = async |piece: Bytes| drop(pieces.send(piece).await);
     let mut live = LiveQueries::new(session)?;
     let (_, first) = subscribe(&mut live, statement).await?;
-    let rows = Framing::ServerSent.rows(&first, &node).await?;
+    let rows = Framing::ServerSent.rows(&first, &buffers).await?;
     drop(first);
     if let Some(begun) = begun.take() {
         let _ = begun.send(Ok(()));
@@ -236,7 +238,7 @@ async fn send(
         while let Some((_, update)) = live.next().await {
             let update = update?;
             for at in 0..update.events.len() {
-                put(Framing::ServerSent.event(&update, at, &node)?).await;
+                put(Framing::ServerSent.event(&update, at, &buffers)?).await;
             }
         }
     }

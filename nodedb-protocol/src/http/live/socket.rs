@@ -32,10 +32,12 @@ use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 
 use super::message::Framing;
 use super::{heartbeat, subscribe};
+use crate::buffers::Buffers;
 use crate::buffers::UNCOUNTED_BYTES_MAX;
 use crate::http::request::Text;
 use crate::http::{Server, failed};
 use crate::login::Admitted;
+use crate::shared::Listening;
 
 /// Fixed by the standard: the handshake hashes it with the client's key.
 const HANDSHAKE_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -105,6 +107,7 @@ async fn serve(mut session: Session, login: &Admitted, upgraded: Upgraded) {
         let mut connection = Connection {
             socket: &mut socket,
             node: &node,
+            buffers: node.shared().buffers_of(&login.role),
             live: LiveQueries::new(&mut session)?,
             ids: HashMap::new(),
             names: HashMap::new(),
@@ -184,6 +187,7 @@ impl Command {
 struct Connection<'a> {
     socket: &'a mut Socket,
     node: &'a Node,
+    buffers: std::sync::Arc<Buffers>,
     live: LiveQueries<'a>,
     ids: HashMap<String, QueryId>,
     names: HashMap<QueryId, String>,
@@ -236,7 +240,7 @@ impl Connection<'_> {
     /// Returns the first message of the query.
     async fn add(&mut self, name: &str, statement: Result<Text>) -> Result<Bytes> {
         let (id, first) = subscribe(&mut self.live, &statement?).await?;
-        let rows = Framing::Socket(name).rows(&first, self.node).await;
+        let rows = Framing::Socket(name).rows(&first, &self.buffers).await;
         let rows = rows.inspect_err(|_| self.live.remove(id))?;
         self.ids.insert(name.to_owned(), id);
         self.names.insert(id, name.to_owned());
@@ -256,7 +260,7 @@ impl Connection<'_> {
         let failure = match update {
             Ok(update) => {
                 for at in 0..update.events.len() {
-                    feed(self.socket, framing.event(&update, at, self.node)?).await?;
+                    feed(self.socket, framing.event(&update, at, &self.buffers)?).await?;
                     // Reading and writing use up the task's budget, and filling the buffer does not.
                     tokio::task::coop::consume_budget().await;
                 }
