@@ -50,7 +50,8 @@ fn optional(result: Result<(), IoError>) -> Result<(), IoError> {
 pub async fn create(io: &IoHandle, data_dir: &Path) -> Result<(), IoError> {
     match io.create_dir(data_dir.join(FOLDER)).await {
         Ok(()) => io.sync_dir(data_dir).await,
-        Err(error) if error.kind == IoErrorKind::Exists => Ok(()),
+        // A killed process may have removed an entry without a sync, and this start may remove its file.
+        Err(error) if error.kind == IoErrorKind::Exists => io.sync_dir(data_dir.join(FOLDER)).await,
         failed => optional(failed),
     }
 }
