@@ -18,7 +18,7 @@ use nodedb_bridge::reply::Frame;
 use nodedb_query::catalog::ResultColumn;
 use nodedb_query::plan::{Plan, SetPlan};
 use nodedb_types::limits::{FRAME_BYTES_MAX, SORTED_EXPORT_BYTES_MAX, SORTED_EXPORT_SHARE};
-use nodedb_types::{Failure, Result, SqlState, threshold};
+use nodedb_types::{Failure, Result, SqlState};
 
 use super::compute::offload;
 use super::read::{self, Rows};
@@ -85,8 +85,7 @@ async fn sorted(caller: &StatementContext, plan: &SetPlan, query: SetQuery) -> R
 
 async fn gather(caller: &StatementContext, query: SetQuery) -> Result<(Vec<RecordBatch>, Charge)> {
     let (statement, _guard) = caller.snapshot();
-    let bytes_max = threshold(SORTED_EXPORT_BYTES_MAX, 256)
-        .min(statement.account.limit() / SORTED_EXPORT_SHARE);
+    let bytes_max = SORTED_EXPORT_BYTES_MAX.min(statement.account.limit() / SORTED_EXPORT_SHARE);
     let (mut batches, mut memory) = (Vec::new(), Charge::new(statement.account.clone()));
     let replies = Gathered::new(read::ask(caller, &statement, &Arc::new(query)).await);
     let keep = |_, frame| {
