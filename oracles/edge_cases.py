@@ -256,6 +256,7 @@ def repeated(statement, n):
 
 SERIES = lambda n: [T, "CREATE INDEX ON t (v)", f"INSERT INTO t SELECT g, g % 7 FROM generate_series(1, {n}) g"]
 TEXT_INDEX = [T, ROW, "CREATE INDEX ON t USING fulltext (v)"]
+WEBHOOK = f"CREATE WEBHOOK w# ON TOPIC p URL 'http://127.0.0.1:9/' SECRET 'whsec_{'QUFB' * 8}'"
 COUNTS = {
     "NAME_BYTES_MAX": lambda n: [f"CREATE TABLE {'é' * (n // 2)}{'t' * (n % 2)} ({'c' * n} serial PRIMARY KEY, {'d' * n} int UNIQUE CHECK ({'d' * n} > 0)) "
                                  "WITH SYSTEM VERSIONING", f"CREATE TOPIC {'p' * n}", f"CREATE TYPE {'e' * n} AS ENUM ('{'l' * n}')"],
@@ -308,7 +309,7 @@ COUNTS = {
     "SCHEDULE_HISTORY": lambda n: [f"CREATE SCHEDULE s CRON '0 0 29 2 *' WITH (history = {n}) AS SELECT 1"],
     "SCHEDULE_HISTORY_MAX": lambda n: [f"CREATE SCHEDULE s CRON '0 0 29 2 *' WITH (history = {n}) AS SELECT 1"],
     "OWNED_CONSUMERS_MAX": lambda n: [f"BEGIN; {listed('''CREATE SCHEDULE s# CRON '0 0 29 2 *' AS SELECT 1''', n, ';')}; ROLLBACK"],
-    "WEBHOOKS_MAX": lambda n: ["CREATE TOPIC p", f"BEGIN; {listed('''CREATE WEBHOOK w# ON TOPIC p URL 'http://127.0.0.1:9/' ''', n, ';')}; ROLLBACK"],
+    "WEBHOOKS_MAX": lambda n: ["CREATE TOPIC p", f"BEGIN; {listed(WEBHOOK, n, ';')}; ROLLBACK"],
     "STREAM_TABLES_MAX": lambda n: [listed("CREATE TABLE t# (id int)", n, ";"), f"CREATE CHANGE STREAM @ ON {listed('t#', n)}", "SELECT * FROM STREAM @"],
 }  # fmt: skip
 
