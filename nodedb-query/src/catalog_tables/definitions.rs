@@ -10,7 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nodedb_sql::print;
-use nodedb_types::{Collection, Value};
+use nodedb_types::name::PUBLIC;
+use nodedb_types::{Collection, RelationName, Value};
+use sqlparser::ast::ObjectName;
 
 use super::lookup::collection_oid;
 use super::{NULL, Snapshot, Table, Values, oid, table_of, text};
@@ -107,13 +109,26 @@ fn property_graphs(snapshot: &Snapshot) -> Vec<Values> {
             text(graph.name().schema()),
             text(&**graph.name()),
             owner.map_or(NULL, |role| text(&*role.name)),
-            shown
-                .definition()
-                .map_or(NULL, |tree| text(print::text(&tree))),
+            shown.definition().map_or(NULL, |mut tree| {
+                let tables = tree.tables.iter_mut();
+                tables.for_each(|element| omit_public(snapshot, &mut element.table));
+                text(print::text(&tree))
+            }),
         ]
     };
     let graphs = snapshot.catalog.property_graphs();
     graphs.into_iter().map(row).collect()
+}
+
+/// Removes the schema `public` from a table's name where the name alone means that table. A dump adds the schema.
+fn omit_public(snapshot: &Snapshot, table: &mut ObjectName) {
+    let parts = table.0.iter().filter_map(|part| part.as_ident());
+    if let [schema, own] = Vec::from_iter(parts)[..]
+        && schema.value == PUBLIC
+        && snapshot.shown_name(&RelationName::new(PUBLIC, &own.value)) == super::quoted(&own.value)
+    {
+        table.0.remove(0);
+    }
 }
 
 fn view_dependencies(snapshot: &Snapshot) -> Vec<Values> {
