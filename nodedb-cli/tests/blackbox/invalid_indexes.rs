@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
+use crate::http::{JSON, request};
 use crate::load::rows;
 use crate::server::{Folder, Server, address, serving};
 
@@ -224,6 +225,51 @@ async fn an_invalid_unique_index_refuses_new_values_and_stays_in_dumps() {
     rows(&client, "REINDEX TABLE t").await;
     rows(&client, insert).await;
     assert!(rows(&client, "CHECK COLLECTION t").await.is_empty());
+}
+
+#[tokio::test]
+async fn pushes_triggers_and_pg_dump_lose_nothing_to_an_invalid_index() {
+    let folder = Folder::new("invalid-waiting");
+    let server = start(&folder.path().join("data"), "index_fails:btree", &SINGLE);
+    let client = server.connect().await;
+    for sql in [
+        "CREATE TABLE t (id int PRIMARY KEY, u int CONSTRAINT once UNIQUE) WITH (sync = true)",
+        "CREATE TABLE source (id int PRIMARY KEY)",
+        "CREATE FUNCTION fill() RETURNS trigger LANGUAGE plpgsql AS \
+         $$ BEGIN INSERT INTO t VALUES (NEW.id, NEW.id); RETURN NULL; END $$",
+        "CREATE TRIGGER copying AFTER INSERT ON source FOR EACH ROW ASYNC EXECUTE FUNCTION fill()",
+        "INSERT INTO t VALUES (1, 1)",
+        "UPDATE t SET u = -1 WHERE id = 1",
+    ] {
+        rows(&client, sql).await;
+    }
+    is_refused(&client, "INSERT INTO t VALUES (2, 2)", "once").await;
+    let change = br#"{"replica": "r", "changes": [{"number": 1, "table": "t", "op": "insert",
+        "key": {"id": 2}, "set": {"u": 2}, "time_us": 1700000000000000}]}"#;
+    let push = || request(&server, "POST /v1/sync/push", JSON, change);
+    assert_eq!(push().await.json()["code"], "55000");
+    rows(&client, "INSERT INTO source VALUES (3)").await;
+    // More failures than make a dead letter.
+    let failed = "SELECT failures > 5 FROM ndb_consumers";
+    until(&server, failed, "t").await;
+
+    let url = format!(
+        "postgres://test@{}/nodedb?application_name=pg_dump",
+        server.pg
+    );
+    let connected = tokio_postgres::connect(&url, tokio_postgres::NoTls).await;
+    let (dumper, mut connection) = connected.expect("a connection");
+    let asked = "SELECT pg_catalog.set_config('search_path', '', false)";
+    tokio::spawn(async move { dumper.batch_execute(asked).await });
+    let mut notices = String::new();
+    while let Some(message) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
+        notices += &format!("{message:?}");
+    }
+    assert!(notices.contains("the constraint that it"), "{notices}");
+
+    rows(&client, "REINDEX TABLE t").await;
+    assert_eq!(push().await.json()["applied"], 1);
+    until(&server, "SELECT count(*) FROM t", "3").await;
 }
 
 #[tokio::test]

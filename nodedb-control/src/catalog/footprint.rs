@@ -5,6 +5,7 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use nodedb_types::limits::{DEFINITION_BYTES_MIN, DEFINITION_COPIES};
@@ -25,7 +26,11 @@ type Measured = HashMap<usize, (Weak<dyn Any + Send + Sync>, usize)>;
 
 /// The sizes of the definitions that were measured. Clones share them.
 #[derive(Clone, Default)]
-pub struct Footprints(Arc<Mutex<Measured>>);
+pub struct Footprints {
+    measured: Arc<Mutex<Measured>>,
+    /// Bytes of definitions that may be added before all are counted again.
+    credit: Arc<AtomicUsize>,
+}
 
 fn shared(object: &Object) -> Definition {
     match object {
@@ -43,7 +48,17 @@ fn shared(object: &Object) -> Definition {
 
 impl Footprints {
     fn lock(&self) -> MutexGuard<'_, Measured> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.measured.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn set_credit(&self, bytes: usize) {
+        self.credit.store(bytes, Relaxed);
+    }
+
+    /// Takes bytes from the credit. False if it does not cover them.
+    pub fn spend_credit(&self, bytes: usize) -> bool {
+        let rest = |credit: usize| (credit > bytes).then(|| credit - bytes);
+        self.credit.fetch_update(Relaxed, Relaxed, rest).is_ok()
     }
 
     fn measure(&self, of: Definition, row: impl FnOnce() -> Result<Vec<Value>>) -> Result<usize> {

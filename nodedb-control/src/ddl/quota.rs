@@ -3,6 +3,8 @@
 //! An uncommitted definition is charged to its transaction, like rows that a statement holds. Committed definitions of all
 //! databases share a limit, which is divided among their owners. It is checked by the statement that adds to them, never
 //! when the catalog is loaded (N1). Statements of superusers are not limited, so a dump always loads.
+//!
+//! A count visits all definitions. It leaves a credit of bytes that any owner may add without another count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,6 +18,10 @@ use super::change::DdlContext;
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, footprint};
 use crate::transaction::StatementContext;
+
+const HINT: &str = "Drop objects that are not needed, or start the server with more --memory.";
+/// All definitions are counted again at the latest when this fraction of the limit was added.
+const RECOUNT_SHARE: usize = 64;
 
 /// How many more objects of a kind the statement may create for `own`. `owners` has the owner of each that exists.
 pub(super) fn room<T: PartialEq>(
@@ -43,6 +49,8 @@ pub(super) fn charge_pending(ddl: &DdlContext) -> Result<()> {
 /// Checks a statement that has made all of its changes. `before`: the catalog that it began with.
 pub async fn check_statement(ddl: &DdlContext, before: &Arc<Snapshot>) -> Result<()> {
     if ddl.caller.limits.claimant() == Claimant::Superuser {
+        // It may have given definitions to other roles.
+        ddl.worker().node.footprints.set_credit(0);
         return Ok(());
     }
     charge_pending(ddl)?;
@@ -65,6 +73,10 @@ pub(super) async fn check(
         return Ok(());
     }
     let node = &caller.worker.node;
+    let added = changes.iter().map(|new| node.footprints.of_change(new));
+    if (node.footprints).spend_credit(added.sum::<Result<usize>>()?) {
+        return Ok(());
+    }
     let (footprints, mut others) = (node.footprints.clone(), node.catalogs.snapshots());
     others.retain(|other| other.database_id() != after.database_id());
     let capacity = node.memory.limit() / CATALOG_SHARE_OF_NODE;
@@ -75,6 +87,11 @@ pub(super) async fn check(
         let of = |all: &BTreeMap<RoleId, usize>, owner| all.get(&owner).copied().unwrap_or(0);
         let now = with(&after)?;
         let total = now.values().sum();
+        let largest = now.iter().max_by_key(|(_, own)| **own);
+        let least = largest.map_or(0, |(owner, own)| {
+            allowance(Claimant::Role(*owner), capacity, total, *own)
+        });
+        footprints.set_credit(least.min(capacity / RECOUNT_SHARE));
         for &owner in &owners {
             let own = of(&now, owner);
             if allowance(Claimant::Role(owner), capacity, total, own) == 0
@@ -96,5 +113,10 @@ fn exceeded(catalog: &Snapshot, owner: RoleId, bytes: usize, capacity: usize) ->
         .with_detail(format!(
             "They would take {bytes} bytes, which is more than its share of {capacity} bytes."
         ))
-        .with_hint("Drop objects that are not needed, or start the server with more --memory.")
+        .with_hint(HINT)
+}
+
+/// Whether a failure is that of an owner whose definitions have reached its share.
+pub(crate) fn is_exceeded(failure: &Failure) -> bool {
+    failure.hint() == Some(HINT)
 }

@@ -167,10 +167,10 @@ pub async fn get(
     data: Data,
 ) -> Result<Vec<Entry>> {
     let facts = &worker.node.facts;
-    let mut by_shard: BTreeMap<ShardId, Vec<(ShardId, Box<[u8]>)>> = BTreeMap::new();
+    let mut by_shard: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
     for key in keys {
         let shard = shard_of(key, facts.key_seed, facts.shards);
-        let bytes = key::of(&Value::Bytea(key.clone()))?.into();
+        let bytes: Box<[u8]> = key::of(&Value::Bytea(key.clone()))?.into();
         by_shard.entry(shard).or_default().push((shard, bytes));
     }
     let reads = by_shard.into_iter().map(|(shard, keys)| {

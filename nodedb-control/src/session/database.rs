@@ -192,6 +192,15 @@ impl Session {
                 warning.with_hint("Use ndb dump for a complete dump."),
             );
         }
+        for index in catalog.all_indexes().filter(|own| catalog.is_invalid(own)) {
+            let mut message = format!("pg_dump leaves out the invalid index \"{}\"", index.name);
+            if index.is_enforcing() {
+                message += " and the constraint that it enforces";
+            }
+            let warning = Failure::new(SqlState::Warning, message);
+            let hint = "Run REINDEX first, or use ndb dump.";
+            self.notify_client(Level::Warning, warning.with_hint(hint));
+        }
     }
 
     /// Checks the value that a statement stores for new sessions, and gives it in its canonical form.

@@ -79,6 +79,7 @@ mod temporary;
 pub mod topic;
 mod trace;
 pub mod transaction;
+mod transient;
 mod trigger;
 pub mod utility;
 pub mod writable_cte;

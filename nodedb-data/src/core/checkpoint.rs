@@ -287,7 +287,12 @@ impl State {
             let is_at_rest = || self.wal().stats().bytes == checkpoint.log_bytes.get();
             let written = shard
                 .write_checkpoint(snapshot, &self.io, &dir, &self.budget, held, is_at_rest)
-                .await?;
+                .await;
+            // An index can fail while it prepares or makes its snapshot.
+            for table in shard.tables() {
+                self.report_invalid(&table);
+            }
+            let written = written?;
             // Indexes may now merge what was sealed for their snapshots, and free what the
             // snapshots shared.
             for table in shard.tables() {

@@ -141,7 +141,7 @@ impl State {
         let collection = self.catalog.borrow().get(&index.collection).cloned();
         let collection = collection.ok_or_else(|| stale_schema(index.collection))?;
         let opened = index::open(index, &collection, Pages::new(&self.buffer_pool));
-        opened.borrow().cause().cloned().map_or(Ok(()), Err)
+        opened.borrow().check_valid()
     }
 
     /// Logs a step for every shard and applies it. A step too large for one frame goes in several;

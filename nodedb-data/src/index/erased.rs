@@ -143,6 +143,11 @@ pub trait DynIndexMethod {
     /// Why the index is invalid, if it is.
     fn cause(&self) -> Option<&Failure>;
 
+    /// Fails with the cause if the index is invalid.
+    fn check_valid(&self) -> Result<()> {
+        self.cause().cloned().map_or(Ok(()), Err)
+    }
+
     /// Returns the cause once, so that it is reported once.
     fn take_new_cause(&mut self) -> Option<Failure>;
 

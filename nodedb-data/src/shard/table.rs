@@ -50,7 +50,7 @@ impl TableIndex {
 
     /// Fails with the cause if the index is invalid.
     pub fn check_valid(&self) -> Result<()> {
-        self.method.borrow().cause().cloned().map_or(Ok(()), Err)
+        self.method.borrow().check_valid()
     }
 
     /// Fails with 54000 or the like for a row that the index cannot take.

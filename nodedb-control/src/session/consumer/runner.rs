@@ -11,7 +11,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::{Either, select};
-use nodedb_bridge::account;
 use nodedb_types::limits::DEAD_LETTERS_MAX;
 use nodedb_types::limits::{
     CONSUMER_BACKOFF_MS_MAX, CONSUMER_BACKOFF_MS_MIN, CONSUMER_SAVE_BYTES,
@@ -30,6 +29,7 @@ use crate::persist::consumer::{self as stored, Edit, Row};
 use crate::persist::store;
 use crate::runtime;
 use crate::session::Session;
+use crate::session::transient::is_transient;
 
 struct Runner<H: Handler> {
     worker: Rc<Worker>,
@@ -89,25 +89,6 @@ pub(super) async fn run<H: Handler>(context: JobContext, consumer: Definition, h
             }
         }
     }
-}
-
-/// Whether a failure says nothing about the events.
-fn is_transient(failure: &Failure) -> bool {
-    use SqlState::{
-        AdminShutdown, CannotConnectNow, DeadlockDetected, DiskFull, IoError, LockNotAvailable,
-        SerializationFailure, TooManyConnections,
-    };
-    matches!(
-        failure.code(),
-        SerializationFailure
-            | DeadlockDetected
-            | LockNotAvailable
-            | DiskFull
-            | TooManyConnections
-            | AdminShutdown
-            | CannotConnectNow
-            | IoError
-    ) || account::is_pool_exhausted(failure)
 }
 
 impl<H: Handler> Runner<H> {
@@ -181,7 +162,7 @@ impl<H: Handler> Runner<H> {
 
     async fn failed_to_read(&mut self, failure: Failure) -> Result<()> {
         self.close();
-        if failure.code() != SqlState::ObjectNotInPrerequisiteState {
+        if failure.code() != SqlState::ObjectNotInPrerequisiteState || is_transient(&failure) {
             return Err(failure);
         }
         // The failure of a topic names its range already.
@@ -315,8 +296,12 @@ impl<H: Handler> Runner<H> {
         for (event, number) in self.batch.events[..kept].iter().zip(1..) {
             let letter = self.handler.dead_letter(event)?;
             let is_shown = letter.shown.len() <= DEAD_LETTER_SHOWN_BYTES_MAX;
+            // Like an event that is too large, one that is nested too deeply is not shown.
             let shown = is_shown
                 .then(|| json::canonical(&letter.shown))
+                .filter(
+                    |shown| !matches!(shown, Err(f) if f.code() == SqlState::StatementTooComplex),
+                )
                 .transpose()?;
             letters.push(vec![
                 stored::letter_key(self.consumer.id, last.wrapping_add(number)),

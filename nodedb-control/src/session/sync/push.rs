@@ -22,15 +22,15 @@ use crate::catalog::sync::Kind;
 use crate::catalog::system::SYNC;
 use crate::persist::store;
 use crate::persist::sync::{self, Data, Entry, now_us};
-use crate::session::Session;
 use crate::session::authority::redacted;
+use crate::session::{Session, transient};
 use crate::write;
 
 /// Runs of a push that meets deadlocks or schema changes.
 const TRIES_MAX: u32 = 8;
 const SAVEPOINT: &str = "\0sync";
-/// Classes of SQLSTATEs, and single ones, that say nothing about the change. The replica sends it again later. What a
-/// routine raises is never among them.
+/// Classes of SQLSTATEs, and single ones, after which the replica sends a change again, beside the failures of the
+/// server's state. What a routine raises is never among them.
 const TRANSIENT: [&str; 8] = ["25006", "40", "53", "55006", "55P03", "57", "58", "XX"];
 
 /// The data of a replica's row.
@@ -58,9 +58,8 @@ impl Part<'_> {
 }
 
 fn is_transient(failure: &Failure) -> bool {
-    TRANSIENT
-        .iter()
-        .any(|start| failure.code().code().starts_with(start))
+    let code = failure.code().code();
+    transient::is_transient(failure) || TRANSIENT.iter().any(|start| code.starts_with(start))
 }
 
 /// Stands for a replica among the tables that wake pulls.

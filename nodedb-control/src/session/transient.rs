@@ -1,0 +1,36 @@
+//! Tells failures of the server's state from failures of the work that met them (W4).
+//!
+//! Work that no client waits for is given up when it fails: a replica discards its transaction, a consumer makes a dead
+//! letter. That must not happen for a cause that time or an operator removes.
+
+use nodedb_bridge::account;
+use nodedb_types::{Failure, SqlState};
+
+use crate::ddl::quota;
+
+/// Whether the same work can succeed later. Never true of an error that a routine raises, whatever its SQLSTATE.
+pub(super) fn is_transient(failure: &Failure) -> bool {
+    use SqlState as S;
+    match failure.code() {
+        S::SerializationFailure
+        | S::DeadlockDetected
+        | S::LockNotAvailable
+        | S::DiskFull
+        | S::TooManyConnections
+        | S::ConfigurationLimitExceeded
+        | S::AdminShutdown
+        | S::CannotConnectNow
+        | S::IoError
+        | S::DataCorrupted => true,
+        S::OutOfMemory => account::is_pool_exhausted(failure),
+        S::ProgramLimitExceeded => quota::is_exceeded(failure),
+        S::ObjectNotInPrerequisiteState => is_invalid_index(failure),
+        _ => false,
+    }
+}
+
+/// Whether it comes from [`nodedb_types::Index::invalid`].
+fn is_invalid_index(failure: &Failure) -> bool {
+    let message = failure.message();
+    message.starts_with("index \"") && message.ends_with("\" is invalid")
+}
