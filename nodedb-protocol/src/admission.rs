@@ -12,11 +12,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nodedb_bridge::descriptors::{self, Eviction, Opening, Openings};
-use nodedb_bridge::share::{self, Claimant, Permit, Shares};
+use nodedb_bridge::share::{Claimant, Permit, Shares};
 use nodedb_control::node::Node;
+use nodedb_control::node::registry::too_many_clients;
+use nodedb_types::Result;
 use nodedb_types::limits::{CONNECTIONS_MAX, OPENING_BYTES, OPENINGS_MAX, OPENINGS_MIN};
 use nodedb_types::role::Role;
-use nodedb_types::{Failure, Result, SqlState};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::shared::Listening;
@@ -75,10 +76,7 @@ impl Admission {
         }
         // An eighth is left for openings.
         let most = (capacity(node) / 8 * 7).min(CONNECTIONS_MAX);
-        let refused = || {
-            let message = "sorry, too many clients already";
-            Failure::new(SqlState::TooManyConnections, message).with_detail(share::exceeded(most))
-        };
+        let refused = || too_many_clients(most);
         let known = &node.shared().connections.known;
         let permit = known.take(Claimant::of_role(role), most);
         let _permit = permit.ok_or_else(refused)?;

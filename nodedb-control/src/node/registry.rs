@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use nodedb_bridge::share::{self, Claimant, Permit, Shares};
 use nodedb_query::catalog::Signal;
 use nodedb_types::limits::CONNECTIONS_MAX;
+use nodedb_types::role::Right;
 use nodedb_types::scram::is_same;
 use nodedb_types::{Failure, Result, RoleId, SessionId, SqlState};
 
@@ -15,6 +16,7 @@ use super::cancel::Cancel;
 use super::consumers::Consumers;
 use super::notifications::{Listener, Queue};
 use super::recall::Recalls;
+use crate::catalog::Snapshot;
 
 /// Every session that is open.
 #[derive(Default)]
@@ -47,6 +49,12 @@ pub struct Registered {
     _permit: Permit,
 }
 
+/// The 53300 of a client that has its share of `capacity` connections or sessions.
+pub fn too_many_clients(capacity: usize) -> Failure {
+    let message = "sorry, too many clients already";
+    Failure::new(SqlState::TooManyConnections, message).with_detail(share::exceeded(capacity))
+}
+
 impl Registry {
     fn entries(&self) -> std::sync::MutexGuard<'_, HashMap<u64, Entry>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
@@ -60,13 +68,8 @@ impl Registry {
         secret: Vec<u8>,
         activity: impl FnOnce(SessionId) -> Activity,
     ) -> Result<Registered> {
-        let _permit = self.shares.take(claimant, CONNECTIONS_MAX).ok_or_else(|| {
-            Failure::new(
-                SqlState::TooManyConnections,
-                "sorry, too many clients already",
-            )
-            .with_detail(share::exceeded(CONNECTIONS_MAX))
-        })?;
+        let permit = self.shares.take(claimant, CONNECTIONS_MAX);
+        let _permit = permit.ok_or_else(|| too_many_clients(CONNECTIONS_MAX))?;
         let mut open = self.entries();
         let id = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         let cancel = Arc::new(Cancel::default());
@@ -113,6 +116,18 @@ impl Registry {
                 entry.cancel.terminate();
             }
         }
+    }
+
+    /// Ends the sessions whose role or database is gone, and those of clients that may no longer log in. A job runs as
+    /// an owner, which needs no `LOGIN`.
+    pub fn end_revoked(&self, catalog: &Snapshot) {
+        self.end_those(|session| {
+            let has_role = match session.origin.client {
+                Some(_) => (catalog.role(&session.user)).is_some_and(|role| role.has(Right::Login)),
+                None => catalog.role_by_id(session.role).is_some(),
+            };
+            !has_role || catalog.database_by_id(session.database).is_none()
+        });
     }
 
     /// What a session does; `None` when it has ended.

@@ -7,7 +7,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_types::Collection;
-use nodedb_types::role::Right;
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
 use super::scope::{self, Scope};
@@ -113,11 +112,7 @@ async fn read_catalogs(
             .collect();
         catalog.succeeding(before).with_filled(&new, closed)
     });
-    let shared = node.catalogs.shared();
-    let may_log_in = |user: &str| shared.role(user).is_some_and(|r| r.has(Right::Login));
-    node.sessions.end_those(|session| {
-        !may_log_in(&session.user) || shared.database_by_id(session.database).is_none()
-    });
+    node.sessions.end_revoked(&node.catalogs.shared());
     Ok(())
 }
 

@@ -30,7 +30,6 @@ use nodedb_bridge::plan::{
 };
 use nodedb_bridge::request::Op;
 use nodedb_sql::statement::transaction::Isolation;
-use nodedb_types::role::Right;
 use nodedb_types::{
     CollectionId, CommitTs, CoreId, Failure, Result, SchemaVersion, ShardId, SqlState, TxnId,
     threshold,
@@ -554,10 +553,7 @@ impl Transaction {
             commit_ts,
         );
         if changes_roles {
-            let now = node.catalogs.shared();
-            let may_log_in = |user: &str| now.role(user).is_some_and(|r| r.has(Right::Login));
-            node.sessions
-                .end_those(|session| !may_log_in(&session.user));
+            node.sessions.end_revoked(&node.catalogs.shared());
         }
         leftovers
     }

@@ -111,6 +111,24 @@ fn a_wait_for_a_consumer_covers_the_last_schema_change() -> Result<(), Down> {
     Ok(())
 }
 
+#[test]
+fn a_change_of_roles_does_not_end_the_job_of_an_owner_without_login() -> Result<(), Down> {
+    let mut machine = Machine::new(setting("NODEDB_TEST_SEED", 1));
+    let mut server = machine.start(1)?;
+    server.rows("CREATE ROLE app NOLOGIN;\nCREATE TABLE t (n int);\nALTER TABLE t OWNER TO app")?;
+    let (worker, mut client) = (server.worker.clone(), server.connect());
+    let failure = server.run(async move {
+        let table = worker.catalog.load().collection(&"t".into()).cloned();
+        let table = table.expect("a table");
+        let mut job = Session::of_owner(&worker, Default::default(), &table).expect("a session");
+        client.sql("CREATE ROLE other").await.expect("a role");
+        let delete = sql!("DELETE FROM {}", Sql::relation(&table.name));
+        job.run_built(&delete, &[]).await.err()
+    })?;
+    assert_eq!(failure, None);
+    Ok(())
+}
+
 /// S3: the table is exchanged after the job has found it, and also after its statement was prepared.
 #[test]
 fn a_job_binds_only_the_table_that_it_has_found() -> Result<(), Down> {
