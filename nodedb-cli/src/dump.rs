@@ -28,6 +28,7 @@ use futures::TryStreamExt;
 use nodedb_types::quote::quoted;
 use nodedb_types::role::OWNER;
 use tokio_postgres::config::Host;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 use crate::login;
@@ -121,8 +122,7 @@ pub async fn run(dump: &Dump) -> Result<Exit> {
     let client = connect(&dump.url).await?;
     let Some(path) = &dump.file else {
         // Rows are written in large pieces.
-        write(&client, dump, &mut std::io::stdout().lock()).await?;
-        return Ok(Exit::Good);
+        return write(&client, dump, &mut std::io::stdout().lock()).await;
     };
     // A dump that was cut off does not have the name of a whole one.
     let part = path.with_added_extension("part");
@@ -132,21 +132,54 @@ pub async fn run(dump: &Dump) -> Result<Exit> {
         // It may not even have been made.
         let _ = std::fs::remove_file(&part);
     }
-    written?;
-    std::fs::rename(&part, path).with_context(cannot)?;
-    Ok(Exit::Good)
+    let (exit, mut name) = (written?, path.clone());
+    // The earlier dump may have the only copy of the rows that this one lacks.
+    if !matches!(exit, Exit::Good) && path.exists() {
+        name = path.with_added_extension("incomplete");
+        eprintln!(
+            "{} is kept; this dump is {}",
+            path.display(),
+            name.display()
+        );
+    }
+    std::fs::rename(&part, name).with_context(cannot)?;
+    Ok(exit)
 }
 
-async fn write_file(client: &Client, dump: &Dump, path: &Path) -> Result<()> {
+async fn write_file(client: &Client, dump: &Dump, path: &Path) -> Result<Exit> {
     let cannot = || format!("cannot write {}", path.display());
     let file = std::fs::File::create(path).with_context(cannot)?;
     let mut out = std::io::BufWriter::new(file);
-    write(client, dump, &mut out).await?;
+    let exit = write(client, dump, &mut out).await?;
     let file = out.into_inner().with_context(cannot)?;
-    file.sync_all().with_context(cannot)
+    file.sync_all().with_context(cannot)?;
+    Ok(exit)
 }
 
-async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()> {
+/// The names of the tables that the server has set aside. A failure would end the dump's transaction, so each is tried
+/// before it. `versioned`: those that have a history.
+async fn set_aside(client: &Client, tables: &[Table], versioned: &[String]) -> Vec<String> {
+    let mut found = Vec::new();
+    for Table { name, .. } in tables {
+        let past = match versioned.contains(name) {
+            true => format!("; SELECT 1 FROM {name} FOR SYSTEM_TIME ALL LIMIT 1"),
+            false => String::new(),
+        };
+        let probe = format!("SELECT 1 FROM {name} LIMIT 1{past}");
+        // Any other failure comes again when the rows are read.
+        if let Err(error) = client.simple_query(&probe).await
+            && error.code() == Some(&SqlState::DATA_CORRUPTED)
+            && told(&error).contains("set aside")
+        {
+            eprintln!("left out: the rows of table {name}: {}", told(&error));
+            found.push(name.clone());
+        }
+    }
+    found
+}
+
+/// The exit code tells whether rows are missing.
+async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exit> {
     ask(client, SETTINGS).await?;
     // A role that does not see all rows is told so, and does not dump a part of them.
     ask(client, "SET row_security = off").await?;
@@ -163,19 +196,25 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()>
     writeln!(out, "SET search_path = {};\n", dump.search_path())?;
     out.write_all(models.definitions.as_bytes())?;
     out.write_all(schema.before.as_bytes())?;
+    let lost = set_aside(client, &schema.tables, &history::tables(client).await?).await;
+    for name in &lost {
+        // Escaped, because a name can have a line break.
+        writeln!(out, "-- INCOMPLETE: the rows of {name:?} are missing\n")?;
+    }
+    let readable = || schema.tables.iter().filter(|own| !lost.contains(&own.name));
     ask(client, "BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
     // A view may need the history of a table, so the rows of such a table cannot wait for the views.
     let versioned = history::tables(client).await?;
     let is_late = |table: &&Table| table.has_names && !versioned.contains(&table.name);
-    for table in schema.tables.iter().filter(|table| !is_late(table)) {
+    for table in readable().filter(|table| !is_late(table)) {
         copy(client, table, out).await?;
     }
-    history::write(client, dump, &schema.tables, out).await?;
+    history::write(client, dump, &schema.tables, &lost, out).await?;
     let periods = history::periods(client, dump, &schema.tables).await?;
     let events = events::read(client, dump).await?;
     out.write_all(events.topics.as_bytes())?;
     out.write_all(schema.derived.as_bytes())?;
-    for table in schema.tables.iter().filter(is_late) {
+    for table in readable().filter(is_late) {
         copy(client, table, out).await?;
     }
     ask(client, "COMMIT").await?;
@@ -201,7 +240,11 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<()>
         bail!("the schema has changed while it was dumped\n  run it again");
     }
     writeln!(out, "\n-- end of the dump")?;
-    Ok(out.flush()?)
+    out.flush()?;
+    Ok(match lost.is_empty() {
+        true => Exit::Good,
+        false => Exit::CommandFailed,
+    })
 }
 
 /// Writes the rows of a table.

@@ -8,6 +8,7 @@ mod demo;
 mod doctor;
 mod dump;
 mod embedded;
+mod ffi;
 mod files;
 mod generate;
 mod load;

@@ -91,6 +91,7 @@ pub fn run(settings: &Settings) -> Result<()> {
         ..settings.load()?
     };
     log::start(&config.log).map_err(|failure| explained(&failure))?;
+    crate::ffi::raise_open_files();
     crate::allocator::start_trimmer(nodedb_server::memory::of_node(&config));
     let served = serve(&config);
     log::flush();

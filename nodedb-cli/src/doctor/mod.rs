@@ -140,12 +140,13 @@ fn open_files(_: &Config) -> io::Result<Finding> {
     let line = limits
         .lines()
         .find_map(|l| l.strip_prefix("Max open files"));
-    let soft = line.and_then(|line| line.split_whitespace().next());
-    let soft = soft.ok_or(io::ErrorKind::NotFound)?;
-    let fact = format!("the limit is {soft}");
-    match soft.parse::<u64>() {
+    // The server raises the soft limit to the hard one.
+    let hard = line.and_then(|line| line.split_whitespace().nth(1));
+    let hard = hard.ok_or(io::ErrorKind::NotFound)?;
+    let fact = format!("the limit is {hard}");
+    match hard.parse::<u64>() {
         Ok(limit) if limit < OPEN_FILES_WANTED => {
-            let advice = "Each connection needs one. Run ulimit -n 65536 before ndb serve.\n\
+            let advice = "Each connection needs one. Raise the hard limit (ulimit -Hn) to 65536.\n\
                 The package's service has that limit already.";
             finding(Level::Warning, fact, advice)
         }

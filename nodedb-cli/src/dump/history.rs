@@ -28,11 +28,13 @@ pub async fn tables(client: &Client) -> Result<Vec<String>> {
     Ok(rows.iter().map(|row| row.text(0).to_owned()).collect())
 }
 
-/// Writes them for those of `tables` that have any. It runs in the transaction that has read the rows.
+/// Writes them for those of `tables` that have any. It runs in the transaction that has read the rows. The history
+/// of a table in `lost` is empty.
 pub async fn write(
     client: &Client,
     dump: &Dump,
     tables: &[Table],
+    lost: &[String],
     out: &mut impl Write,
 ) -> Result<()> {
     let find = |name: &str| tables.iter().find(|table| table.name == name);
@@ -63,13 +65,10 @@ pub async fn write(
             "CREATE TEMPORARY TABLE ndb_versions AS SELECT {data}, {declared} FROM {name} WITH NO DATA;"
         )?;
         let own = OWN_COLUMNS.map(|(column, _)| column).join(", ");
-        copy_rows(
-            client,
-            &format!("(SELECT {data}, {own} FROM {name} FOR SYSTEM_TIME ALL)"),
-            "ndb_versions",
-            out,
-        )
-        .await?;
+        if !lost.contains(name) {
+            let versions = format!("(SELECT {data}, {own} FROM {name} FOR SYSTEM_TIME ALL)");
+            copy_rows(client, &versions, "ndb_versions", out).await?;
+        }
         writeln!(
             out,
             "ALTER TABLE {name} ADD SYSTEM VERSIONING USING ndb_versions SINCE {};",

@@ -68,7 +68,8 @@ async fn assert_set_aside(client: &Client, sql: &str) {
 }
 
 /// The table `lost` is refused by every shard, and `kept` works.
-async fn assert_only_lost_is_refused(client: &Client, data: &Path) {
+async fn assert_only_lost_is_refused(server: &Server, data: &Path) {
+    let client = &server.connect().await;
     for id in 1..=8 {
         assert_set_aside(client, &format!("SELECT * FROM lost WHERE id = {id}")).await;
         assert_set_aside(client, &format!("INSERT INTO lost VALUES (-{id}, '')")).await;
@@ -89,6 +90,18 @@ async fn assert_only_lost_is_refused(client: &Client, data: &Path) {
         "t"
     );
     rows(client, "SELECT n_live_tup FROM pg_stat_user_tables").await;
+
+    // A dump saves the rest, and does not replace an earlier one.
+    let file = data.with_file_name("dump");
+    fs::write(&file, "earlier").expect("a file");
+    let url = format!("postgres://test@{}/nodedb", server.pg);
+    let (is_good, said) = ndb(&["dump", "--url", &url], &file);
+    assert!(!is_good && said.contains("left out: the rows of"), "{said}");
+    assert_eq!(fs::read(&file).expect("a file"), b"earlier");
+    let dump = fs::read_to_string(file.with_extension("incomplete")).expect(&said);
+    for part in ["TABLE public.lost", "COPY public.kept", "end of the dump"] {
+        assert!(dump.contains(part), "{dump}");
+    }
 }
 
 fn assert_named(data: &Path) {
@@ -220,9 +233,8 @@ async fn a_table_that_cannot_apply_a_record_is_set_aside_until_it_is_dropped() {
             server = start(&data, "4", "fail_updates").expect("a start");
         }
         for cores in ["1", "2"] {
-            let client = server.connect().await;
-            assert_only_lost_is_refused(&client, &data).await;
-            rows(&client, "CHECKPOINT").await;
+            assert_only_lost_is_refused(&server, &data).await;
+            rows(&server.connect().await, "CHECKPOINT").await;
             assert!(server.terminate().success());
             assert_named(&data);
             server = start(&data, cores, "").expect("a start");
@@ -288,7 +300,7 @@ async fn a_table_that_cannot_be_loaded_keeps_its_blocks() {
                 "INSERT INTO kept SELECT generate_series(1, 50) ON CONFLICT DO NOTHING",
             )
             .await;
-            assert_only_lost_is_refused(&client, &data).await;
+            assert_only_lost_is_refused(&server, &data).await;
             for _ in 0..3 {
                 rows(&client, "UPDATE kept SET id = id").await;
                 rows(&client, "CHECKPOINT").await;

@@ -25,7 +25,7 @@ fn run(folder: &Folder, line: &str) -> (Option<i32>, String) {
 #[test]
 fn the_doctor_says_what_to_change_and_leaves_nothing() {
     let folder = Folder::new("doctor");
-    let (code, said) = run(&folder, "ulimit -Sn 256; $0 doctor --io auto");
+    let (code, said) = run(&folder, "ulimit -n 256; $0 doctor --io auto");
     assert_eq!(code, Some(0), "{said}");
     assert!(
         said.contains("warning open files the limit is 256 Each"),

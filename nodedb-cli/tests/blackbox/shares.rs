@@ -105,6 +105,21 @@ async fn write_segments(client: &Client) -> String {
     "00000".to_owned()
 }
 
+#[test]
+fn the_server_raises_its_limit_of_open_files() {
+    let folder = Folder::new("shares-limit");
+    let serve = serving(folder.path(), &["--shards", "4", "--cores", "1"]);
+    let mut command = Command::new("prlimit");
+    command.arg("--nofile=256:512").arg(serve.get_program());
+    let server = Server::launch(command.args(serve.get_args())).expect("starts");
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", server.pid()));
+    let limits = Vec::from_iter(limits.expect("limits").split_whitespace().map(String::from));
+    assert!(
+        limits.join(" ").contains("open files 512 512"),
+        "{limits:?}"
+    );
+}
+
 #[tokio::test]
 async fn connections_leave_descriptors_to_the_store_and_to_other_roles() {
     let node = Node::start("shares-connections").await;
