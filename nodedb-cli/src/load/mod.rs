@@ -11,6 +11,7 @@ pub mod ndjson;
 pub mod npy;
 mod parquet;
 pub mod parquet_values;
+mod shapes;
 pub mod source;
 pub mod watch;
 
@@ -21,6 +22,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use nodedb_client::{Client, DataType, Failure, Row, SqlState, Value};
 use nodedb_server::schedule;
 use nodedb_server::text_file::exact;
+use nodedb_server::text_file::shape::Shape;
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::DOCUMENT;
 use tokio::task::JoinHandle;
@@ -80,6 +82,8 @@ pub struct Loader<'a> {
     collection: String,
     /// Of the collection.
     columns: Vec<(String, DataType)>,
+    /// Of the same columns.
+    shapes: Vec<(String, Shape)>,
     /// Positions in `columns` of the source's columns.
     chosen: Vec<usize>,
     batch_rows: usize,
@@ -132,6 +136,11 @@ impl<'a> Loader<'a> {
             // The column of the fields is there all the same.
             columns.push((DOCUMENT.to_owned(), DataType::Jsonb));
         }
+        let shapes = shapes::of_columns(client, collection, &columns).await?;
+        // A result has a composite value as JSON, but a file has its text.
+        for ((_, of), (_, shape)) in columns.iter_mut().zip(&shapes) {
+            *of = shape.written_as();
+        }
         let mut chosen = Vec::new();
         for name in names {
             let at = columns
@@ -161,6 +170,7 @@ impl<'a> Loader<'a> {
         Ok(Loader {
             client,
             collection: collection.to_owned(),
+            shapes,
             columns,
             chosen,
             batch_rows: BATCH_ROWS,
@@ -189,6 +199,22 @@ impl<'a> Loader<'a> {
     /// Casts text to the type of the source's column `at`.
     fn cast(&self, at: usize, cell: &str) -> Result<Value> {
         exact::parse(cell, self.data_type(at)).map_err(|failure| self.fault(at, &failure))
+    }
+
+    /// Turns the values that only the server can cast into texts. Fails if that cast would change one.
+    fn write_shaped(&self, row: &mut [Option<Value>]) -> Result<()> {
+        for (at, cell) in row.iter_mut().enumerate() {
+            let shape = &self.shapes[self.chosen[at]].1;
+            if let Some(value) = cell.as_mut().filter(|value| !value.is_null())
+                && !matches!(shape, Shape::Plain(_))
+            {
+                let mut written = String::new();
+                nodedb_types::text::format(value, &mut written);
+                (shape.check(&written)).map_err(|failure| self.fault(at, &failure))?;
+                *value = Value::Text(written);
+            }
+        }
+        Ok(())
     }
 
     fn fault(&self, at: usize, failure: &Failure) -> anyhow::Error {
@@ -337,7 +363,10 @@ impl<'a> Loader<'a> {
         loop {
             self.progress.check()?;
             match rows.next(self)? {
-                Some(row) => self.add(row).await?,
+                Some(mut row) => {
+                    self.write_shaped(&mut row)?;
+                    self.add(row).await?;
+                }
                 None => return Ok(()),
             }
         }

@@ -68,7 +68,7 @@ impl<R: BufRead> Rows for Objects<R> {
             }
         };
         if self.is_document {
-            check_document(text, &loader.columns)
+            check_document(text, &loader.shapes)
                 .map_err(plain)
                 .with_context(row)?;
             return Ok(Some(vec![Some(loader.cast(0, text)?)]));

@@ -280,11 +280,14 @@ async fn omitted_fields_get_their_defaults() {
 #[tokio::test]
 async fn no_value_is_rounded_or_cut() {
     let folder = Folder::new("import-exact");
-    let table = "CREATE TABLE t (n numeric(5, 2), ns numeric(5, 2)[], f float8, d date, at timestamp, whole timestamptz(0), \
+    let table = "CREATE TYPE part AS (s text, n numeric(5, 2), at timestamp(0)); CREATE TYPE outer_part AS (p part); \
+        CREATE DOMAIN named_part AS part; \
+        CREATE TABLE t (p part, ps outer_part[], dp named_part, nm name, ch \"char\", n numeric(5, 2), ns numeric(5, 2)[], f float8, d date, at timestamp, whole timestamptz(0), \
         clock time, v varchar(2), j jsonb, js jsonb[], r daterange)";
     let server = start(&folder, table).await;
     let fitting = r#"{"n": 1.500, "ns": [1.5], "f": 0.10000000000000001, "d": "2026-01-02T00:00:00Z", "whole": "2026-01-02 10:00+02",
-        "at": "2026-01-02 10:00:00.123456000", "clock": "10:00", "v": "a ", "j": {"a:": {"a": 1}}, "js": ["1"]}"#.replace('\n', "");
+        "at": "2026-01-02 10:00:00.123456000", "p": "(\"a,1.239\",1.5,)", "dp": "(a,1,)", "ps": ["(\"(a,1,)\")"], "nm": "n", "ch": "c",
+        "clock": "10:00", "v": "a ", "j": {"a:": {"a": 1}}, "js": ["1"]}"#.replace('\n', "");
     for is_upload in [false, true] {
         assert_eq!(
             import_objects(&server, &folder, is_upload, &fitting).await,
@@ -293,6 +296,11 @@ async fn no_value_is_rounded_or_cut() {
         for (member, problem) in [
             (r#""n": 1.239"#, "all digits"),
             (r#""ns": [1, 1.239]"#, "all digits"),
+            (r#""p": "(a,1.239,)""#, "all digits"),
+            (r#""dp": "(a,,2026-01-02 10:00:00.5)""#, "all digits"),
+            (r#""ps": ["(\"(a,1.239,)\")"]"#, "all digits"),
+            (&format!(r#""nm": "{}""#, "é".repeat(32)), "all characters"),
+            (r#""ch": "ab""#, "all characters"),
             (r#""f": 9007199254740993"#, "all digits"),
             (r#""d": "2026-01-02 10:00""#, "the time of day"),
             (r#""d": "today""#, "not supported"),

@@ -13,13 +13,18 @@ const SHOWN_MAX: usize = 60;
 /// Casts a text. Fails with 22000 if the value would not be the one that is written.
 pub fn parse(written: &str, to: &DataType) -> Result<Value> {
     let value = text::parse(written, to)?;
-    let Some(lost) = loss(written, &value, to) else {
-        return Ok(value);
-    };
+    match loss(written, &value, to) {
+        None => Ok(value),
+        Some(lost) => Err(changed(&to.name(), lost, written)),
+    }
+}
+
+/// The 22000 of a type that would lose a part of a text.
+pub(super) fn changed(type_name: &str, lost: &str, written: &str) -> Failure {
     let shown: String = written.chars().take(SHOWN_MAX).collect();
-    let message = format!("type {} cannot hold {lost} of \"{shown}\"", to.name());
-    Err(Failure::new(SqlState::DataException, message)
-        .with_hint("Use a type that holds the value, or COPY, which converts it as a cast does."))
+    let message = format!("type {type_name} cannot hold {lost} of \"{shown}\"");
+    Failure::new(SqlState::DataException, message)
+        .with_hint("Use a type that holds the value, or COPY, which converts it as a cast does.")
 }
 
 /// Whether a type can change a value that it accepts.

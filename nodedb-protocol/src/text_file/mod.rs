@@ -9,6 +9,7 @@ pub mod exact;
 mod infer;
 pub mod ndjson;
 pub mod sample;
+pub mod shape;
 
 use std::io::{BufRead, Read};
 

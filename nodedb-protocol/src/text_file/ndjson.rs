@@ -8,6 +8,7 @@ use nodedb_types::json::Json;
 use nodedb_types::text::push_element;
 use nodedb_types::{DataType, Result, Value};
 
+use super::shape::Shape;
 use super::{FIELDS_MAX, exact, malformed, too_many_columns};
 
 /// The names of an object's members, each with the text of its value. The values are not checked.
@@ -87,8 +88,8 @@ pub fn text_of<'a>(written: &'a str, data_type: &DataType) -> Result<Option<Cow<
 }
 
 /// Fails if a declared column of a collection of documents would change the member that it takes.
-pub fn check_document(object: &str, declared: &[(String, DataType)]) -> Result<()> {
-    let is_cast = |of: &DataType| exact::may_change(of) && !of.is_json();
+pub fn check_document(object: &str, declared: &[(String, Shape)]) -> Result<()> {
+    let is_cast = |of: &Shape| of.may_change() && !of.written_as().is_json();
     if !declared.iter().any(|(_, of)| is_cast(of)) {
         return Ok(());
     }
@@ -96,9 +97,9 @@ pub fn check_document(object: &str, declared: &[(String, DataType)]) -> Result<(
         if let Some((_, of)) = declared
             .iter()
             .find(|(own, of)| *own == name && is_cast(of))
-            && let Some(text) = text_of(written, of)?
+            && let Some(text) = text_of(written, &of.written_as())?
         {
-            exact::check(&text, of)?;
+            of.check(&text)?;
         }
     }
     Ok(())

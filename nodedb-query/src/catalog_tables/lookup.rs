@@ -289,7 +289,7 @@ pub(crate) fn format_type(oid: i64, modifier: i32) -> String {
 }
 
 /// A type with the size that its modifier tells, as `DataType::type_modifier` packs it.
-fn sized(data_type: DataType, modifier: i32) -> DataType {
+pub fn sized(data_type: DataType, modifier: i32) -> DataType {
     match data_type {
         DataType::Numeric(_) if modifier > 4 => {
             let packed = modifier - 4;

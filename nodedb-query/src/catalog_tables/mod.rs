@@ -53,7 +53,7 @@ use layout::Layout;
 pub(crate) use lookup::{
     INFORMATION_SCHEMA, PG_CATALOG, namespace_names, relation_oid, type_names,
 };
-pub use lookup::{names_in, no_relation, qualified, relation_name, table_oid};
+pub use lookup::{names_in, no_relation, qualified, relation_name, sized, table_oid};
 pub(crate) use monitoring::is_secret;
 pub(crate) use names::Definition;
 pub(crate) use privilege::{AccessLookup, Relation};

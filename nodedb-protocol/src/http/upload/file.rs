@@ -17,7 +17,8 @@ use nodedb_types::{DataType, Failure, Result, SqlState, arrow_map, text};
 use tokio::sync::mpsc;
 
 use crate::text_file::sample::{Reader, Sample, Source, in_row, next_object, position};
-use crate::text_file::{Lines, TextFormat, exact, malformed, ndjson, utf8};
+use crate::text_file::shape::Shape;
+use crate::text_file::{Lines, TextFormat, malformed, ndjson, utf8};
 
 /// Longest row of a text file, bytes.
 const RECORD_BYTES_MAX: usize = 8 << 20;
@@ -91,7 +92,7 @@ pub(super) struct Preview {
 pub(super) enum Wanted {
     Columns(Vec<Target>),
     /// The whole object of NDJSON, for a collection of documents with these declared columns.
-    Objects(Vec<(String, DataType)>),
+    Objects(Vec<(String, Shape)>),
 }
 
 /// A column of the file, and the column of the table that takes it.
@@ -99,6 +100,7 @@ pub(super) struct Target {
     /// Its position in the file.
     pub source: usize,
     pub data_type: DataType,
+    pub shape: Shape,
     pub has_default: bool,
 }
 
@@ -224,13 +226,13 @@ impl File {
         let file = self.clone();
         start(move |pieces, is_abandoned| {
             let (dialect, mut piece) = (Dialect::text(), Piece::default());
-            let types = match &wanted {
-                Wanted::Columns(all) => Vec::from_iter(all.iter().map(|own| own.data_type)),
-                Wanted::Objects(_) => vec![DataType::Jsonb],
+            let shapes = match &wanted {
+                Wanted::Columns(all) => Vec::from_iter(all.iter().map(|own| own.shape.clone())),
+                Wanted::Objects(_) => vec![Shape::Plain(DataType::Jsonb)],
             };
             file.visit(&names, &wanted, &is_abandoned, &mut |cells, omitted| {
-                for (cell, data_type) in cells.iter().zip(&types) {
-                    cell.map_or(Ok(()), |cell| exact::check(cell, data_type))?;
+                for (cell, shape) in cells.iter().zip(&shapes) {
+                    cell.map_or(Ok(()), |cell| shape.check(cell))?;
                 }
                 let is_full = piece.text.len() >= PIECE_BYTES || piece.omitted != omitted;
                 if is_full
@@ -279,6 +281,7 @@ impl File {
         let target = |(source, (_, of)): (usize, &(String, DataType))| Target {
             source,
             data_type: *of,
+            shape: Shape::Plain(*of),
             has_default: false,
         };
         let all = Wanted::Columns(columns.iter().enumerate().map(target).collect());

@@ -22,6 +22,7 @@ use super::file::{Format, Piece, Target, Wanted, broken_off};
 use super::{Upload, invalid};
 use crate::http::cancel::Named;
 use crate::text_file::TextFormat;
+use crate::text_file::shape::Shape;
 
 /// Longest name of a type, bytes.
 const TYPE_BYTES_MAX: usize = 256;
@@ -167,6 +168,7 @@ impl Import {
             Target {
                 source: own.source,
                 data_type: found.map_or(DataType::Text(None), |column| column.data_type),
+                shape: found.map_or(Shape::Plain(DataType::Text(None)), Shape::of_column),
                 has_default: found.is_some_and(|own| own.default.is_some() || own.domain.is_some()),
             }
         };
@@ -174,7 +176,7 @@ impl Import {
             true => {
                 let declared = table
                     .shown()
-                    .map(|(_, own)| (own.name.clone(), own.data_type));
+                    .map(|(_, own)| (own.name.clone(), Shape::of_column(own)));
                 (vec![DOCUMENT], Wanted::Objects(declared.collect()))
             }
             false => (
