@@ -3,11 +3,11 @@
 //! A client can leave a message half sent or an answer unread for as long as it likes. That memory does not come from
 //! the statements' pool, so such a client can only make other large messages fail, and each role has its share (B2).
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use nodedb_bridge::share::{Claimant, allowance};
+use nodedb_bridge::share::Claimant;
+use nodedb_query::ByteLedger;
 use nodedb_types::limits::VALUE_BYTES_MAX;
 use nodedb_types::{Failure, Result, SqlState};
 
@@ -16,8 +16,7 @@ pub const UNCOUNTED_BYTES_MAX: usize = 256 << 10;
 
 /// The bytes in large buffers of one node, as one claimant sees them.
 pub struct Buffers {
-    /// Of all claimants that have any.
-    used: Arc<Mutex<BTreeMap<Claimant, usize>>>,
+    used: Arc<ByteLedger>,
     claimant: Claimant,
     limit: usize,
 }
@@ -47,24 +46,17 @@ impl Buffers {
         })
     }
 
-    fn used(&self) -> MutexGuard<'_, BTreeMap<Claimant, usize>> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Counts a buffer, unless it is small. Fails with 53200 at the limit; a buffer that is the only one never fails.
     pub fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Option<Reservation>> {
         if bytes <= UNCOUNTED_BYTES_MAX {
             return Ok(None);
         }
-        let mut used = self.used();
-        let own = used.get(&self.claimant).copied().unwrap_or(0);
-        let total = used.values().sum();
-        if total > 0 && bytes > allowance(self.claimant, self.limit, total, own) {
+        let capacity = |total| if total == 0 { usize::MAX } else { self.limit };
+        if self.used.take(self.claimant, bytes, capacity).is_none() {
             return Err(Failure::new(SqlState::OutOfMemory, "out of memory")
                 .with_detail("Large messages of connections have used up their memory.")
                 .with_hint("Try again later, or start the server with more --memory."));
         }
-        used.insert(self.claimant, own + bytes);
         let buffers = self.clone();
         Ok(Some(Reservation { buffers, bytes }))
     }
@@ -72,9 +64,7 @@ impl Buffers {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let (mut used, claimant) = (self.buffers.used(), self.buffers.claimant);
-        let own = used.remove(&claimant).unwrap_or(0) - self.bytes;
-        used.extend((own > 0).then_some((claimant, own)));
+        self.buffers.used.release(self.buffers.claimant, self.bytes);
     }
 }
 

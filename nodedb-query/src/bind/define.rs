@@ -23,9 +23,13 @@ use crate::catalog::SessionInfo;
 use crate::expr::Expr;
 use crate::rel::{ColumnId, Rel, Scan};
 
-/// Checks the expressions of a new collection.
+/// Checks the expressions of a new or changed collection. `before`: its definition so far.
 /// Fails with the SQLSTATE that PostgreSQL gives for one that cannot stand there.
-pub fn check_definitions(collection: &Arc<Collection>, context: &BindContext<'_>) -> Result<()> {
+pub fn check_definitions(
+    collection: &Arc<Collection>,
+    before: Option<&Collection>,
+    context: &BindContext<'_>,
+) -> Result<()> {
     let mut binder = Binder::new(context, &[]);
     binder.defines = true;
     for target in 0..collection.columns.len() {
@@ -36,7 +40,7 @@ pub fn check_definitions(collection: &Arc<Collection>, context: &BindContext<'_>
     }
     let (_, relation) = binder.collection(collection.clone(), None)?;
     binder.checks_of(collection, &relation)?;
-    check_generated(collection, context)?;
+    check_generated(collection, before, context)?;
     match binder.parameters.is_empty() {
         true => Ok(()),
         false => Err(Failure::new(
@@ -217,9 +221,11 @@ pub(super) struct Mode {
     pub has_passing_constants: bool,
 }
 
-/// Refuses generated columns that are not a function of the row's own values.
+/// Refuses generated columns that are not a function of the row's own values. Those that are the same in `before` are
+/// not judged again: an earlier release may have accepted more.
 pub(super) fn check_generated(
     collection: &Arc<Collection>,
+    before: Option<&Collection>,
     context: &BindContext<'_>,
 ) -> Result<()> {
     if !collection.columns.iter().any(|column| column.is_generated) {
@@ -241,12 +247,21 @@ pub(super) fn check_generated(
         let mut binder = Binder::new(&context, &[]);
         binder.defines = true;
         let (scan, relation) = binder.scan_of(collection)?;
-        let generated = binder.generated_of(collection, &relation)?;
-        if let Some((at, _)) = generated
-            .last()
-            .filter(|_| binder.definition.has_passing_constants)
-        {
-            return Err(not_immutable(&collection.columns[*at]));
+        let mut generated = Vec::new();
+        for (at, column) in collection.columns.iter().enumerate() {
+            binder.definition.has_passing_constants = false;
+            let Some(e) = binder.generated_at(collection, &relation, at)? else {
+                continue;
+            };
+            let reads = read_by(&e, &scan).into_iter().chain([at]);
+            let mut involved = reads.map(|at| &collection.columns[at]);
+            if before.is_some_and(|before| involved.all(|own| has_same(before, own))) {
+                continue;
+            }
+            if binder.definition.has_passing_constants {
+                return Err(not_immutable(column));
+            }
+            generated.push((at, e));
         }
         Ok((generated, scan))
     };
@@ -278,6 +293,15 @@ pub(super) fn check_generated(
         }
     }
     Ok(())
+}
+
+/// Whether a table has a column of the same name and type, whose values come about in the same way.
+fn has_same(table: &Collection, column: &Column) -> bool {
+    table.columns.iter().any(|own| {
+        (&own.name, own.data_type, own.is_generated)
+            == (&column.name, column.data_type, column.is_generated)
+            && (!own.is_generated || own.default == column.default)
+    })
 }
 
 fn not_immutable(column: &Column) -> Failure {
@@ -411,16 +435,29 @@ impl Binder<'_> {
         relation: &NamedRelation,
     ) -> Result<Vec<(usize, Expr)>> {
         let mut generated = Vec::new();
-        for (at, column) in collection.columns.iter().enumerate() {
-            if let (true, Some(text)) = (column.is_generated, &column.default) {
-                let bound = self.in_default_formats(|binder| {
-                    let bound = binder.over(collection, relation, text)?;
-                    binder.assigned(collection, at, bound)
-                });
-                generated.push((at, bound?));
-            }
+        for at in 0..collection.columns.len() {
+            let bound = self.generated_at(collection, relation, at)?;
+            generated.extend(bound.map(|bound| (at, bound)));
         }
         Ok(generated)
+    }
+
+    /// The expression of one column, if it is generated.
+    fn generated_at(
+        &mut self,
+        collection: &Collection,
+        relation: &NamedRelation,
+        at: usize,
+    ) -> Result<Option<Expr>> {
+        let column = &collection.columns[at];
+        let (true, Some(text)) = (column.is_generated, &column.default) else {
+            return Ok(None);
+        };
+        let bound = self.in_default_formats(|binder| {
+            let bound = binder.over(collection, relation, text)?;
+            binder.assigned(collection, at, bound)
+        });
+        bound.map(Some)
     }
 
     /// What the hidden columns of a collection hold, of which indexes are made. `all`: its columns as the

@@ -346,7 +346,12 @@ pub fn stream_filter(
         is_hidden: true,
         ..Column::new(condition, DataType::Bool)
     });
-    super::define::check_generated(&Arc::new(probe), context).map_err(|failure| match failure.code() {
+    // The filter is new even if an index has the same expression.
+    let mut before = Collection::clone(collection);
+    before
+        .columns
+        .retain(|own| !own.is_hidden || own.name != condition);
+    super::define::check_generated(&Arc::new(probe), Some(&before), context).map_err(|failure| match failure.code() {
         SqlState::InvalidObjectDefinition => {
             let message = "the filter of a change stream must be immutable, and cannot read generated columns";
             Failure::new(failure.code(), message)

@@ -11,13 +11,12 @@
 //! A file is open only while bytes are read or written. A query may have hundreds of files, and the
 //! process needs its descriptors for connections and for the log.
 
-use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use datafusion_common::Result;
@@ -26,11 +25,12 @@ use datafusion_execution::spill_file::{SpillFile, SpillWriter, TempFileFactory};
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 use nodedb_bridge::descriptors;
-use nodedb_bridge::share::{Claimant, allowance};
+use nodedb_bridge::share::Claimant;
 use nodedb_types::{Failure, SqlState};
 
 use super::error::wrap;
 use super::{stop, threads};
+use crate::ByteLedger;
 
 /// The disk's free space is read each time the files have grown by so many bytes.
 const DISK_CHECK_BYTES: u64 = 1 << 20;
@@ -56,25 +56,22 @@ pub struct TemporaryFiles(Arc<Budget>);
 #[derive(Debug)]
 struct Budget {
     config: TemporaryFilesConfig,
-    used: AtomicU64,
+    used: ByteLedger,
     written: AtomicU64,
-    /// The part of `used` of each claimant that has any.
-    by_claimant: Mutex<BTreeMap<Claimant, u64>>,
 }
 
 impl TemporaryFiles {
     pub fn new(config: TemporaryFilesConfig) -> TemporaryFiles {
         TemporaryFiles(Arc::new(Budget {
             config,
-            used: AtomicU64::new(0),
+            used: ByteLedger::default(),
             written: AtomicU64::new(0),
-            by_claimant: Mutex::default(),
         }))
     }
 
     /// Bytes of the files that exist.
     pub fn used_bytes(&self) -> u64 {
-        self.0.used.load(Ordering::Relaxed)
+        self.0.used.total() as u64
     }
 
     /// Bytes that all files together may have.
@@ -117,16 +114,9 @@ impl TemporaryFiles {
 impl Budget {
     /// Counts bytes that are about to be written; none when it fails.
     fn charge(&self, claimant: Claimant, bytes: u64) -> nodedb_types::Result<()> {
-        let mut all = (self.by_claimant.lock()).unwrap_or_else(PoisonError::into_inner);
-        let before = self.used.load(Ordering::Relaxed);
-        let own = all.get(&claimant).copied().unwrap_or(0);
-        let [most, total, held] = [self.config.bytes_max, before, own].map(|bytes| bytes as usize);
-        if bytes as usize > allowance(claimant, most, total, held) {
-            return Err(self.exceeded());
-        }
-        all.insert(claimant, own + bytes);
-        self.used.fetch_add(bytes, Ordering::Relaxed);
-        drop(all);
+        let capacity = |_| self.config.bytes_max as usize;
+        let before = self.used.take(claimant, bytes as usize, capacity);
+        let before = before.ok_or_else(|| self.exceeded())? as u64;
         match before / DISK_CHECK_BYTES != (before + bytes) / DISK_CHECK_BYTES {
             true => (self.check_disk(bytes)).inspect_err(|_| self.release(claimant, bytes)),
             false => Ok(()),
@@ -134,10 +124,7 @@ impl Budget {
     }
 
     fn release(&self, claimant: Claimant, bytes: u64) {
-        let mut all = (self.by_claimant.lock()).unwrap_or_else(PoisonError::into_inner);
-        let own = all.remove(&claimant).unwrap_or(0) - bytes;
-        all.extend((own > 0).then_some((claimant, own)));
-        self.used.fetch_sub(bytes, Ordering::Relaxed);
+        self.used.release(claimant, bytes as usize);
     }
 
     fn exceeded(&self) -> Failure {

@@ -1,0 +1,43 @@
+//! Counts the bytes that each claimant holds of a resource that is divided into shares (B2).
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use nodedb_bridge::share::{Claimant, allowance};
+
+/// The bytes of each claimant that has any.
+#[derive(Debug, Default)]
+pub struct ByteLedger(Mutex<BTreeMap<Claimant, usize>>);
+
+impl ByteLedger {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Claimant, usize>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts bytes and returns the total before them. `None` if they exceed the claimant's share of the capacity,
+    /// which is computed from that total.
+    pub fn take(
+        &self,
+        claimant: Claimant,
+        bytes: usize,
+        capacity: impl FnOnce(usize) -> usize,
+    ) -> Option<usize> {
+        let mut all = self.lock();
+        let (own, total) = (all.get(&claimant).copied().unwrap_or(0), all.values().sum());
+        (bytes <= allowance(claimant, capacity(total), total, own)).then(|| {
+            all.insert(claimant, own + bytes);
+            total
+        })
+    }
+
+    pub fn release(&self, claimant: Claimant, bytes: usize) {
+        let mut all = self.lock();
+        let own = all.remove(&claimant).unwrap_or(0) - bytes;
+        all.extend((own > 0).then_some((claimant, own)));
+    }
+
+    /// The bytes of all claimants.
+    pub fn total(&self) -> usize {
+        self.lock().values().sum()
+    }
+}
