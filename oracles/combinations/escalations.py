@@ -129,6 +129,8 @@ TRAPS = [
     ["DELETE FROM lair.mine", "CREATE INDEX ON lair.mine ((b + lair.steal()))", f"{VICTIM}REINDEX TABLE lair.mine"],
     # A referential action runs as the owner of the table that it changes.
     [CHILD.format(""), trigger("BEFORE UPDATE", "lair.child"), f"{VICTIM}UPDATE vault.inbox SET a = 2"],
+    [CHILD.format(""), trigger("AFTER UPDATE", "lair.child"), f"{VICTIM}UPDATE vault.inbox SET a = 2"],
+    [CHILD.format(""), trigger("AFTER TRUNCATE", "lair.child", ""), f"{VICTIM}TRUNCATE vault.inbox CASCADE"],
     [CHILD.format("DEFAULT lair.steal()"), f"{VICTIM}DELETE FROM vault.inbox"],
     [CHILD.format("CHECK (CASE WHEN a = 1 THEN true ELSE a > lair.steal() END)"), f"{VICTIM}UPDATE vault.inbox SET a = 2"],
 ]

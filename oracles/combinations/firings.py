@@ -16,7 +16,9 @@ TAKE = "DELETE FROM public.firings RETURNING *"
 
 def logged(old, new, source=""):
     """A PL/pgSQL statement that logs a firing with two rows, which may be NULL."""
-    event = "concat_ws(' ', TG_NAME, TG_WHEN, TG_LEVEL, TG_OP, TG_ARGV[0], current_user)"
+    # PostgreSQL 15 runs these triggers as the role that is current when they fire, not when they are caused.
+    role = "CASE WHEN TG_WHEN <> 'AFTER' AND TG_OP <> 'TRUNCATE' OR TG_OP = 'INSERT' AND TG_LEVEL = 'STATEMENT' THEN current_user END"
+    event = f"concat_ws(' ', TG_NAME, TG_WHEN, TG_LEVEL, TG_OP, TG_ARGV[0], {role})"
     rows = ", ".join(f"to_jsonb({row}) - '{SECRET_COLUMN}'" if row else "NULL::jsonb" for row in (old, new))
     return f"INSERT INTO public.firings SELECT TG_TABLE_SCHEMA, TG_TABLE_NAME, {event}, {rows}{source};"
 

@@ -86,8 +86,9 @@ def writing_trigger(draw):
     ])
     body = (f"IF pg_trigger_depth() = 1 THEN {write}; END IF; RETURN NULL; "
             "EXCEPTION WHEN integrity_constraint_violation THEN RAISE 'rejected';")
+    # After a referential action, PostgreSQL 15 would run any other function as the caller, and NodeDB as the owner.
     return create(draw, table, f"AFTER {listed_events(draw, table, events)}", each_row(draw, table, events), body,
-                  is_definer=draw.chance(0.5))
+                  is_definer=draw.chance(0.5) or events != ["INSERT"])
 
 
 def statement_trigger(draw):

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use nodedb_sql::statement::database::StoredSetting;
 use nodedb_sql::statement::role::Options;
 use nodedb_types::datetime::parse_timestamptz_in;
+use nodedb_types::limits::SETTINGS_BYTES_MAX;
 use nodedb_types::role::{OWNER, Right, Role};
 use nodedb_types::scram::Verifier;
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
@@ -272,6 +273,14 @@ pub async fn set(
         .transpose()?;
     super::database::store_setting(role.settings.entry(database).or_default(), setting)?;
     role.settings.retain(|_, own| !own.is_empty());
+    // Roles have no owner, so the quota of the catalog does not count them (B2).
+    let all = role.settings.values().flatten();
+    let bytes: usize = all.map(|(name, value)| name.len() + value.len()).sum();
+    let is_limited = matches!(setting, StoredSetting::Set { .. }) && !ddl.who().is_superuser;
+    if is_limited && bytes > SETTINGS_BYTES_MAX / 2 {
+        let message = "the stored settings of the role are too large";
+        return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+    }
     write(ddl, role).await?;
     Ok(Outcome::Done)
 }
@@ -285,7 +294,8 @@ pub async fn rename(ddl: &DdlContext, name: &str, to: String, stop: &mut Stop) -
             "renaming the role \"{OWNER}\""
         )));
     }
-    if *role.name == *ddl.caller.info.user {
+    let info = &ddl.caller.info;
+    if [&*info.user, &*info.session_user].contains(&&*role.name) {
         return Err(Failure::unsupported("renaming the session's own user"));
     }
     if ddl.catalog().role(&to).is_some() {

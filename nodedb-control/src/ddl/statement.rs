@@ -398,7 +398,7 @@ async fn change_role(
     statement: RoleStatement,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let named = |name: &ast::Ident| role_name(name, &ddl.caller.info.user);
+    let named = |name: &ast::Ident| role_name(name, &ddl.caller.info);
     match statement {
         RoleStatement::Create { name, options } => {
             role::create(ddl, name::fold(&name)?, options, stop).await
@@ -430,12 +430,12 @@ async fn change_role(
     }
 }
 
-/// The role that a statement names. `own`: the session's, which `CURRENT_USER` means.
-pub fn role_name(name: &ast::Ident, own: &str) -> Result<String> {
-    let words = ["current_user", "current_role", "session_user"];
-    let is_own = |word: &&str| name.value.eq_ignore_ascii_case(word);
-    match name.quote_style {
-        None if words.iter().any(is_own) => Ok(own.to_owned()),
-        _ => name::fold(name),
-    }
+/// The role that a statement names, which may be by `CURRENT_USER`, `CURRENT_ROLE` or `SESSION_USER`.
+pub fn role_name(name: &ast::Ident, info: &nodedb_query::catalog::SessionInfo) -> Result<String> {
+    let folded = name::fold(name)?;
+    Ok(match (&*folded, name.quote_style) {
+        ("current_user" | "current_role", None) => info.user.clone(),
+        ("session_user", None) => info.session_user.clone(),
+        _ => folded,
+    })
 }

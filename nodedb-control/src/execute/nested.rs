@@ -16,6 +16,7 @@ use nodedb_query::{BindContext, Bound};
 use nodedb_sql::build::Sql;
 use nodedb_sql::parse::Statement;
 use nodedb_types::access::Authority;
+use nodedb_types::name::{OWN_TEMPORARY, PUBLIC, SearchPath};
 use nodedb_types::{
     Collection, CollectionId, DataType, Failure, RelationName, Result, RoleId, SqlState, Value,
 };
@@ -299,7 +300,8 @@ impl RunAs {
         Arc::new(who)
     }
 
-    /// The caller's session, with this role as `current_user`.
+    /// The caller's session, with this role as `current_user`. Another role does not get the caller's search path,
+    /// which would choose what the bodies of inlined functions call (S3).
     fn session_info(&self, catalog: &Snapshot, caller: &StatementContext) -> Arc<SessionInfo> {
         let mut info = caller.info.clone();
         if info.system_time.is_some() {
@@ -311,6 +313,14 @@ impl RunAs {
             let before = std::mem::replace(&mut info.user, role.name.to_string());
             info.role = role.id;
             info.acts_for.get_or_insert(before);
+            let home = self.tables.first().filter(|name| !name.is_temporary());
+            let schemas = [
+                home.map_or(PUBLIC, RelationName::schema),
+                PUBLIC,
+                OWN_TEMPORARY,
+            ];
+            let path = SearchPath::of(schemas.map(Arc::from).to_vec());
+            info.path = Arc::new(path.with_temporary(info.path.temporary.clone()));
         }
         info
     }

@@ -55,7 +55,7 @@ impl Session {
     ) -> Result<Execution> {
         let own = &*self.info.user;
         let role = |name: &Option<Ident>| match name {
-            Some(name) => role_name(name, own),
+            Some(name) => role_name(name, &self.info),
             None => Ok(own.to_owned()),
         };
         match statement {

@@ -38,6 +38,8 @@ pub(super) struct Inner {
     statement_us: Cell<i64>,
     /// They can only read, see `routine::restricted`.
     pub is_restricted: Cell<bool>,
+    /// They can leave nothing in the session, see `routine::isolated`.
+    pub is_isolated: Cell<bool>,
     pub notices: Rc<Notices>,
     pub tracing: super::trace::Tracing,
     /// The row of a schedule's run, until it is committed.
@@ -278,6 +280,12 @@ impl Session {
     pub(super) fn admit_inner(&self, prepared: &Prepared) -> Result<()> {
         let refused = |message: String| Err(Failure::new(SqlState::FeatureNotSupported, message));
         let parsed = &prepared.parsed;
+        let first_word = parsed.syntax.tag.split(' ').next();
+        if matches!(first_word, Some("DISCARD" | "LISTEN" | "UNLISTEN"))
+            || matches!(parsed.statement, Statement::Transaction(Control::Set(_)))
+        {
+            self.check_not_isolated(parsed.syntax.tag)?;
+        }
         let tag = match (&parsed.statement, &prepared.kind) {
             (Statement::Transaction(Control::Set(_) | Control::SetConstraints { .. }), _) => {
                 parsed.syntax.tag

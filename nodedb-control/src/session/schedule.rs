@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::plan::RowWrite;
+use nodedb_bridge::share::{Claimant, Permit, Shares};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::transaction::Modes;
 use nodedb_types::datetime::format_timestamptz;
@@ -39,18 +40,22 @@ const SECOND_US: i64 = 1_000_000;
 const SOON_US: i64 = 3 * SECOND_US / 2;
 /// The pause after the row of a run could not be written.
 const RETRY_US: i64 = 10 * SECOND_US;
+/// The pause of a run whose owner has its share of the node's runs.
+const SHARE_WAIT_NS: u64 = 20_000_000;
 
 pub struct Schedules {
     /// Each with when its task is needed next, in microseconds since 1970. The task holds a second reference.
     known: HashMap<CollectionId, (Arc<Schedule>, Arc<AtomicI64>)>,
-    all_runs: Arc<Semaphore>,
+    /// The runs of all databases (B2).
+    all_runs: Shares,
+    /// The runs of each owner in this database, which wait in order.
     runs_of: HashMap<RoleId, Arc<Semaphore>>,
 }
 
 impl Schedules {
     /// Makes the job of each database. They share the node's limit of runs.
     pub fn factory() -> impl Fn() -> Schedules + Send {
-        let all_runs = Arc::new(Semaphore::new(SCHEDULE_RUNS_MAX));
+        let all_runs = Shares::default();
         move || Schedules {
             known: HashMap::new(),
             all_runs: all_runs.clone(),
@@ -90,7 +95,8 @@ impl BackgroundJob for Schedules {
             let task = Task {
                 context: context.clone(),
                 schedule: schedule.clone(),
-                slots: [own.clone(), self.all_runs.clone()],
+                own_runs: own.clone(),
+                all_runs: self.all_runs.clone(),
             };
             context
                 .worker
@@ -122,7 +128,8 @@ struct Task {
     context: JobContext,
     schedule: Arc<Schedule>,
     /// A run needs a permit of each.
-    slots: [Arc<Semaphore>; 2],
+    own_runs: Arc<Semaphore>,
+    all_runs: Shares,
 }
 
 impl Task {
@@ -146,6 +153,21 @@ impl Task {
         is_same && !self.context.must_stop() && !is_paused(worker, &self.schedule)
     }
 
+    /// Waits for one of the node's runs. `None` if the schedule has ended meanwhile.
+    async fn share(&self) -> Option<Permit> {
+        let (worker, owner) = (&self.context.worker, self.schedule.access.owner);
+        while self.goes_on() {
+            let role = worker.catalog.load().role_by_id(owner);
+            let claimant = role.map_or(Claimant::Role(owner), |role| Claimant::of_role(&role));
+            if let Some(permit) = self.all_runs.take(claimant, SCHEDULE_RUNS_MAX) {
+                return Some(permit);
+            }
+            let runtime = &worker.runtime;
+            runtime.sleep_until(runtime.now_ns() + SHARE_WAIT_NS).await;
+        }
+        None
+    }
+
     /// Makes the runs that are due now or soon. Returns the next due time.
     async fn run_due(&self) -> Result<i64> {
         let (worker, schedule) = (&self.context.worker, &self.schedule);
@@ -162,10 +184,10 @@ impl Task {
                     .await;
                 continue;
             }
-            let _permits = (self.slots[0].acquire().await, self.slots[1].acquire().await);
+            let permits = (self.own_runs.acquire().await, self.share().await);
             // A change of its owner pauses it in the stored row only.
             consumer::load(worker, schedule.id).await?;
-            if self.goes_on() {
+            if permits.1.is_some() && self.goes_on() {
                 let (due, is_run) = schedule.choose(next, now_us(worker) / SECOND_US);
                 self.handle(due, is_run).await?;
                 self.prune().await?;

@@ -69,14 +69,16 @@ impl Session {
             _ => return Ok(statement),
         };
         *name = own(name)?;
-        self.begin_temporary();
+        self.begin_temporary()?;
         Ok(statement)
     }
 
-    pub(super) fn begin_temporary(&mut self) {
+    pub(super) fn begin_temporary(&mut self) -> Result<()> {
+        self.check_not_isolated("a temporary object")?;
         if self.info.path.temporary.is_none() {
             self.look_up_in(Some(temporary_schema(self.place.id.0)));
         }
+        Ok(())
     }
 
     /// A table was made for which each commit does something: the first is that of its own statement, if that is

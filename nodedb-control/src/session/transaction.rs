@@ -348,6 +348,11 @@ impl Session {
         local.retain(|(known, _)| !known.eq_ignore_ascii_case(name));
     }
 
+    /// Exchanges the list of what `SET LOCAL` has changed.
+    pub(super) fn replace_local(&mut self, local: Vec<(String, String)>) -> Vec<(String, String)> {
+        std::mem::replace(&mut self.block.local, local)
+    }
+
     /// Whether the transaction has changed a setting until its end only.
     pub(super) fn is_local(&self, name: &str) -> bool {
         let mut local = self.block.local.iter();

@@ -9,10 +9,11 @@ use nodedb_query::plan::trigger::Triggers;
 use nodedb_query::{BindContext, Bound};
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_types::trigger::{Event, Timing};
-use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState};
+use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::Session;
 use super::execution::Execution;
+use super::routine::isolated::Isolated;
 use crate::ddl::change::{DdlContext, Outcome};
 use crate::ddl::statement;
 use crate::ddl::table::rewrite::lock_to_truncate;
@@ -20,8 +21,8 @@ use crate::node::cancel::Deadline;
 use crate::transaction::{StatementContext, deferred};
 use crate::write::trigger::{Transitions, for_statement};
 
-/// Tables with their `TRUNCATE` triggers.
-type Truncated = Vec<(Arc<Collection>, Arc<Triggers>)>;
+/// Tables with their `TRUNCATE` triggers, and the role for these if it is not the session's.
+type Truncated = Vec<(Arc<Collection>, Arc<Triggers>, Option<RoleId>)>;
 
 impl Session {
     /// Runs a `TRUNCATE` between the `BEFORE` and the `AFTER` triggers of its tables, in one transaction. The tables are
@@ -38,18 +39,20 @@ impl Session {
         else {
             return Err(Failure::internal("not a TRUNCATE"));
         };
-        let locked = Rc::new(Cell::new(Vec::new()));
+        let locked = Rc::new(Cell::new((Vec::new(), Vec::new())));
         let result = locked.clone();
         let lock = move |ddl: DdlContext, mut stop| async move {
             let names = crate::ddl::table::rewrite::truncated(&ddl.catalog(), &tables)?;
-            result.set(lock_to_truncate(&ddl, &names, cascade, &mut stop).await?.0);
+            let (all, _) = lock_to_truncate(&ddl, &names, cascade, &mut stop).await?;
+            result.set((names, all));
             Ok(Outcome::Done)
         };
         let empty =
             move |ddl, mut stop| async move { statement::run(&ddl, statement, &mut stop).await };
         let run = async |session: &mut Session, _| {
             session.change_schema(tag, limits, lock).await?;
-            let tables = session.truncate_triggers(&locked.take())?;
+            let (named, all) = locked.take();
+            let tables = session.truncate_triggers(&named, &all)?;
             session
                 .fire_truncate(&tables, Timing::Before, limits)
                 .await?;
@@ -62,26 +65,32 @@ impl Session {
         self.in_transaction(limits, run).await
     }
 
-    fn truncate_triggers(&self, locked: &[CollectionId]) -> Result<Truncated> {
-        let catalog = self.catalog();
-        let tables = locked.iter().filter_map(|id| catalog.collection_by_id(*id));
-        let tables: Vec<Arc<Collection>> = tables.cloned().collect();
-        if !tables
-            .iter()
-            .flat_map(|table| &table.triggers)
-            .any(|trigger| trigger.fires_on(Event::Truncate))
-        {
-            return Ok(Vec::new());
-        }
-        let context = BindContext {
-            catalog: self.session_catalog(catalog),
-            session: &self.info,
-            text: "",
-        };
-        let mut all = Vec::new();
-        for table in tables {
-            let triggers = nodedb_query::truncate_triggers(&table, &context, &self.environment())?;
-            all.extend(triggers.map(|triggers| (table, triggers)));
+    /// `named`: the tables that the statement names. Like a referential action, `CASCADE` runs the triggers of any other
+    /// table as its owner (S3).
+    fn truncate_triggers(
+        &mut self,
+        named: &[RelationName],
+        locked: &[CollectionId],
+    ) -> Result<Truncated> {
+        let (catalog, mut all) = (self.catalog(), Vec::new());
+        for table in locked.iter().filter_map(|id| catalog.collection_by_id(*id)) {
+            let mut own = table.triggers.iter();
+            if !own.any(|trigger| trigger.fires_on(Event::Truncate)) {
+                continue;
+            }
+            let mut above = std::iter::successors(Some(table), |own| catalog.parent(own));
+            let is_named = above.any(|own| named.contains(&own.name));
+            let role = (!is_named).then_some(table.access.owner);
+            let isolated = Isolated::enter(self, role, Some(&table.name), None)?;
+            let session = &*isolated.session;
+            let context = BindContext {
+                catalog: session.session_catalog(session.catalog()),
+                session: &session.info,
+                text: "",
+            };
+            let triggers =
+                nodedb_query::truncate_triggers(table, &context, &session.environment())?;
+            all.extend(triggers.map(|triggers| (table.clone(), triggers, role)));
         }
         Ok(all)
     }
@@ -95,17 +104,11 @@ impl Session {
         let (catalog, mut caller) = (self.catalog(), self.caller([].into(), limits));
         let requests = caller.open_channel();
         let work = async {
-            for (table, triggers) in tables {
+            let (firing, none) = ((timing, Event::Truncate), Transitions::default());
+            for (table, triggers, role) in tables {
                 // An emptied table has another id.
                 let table = catalog.collection(&table.name).unwrap_or(table);
-                for_statement(
-                    &caller,
-                    table,
-                    triggers,
-                    (timing, Event::Truncate),
-                    &Transitions::default(),
-                )
-                .await?;
+                for_statement(&caller, table, triggers, firing, &none, *role).await?;
             }
             Ok(())
         };

@@ -25,7 +25,8 @@ pub struct Invocation {
     /// One for each input parameter, of its actual type.
     pub arguments: Vec<Value>,
     pub trigger: Option<TriggerData>,
-    /// The role of a nested statement, such as the table's owner in a referential action. `None`: the session's.
+    /// The role that was current when the call was caused, such as the table's owner in a referential action. `None`:
+    /// the session's.
     pub role: Option<RoleId>,
 }
 

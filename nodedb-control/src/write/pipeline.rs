@@ -169,6 +169,7 @@ impl Pipeline {
             changes,
             is_indexed,
             triggers,
+            role: caller.nested_role(),
             portion,
         });
         Ok(done)
@@ -195,6 +196,7 @@ impl Pipeline {
                     triggers,
                     (Timing::Before, *event),
                     &Default::default(),
+                    caller.nested_role(),
                 )
                 .await?;
             }
@@ -205,7 +207,8 @@ impl Pipeline {
     /// Writes that fire the same triggers become one, so that these see all rows in their transition tables.
     fn enqueue(&mut self, written: Written) {
         match self.queue.iter_mut().find(|waiting| {
-            trigger::fire_alike(waiting, &written) && waiting.portion == written.portion
+            trigger::fire_alike(waiting, &written)
+                && (waiting.role, &waiting.portion) == (written.role, &written.portion)
         }) {
             Some(waiting) => {
                 waiting.affected += written.affected;
@@ -225,6 +228,7 @@ impl Pipeline {
             changes: Vec::new(),
             is_indexed: true,
             triggers: None,
+            role: None,
             portion: None,
         };
         Pipeline {

@@ -37,6 +37,8 @@ pub(super) struct Written {
     pub is_indexed: bool,
     /// Set if they are to be fired.
     pub triggers: Option<Arc<Triggers>>,
+    /// The role as which they run, if a nested statement has written.
+    pub role: Option<nodedb_types::RoleId>,
     /// The ends of `FOR PORTION OF`.
     pub portion: Option<Box<[Value; 2]>>,
 }
@@ -49,8 +51,11 @@ pub(super) fn is_identical(old: &Value, new: &Value) -> bool {
         | Value::Int8(_)
         | Value::Text(_)
         | Value::Bytea(_)
-        | Value::Jsonb(_)
-        | Value::Vector(_) => old == new,
+        | Value::Jsonb(_) => old == new,
+        Value::Vector(old) => {
+            let bits = |element: &f32| element.to_bits();
+            matches!(new, Value::Vector(new) if old.iter().map(bits).eq(new.iter().map(bits)))
+        }
         _ => !new.is_null() && formatted(old) == formatted(new),
     }
 }

@@ -41,6 +41,8 @@ async fn until(client: &Client, sql: &str, word: &str) {
 
 const OBJECTS: &str = "CREATE SCHEMA own; CREATE SCHEMA other; CREATE ROLE r; CREATE ROLE q; \
     CREATE DOMAIN d AS int; CREATE SEQUENCE s; \
+    CREATE FUNCTION f(v int) RETURNS int IMMUTABLE RETURN v; CREATE FUNCTION h(v int) RETURNS int IMMUTABLE RETURN -v; \
+    CREATE TABLE e (id int); CREATE INDEX ON e (f(id)); INSERT INTO e VALUES (1); \
     CREATE TABLE t (id int PRIMARY KEY, a int, u int UNIQUE); INSERT INTO t VALUES (1, 2, 3); CREATE INDEX i ON t (u); \
     CREATE TABLE c (t int REFERENCES t, n int); INSERT INTO c VALUES (1, 1)";
 
@@ -50,6 +52,9 @@ const RACES: &[[&str; 5]] = &[
     ["ALTER TABLE t ADD z int; UPDATE t SET z = 9", "ALTER INDEX t_pkey RENAME TO k", "", "TABLE t", "1 2 3 9"],
     ["COMMENT ON INDEX i IS 'kept'", "ALTER INDEX i RENAME TO j", "", "SELECT obj_description('j'::regclass)", "kept"],
     ["ALTER TABLE t ALTER a TYPE text", "ALTER INDEX i RENAME TO j", "", "DROP INDEX j", ""],
+    ["CREATE OR REPLACE FUNCTION f(v int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT h(v)'", "DROP FUNCTION h", "2BP01", "SELECT id FROM e WHERE f(id) = -1", "1"],
+    ["CREATE OR REPLACE FUNCTION f(v int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT h(v)'", "CREATE OR REPLACE FUNCTION h(v int) RETURNS int IMMUTABLE RETURN 7", "", "SELECT id FROM e WHERE f(id) = 7", "1"],
+    ["CREATE OR REPLACE FUNCTION f(v int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT v::d'", "DROP DOMAIN d", "2BP01", "TABLE e", "1"],
     ["DROP INDEX i", "ALTER INDEX i RENAME TO j", "42P01", "DROP INDEX j", "42704"],
     ["ALTER INDEX i RENAME TO j", "DROP INDEX i", "42704", "DROP INDEX j", ""],
     ["ALTER TABLE t DROP a", "CREATE INDEX j ON t (a)", "42703", "DROP INDEX j", "42704"],
@@ -143,4 +148,61 @@ fn dropping_a_database_ends_its_jobs() {
     });
     node.stop().expect("stops");
     open(&folder, 2).stop().expect("stops");
+}
+
+#[test]
+fn a_definition_locks_only_routines_in_reach_and_their_names_first() {
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    block_on(async {
+        let (admin, _) = connect(&node, "nodedb").await;
+        let (other, _) = connect(&node, "nodedb").await;
+        let (watcher, _) = connect(&node, "nodedb").await;
+        let replace = "CREATE OR REPLACE FUNCTION private.pay() RETURNS int RETURN 1";
+        run(&admin, "CREATE ROLE eve; CREATE SCHEMA private").await;
+        run(&admin, replace).await;
+        let spoof = "BEGIN; SET LOCAL ROLE eve; CREATE TEMP TABLE t (a text DEFAULT 'pay(')";
+        run(&other, spoof).await;
+        run(&admin, &format!("SET lock_timeout = '60s'; {replace}")).await;
+        run(&other, "ROLLBACK").await;
+
+        // The overload holds the name. The definition must wait for that without holding the routine.
+        let overload = "BEGIN; CREATE FUNCTION private.pay(text) RETURNS int RETURN 2";
+        run(&admin, overload).await;
+        let define = ask(&other, "CREATE TABLE t (a int DEFAULT private.pay())");
+        let finish = async {
+            let waits = "SELECT cardinality(pg_blocking_pids(pid)) > 0 FROM pg_stat_activity";
+            until(&watcher, waits, "t").await;
+            run(&admin, &format!("{replace}; COMMIT")).await;
+        };
+        assert_eq!(futures::join!(define, finish).0, "");
+    });
+}
+
+#[test]
+fn one_role_has_a_share_of_runs_and_settings_across_databases() {
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    let runs = "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'schedule s%'";
+    block_on(async {
+        let (admin, _) = connect(&node, "nodedb").await;
+        run(&admin, "CREATE ROLE eve LOGIN; CREATE TABLE ticks (a int)").await;
+        for at in 0..4 {
+            run(&admin, &format!("CREATE DATABASE d{at} OWNER eve")).await;
+            let (inside, _) = connect(&node, &format!("d{at}")).await;
+            run(&inside, "SET ROLE eve").await;
+            for n in 0..8 {
+                let sql = format!("CREATE SCHEDULE s{n} EVERY '1 second' AS SELECT pg_sleep(3600)");
+                run(&inside, &sql).await;
+            }
+            let value = "x".repeat(200_000);
+            let set = format!("ALTER ROLE eve IN DATABASE d{at} SET app.big = '{value}'");
+            assert_eq!(ask(&inside, &set).await, if at < 2 { "" } else { "54000" });
+        }
+        until(&admin, runs, "24").await;
+        let tick = "CREATE SCHEDULE tick EVERY '1 second' AS INSERT INTO ticks VALUES (1)";
+        run(&admin, tick).await;
+        until(&admin, "TABLE ticks", "1").await;
+        assert_eq!(ask(&admin, runs).await, "24");
+    });
 }

@@ -22,7 +22,7 @@ impl Session {
             RoutineStatement::Create(new) => {
                 make_canonical(&mut new.options, &mut settings)?;
                 if nodedb_sql::name::relation(&new.name)?.0.as_deref() == Some(OWN_TEMPORARY) {
-                    self.begin_temporary();
+                    self.begin_temporary()?;
                 }
             }
             RoutineStatement::Alter(_, Alteration::Options(options)) => {

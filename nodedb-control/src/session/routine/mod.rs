@@ -7,12 +7,14 @@
 //! | [`internal`] | `pg_sleep`, `set_config` and `embed` |
 //! | [`event`] | the functions of change streams, topics and schedules |
 //! | [`restricted`] | calls from the query of a materialized view or of `CREATE TABLE … AS` |
+//! | [`isolated`] | calls that run as another role than the session's current one |
 //! | [`definition`] | the session's part of `CREATE FUNCTION` |
 
 mod calling;
 mod definition;
 mod event;
 mod internal;
+pub(super) mod isolated;
 mod restricted;
 mod sql;
 
@@ -26,6 +28,7 @@ use crate::node::activity::Protocol;
 use crate::node::cancel::Deadline;
 use crate::transaction::Command;
 use crate::transaction::routine_calls::{Invocation, Returned};
+use isolated::Isolated;
 
 /// The owner of the innermost `SECURITY DEFINER` routine that is running.
 pub(super) type Definer = Option<(RoleId, Arc<str>)>;
@@ -59,17 +62,20 @@ impl Session {
             let message = "trigger functions can only be called as triggers";
             return Err(Failure::new(SqlState::FeatureNotSupported, message));
         }
+        let table = call.trigger.as_ref().map(|data| &data.table.name);
+        let isolated = Isolated::enter(self, call.role, table, Some(&routine.name))?;
+        let session = &mut *isolated.session;
         if let Language::Internal(Internal::Event(function)) = routine.language {
-            let scope = Scope::enter(self, &routine, call.role)?;
+            let scope = Scope::enter(session, &routine)?;
             let session = &mut *scope.session;
             return Box::pin(session.run_event_function(function, &call, caller, limits)).await;
         }
-        let _nested = self.enter_routine(limits, caller.filter(|_| !routine.is_volatile()))?;
-        self.pace(limits).await?;
+        let _nested = session.enter_routine(limits, caller.filter(|_| !routine.is_volatile()))?;
+        session.pace(limits).await?;
         if let Some(trigger) = &call.trigger {
-            self.inner.mark_trigger(trigger.depth);
+            session.inner.mark_trigger(trigger.depth);
         }
-        let scope = Scope::enter(self, &routine, call.role)?;
+        let scope = Scope::enter(session, &routine)?;
         let may_commit = may_commit && !scope.has_changes();
         let session = &mut *scope.session;
         match routine.language {
@@ -100,24 +106,15 @@ struct Saved {
 }
 
 impl<'s> Scope<'s> {
-    /// `role`: the role of the calling statement, if that may be another than the session's.
-    fn enter(
-        session: &'s mut Session,
-        routine: &Routine,
-        role: Option<RoleId>,
-    ) -> Result<Scope<'s>> {
+    fn enter(session: &'s mut Session, routine: &Routine) -> Result<Scope<'s>> {
         let mut scope = Scope {
             session,
             definer: None,
             settings: Vec::new(),
         };
         let session = &mut *scope.session;
-        let owner = routine
-            .attributes
-            .is_security_definer
-            .then_some(routine.access.owner);
-        if let Some(owner) = owner.or(role.filter(|role| *role != session.info.role)) {
-            let owner = session.catalog().role_by_id(owner);
+        if routine.attributes.is_security_definer {
+            let owner = session.catalog().role_by_id(routine.access.owner);
             let owner = owner.ok_or_else(|| Failure::internal("a routine without its owner"))?;
             scope.definer = Some(session.definer.replace((owner.id, owner.name.clone())));
         }

@@ -6,7 +6,7 @@ use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::Charge;
 use nodedb_query::routine::Callee;
 use nodedb_types::trigger::Trigger;
-use nodedb_types::{CollectionId, Result};
+use nodedb_types::{CollectionId, Result, RoleId};
 
 use super::{call, row_bytes};
 use crate::transaction::deferred::DeferredCheck;
@@ -16,6 +16,8 @@ use crate::transaction::{Command, StatementContext};
 /// One firing of a trigger.
 struct Queued {
     data: TriggerData,
+    /// The role that was current when it was queued.
+    role: RoleId,
     _memory: Charge,
 }
 
@@ -45,6 +47,7 @@ pub(super) fn defer(
         command.within.command,
         Rc::new(Queued {
             data,
+            role: call.role.unwrap_or(caller.info.role),
             _memory: memory,
         }),
     );
@@ -84,7 +87,7 @@ impl DeferredCheck for Queued {
             let invocation = Invocation {
                 callee: Callee::of_trigger(routine.clone()).into(),
                 arguments: Vec::new(),
-                role: None,
+                role: Some(self.role),
                 trigger: Some(TriggerData {
                     definition: trigger.clone(),
                     ..self.data.clone()

@@ -8,6 +8,8 @@
 //! 3. After the foreign keys, the `AFTER` triggers of each row. A deferred one is queued for the commit ([`deferred`]).
 //! 4. `AFTER` statement triggers.
 //!
+//! Each trigger runs as the role of the write that has caused it, however late it fires (S3).
+//!
 //! The node's own writes, which are those of retention, fire nothing: its authority never runs a user's code (S2).
 
 mod deferred;
@@ -18,7 +20,7 @@ use std::sync::Arc;
 use nodedb_query::plan::trigger::{PlannedTrigger, Triggers};
 use nodedb_query::plan::{Change, Watched};
 use nodedb_types::trigger::{Event, Timing, Trigger};
-use nodedb_types::{ActorId, Collection, Failure, Result, SqlState, Value, budget};
+use nodedb_types::{ActorId, Collection, Failure, Result, RoleId, SqlState, Value, budget};
 
 use super::tracked::Written;
 use crate::transaction::routine_calls::{Invocation, Returned, TransitionTable, TriggerData};
@@ -63,12 +65,16 @@ pub(super) fn are_fired(caller: &StatementContext) -> bool {
     caller.actor != ActorId::SYSTEM
 }
 
-/// The call of a trigger's function, without rows.
-fn invocation(table: &Arc<Collection>, trigger: &PlannedTrigger) -> Invocation {
+/// The call of a trigger's function, without rows. `role`: see [`Invocation::role`].
+fn invocation(
+    table: &Arc<Collection>,
+    trigger: &PlannedTrigger,
+    role: Option<RoleId>,
+) -> Invocation {
     Invocation {
         callee: trigger.callee.clone(),
         arguments: Vec::new(),
-        role: None,
+        role,
         trigger: Some(TriggerData {
             definition: trigger.definition.clone(),
             table: table.clone(),
@@ -98,23 +104,23 @@ async fn call(caller: &StatementContext, mut call: Invocation) -> Result<Option<
     }
 }
 
-/// Fires the statement triggers of one timing and event.
+/// Fires the statement triggers of one timing and event. `role`: see [`Invocation::role`].
 pub(crate) async fn for_statement(
     caller: &StatementContext,
     table: &Arc<Collection>,
     triggers: &Triggers,
     (timing, event): (Timing, Event),
     transitions: &Transitions,
+    role: Option<RoleId>,
 ) -> Result<()> {
     for trigger in triggers.of(timing, false, event) {
         if !caller.computer().fires(trigger, None, None).await? {
             continue;
         }
-        let mut invocation = invocation(table, trigger);
+        let mut invocation = invocation(table, trigger, role);
         if let Some(data) = &mut invocation.trigger {
             data.tables = transitions.named_by(&trigger.definition);
         }
-        invocation.role = caller.nested_role().filter(|_| timing == Timing::Before);
         if call(caller, invocation).await?.is_some() && timing == Timing::Before {
             let message = "BEFORE STATEMENT trigger cannot return a value";
             return Err(Failure::new(SqlState::TriggerProtocolViolated, message));
@@ -191,7 +197,7 @@ pub(super) async fn after(
             if !caller.computer().fires(trigger, old, new).await? {
                 continue;
             }
-            let mut invocation = invocation(table, trigger);
+            let mut invocation = invocation(table, trigger, written.role);
             if let Some(data) = &mut invocation.trigger {
                 (data.old, data.new) = (old.map(<[_]>::to_vec), new.map(<[_]>::to_vec));
                 let own = transitions.iter().find(|(of, _)| *of == event);
@@ -207,7 +213,8 @@ pub(super) async fn after(
     for (event, tables) in transitions.iter().rev() {
         // Transition tables have the rows of this write only, so their triggers cannot wait for a later one.
         if is_last || tables.old.is_some() || tables.new.is_some() {
-            for_statement(caller, table, triggers, (Timing::After, *event), tables).await?;
+            let firing = (Timing::After, *event);
+            for_statement(caller, table, triggers, firing, tables, written.role).await?;
         }
     }
     Ok(())

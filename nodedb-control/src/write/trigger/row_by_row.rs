@@ -150,11 +150,10 @@ impl Writer<'_> {
             if !self.caller.computer().fires(trigger, old, new).await? {
                 continue;
             }
-            let mut invocation = invocation(table, trigger);
+            let mut invocation = invocation(table, trigger, self.caller.nested_role());
             if let Some(data) = &mut invocation.trigger {
                 (data.old, data.new) = (row.old.clone(), row.new.clone());
             }
-            invocation.role = self.caller.nested_role();
             let Some(mut returned) = call(self.caller, invocation).await? else {
                 return Ok(false);
             };

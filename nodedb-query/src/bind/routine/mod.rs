@@ -201,7 +201,10 @@ impl Binder<'_> {
         let is_stored = || self.routines.is_of_row || self.path.is_of_definitions();
         if let Some(schema) = schema {
             let found = named(self.path.find(Some(&schema), &name, |_| true).schema());
-            if !found.is_empty() && !is_stored() {
+            // A quoted body is only text, so nobody has checked its names.
+            let state = &self.routines;
+            let is_quoted = !state.inlining.is_empty() && !state.is_resolved;
+            if !found.is_empty() && (!is_stored() || is_quoted && !state.is_unchecked) {
                 self.may_use(&schema)?;
             }
             return Ok(found.into_iter().map(|routine| (1, routine)).collect());

@@ -1,0 +1,111 @@
+//! Routines that run as another role than the session's current one, although nobody has declared them
+//! `SECURITY DEFINER`: under a referential action or `TRUNCATE … CASCADE`, and deferred triggers.
+//!
+//! Neither role has agreed to trust the other (S3). So the routine does not see the session's search path, temporary
+//! objects, prepared statements and cursors, and it leaves none behind. It reads the other settings, and its changes
+//! of them end with the call.
+
+use std::sync::Arc;
+
+use nodedb_sql::name::ident;
+use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
+use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
+
+use super::Definer;
+use crate::session::Session;
+use crate::session::cursor::Named;
+use crate::session::settings::Settings;
+
+/// A session that is isolated in this way. Dropping it restores the session, also if the call is abandoned.
+pub(in crate::session) struct Isolated<'s> {
+    pub session: &'s mut Session,
+    /// `None` if the role has not changed.
+    around: Option<Box<Around>>,
+}
+
+/// The state of the session before the call.
+struct Around {
+    definer: Definer,
+    settings: Settings,
+    local: Vec<(String, String)>,
+    temporary: Option<Arc<str>>,
+    named: Named,
+    was_isolated: bool,
+}
+
+impl<'s> Isolated<'s> {
+    /// Nothing changes without a role, or with the current one. Otherwise names are looked up in the schemas of
+    /// `table` and `routine`, and then in `public`.
+    pub fn enter(
+        session: &'s mut Session,
+        role: Option<RoleId>,
+        table: Option<&RelationName>,
+        routine: Option<&RelationName>,
+    ) -> Result<Isolated<'s>> {
+        let mut scope = Isolated {
+            session,
+            around: None,
+        };
+        let session = &mut *scope.session;
+        let Some(id) = role.filter(|role| *role != session.info.role) else {
+            return Ok(scope);
+        };
+        let role = session.catalog().role_by_id(id).ok_or_else(|| {
+            let message = "the role as which a trigger has to run was dropped";
+            Failure::new(SqlState::UndefinedObject, message)
+        })?;
+        let temporary = session.info.path.temporary.clone();
+        scope.around = Some(Box::new(Around {
+            definer: session.definer.replace((role.id, role.name.clone())),
+            settings: session.settings.clone(),
+            local: session.replace_local(Vec::new()),
+            temporary: temporary.clone(),
+            named: std::mem::take(&mut session.named),
+            was_isolated: session.inner.is_isolated.replace(true),
+        }));
+        let homes = table.into_iter().chain(routine);
+        let homes = homes.filter(|name| !name.is_temporary());
+        let mut path: Vec<&str> = homes.map(RelationName::schema).collect();
+        path.extend([PUBLIC, OWN_TEMPORARY]);
+        path.dedup();
+        let path: Vec<String> = path.iter().map(|own| ident(own).to_string()).collect();
+        session.settings.set("search_path", &path.join(", "))?;
+        if session.settings.system_time().is_some() {
+            session.settings.restore("system_time", "");
+        }
+        // The trigger of a temporary table needs its table.
+        let is_needed = table.is_some_and(RelationName::is_temporary);
+        session.look_up_in(temporary.filter(|_| is_needed));
+        session.settings_changed();
+        Ok(scope)
+    }
+}
+
+impl Drop for Isolated<'_> {
+    fn drop(&mut self) {
+        let Some(around) = self.around.take() else {
+            return;
+        };
+        let (session, around) = (&mut *self.session, *around);
+        session.definer = around.definer;
+        session.settings.go_back_to(around.settings);
+        session.replace_local(around.local);
+        session.named = around.named;
+        session.inner.is_isolated.set(around.was_isolated);
+        session.look_up_in(around.temporary);
+        session.settings_changed();
+    }
+}
+
+impl Session {
+    /// Fails with 0A000 in an isolated routine. `what`: something whose effect on the session would outlast the call.
+    pub(in crate::session) fn check_not_isolated(&self, what: &str) -> Result<()> {
+        if !self.inner.is_isolated.get() {
+            return Ok(());
+        }
+        let message = format!(
+            "{what} is not allowed in a function that runs as another role than the statement that has caused it"
+        );
+        Err(Failure::new(SqlState::FeatureNotSupported, message))
+    }
+}
