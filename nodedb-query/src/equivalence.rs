@@ -38,12 +38,15 @@ impl AggregateCall {
 }
 
 /// Whether two constants are the same value and shown the same way: NaN is itself, while 1.0 and 1.00
-/// are two, and so are 0 and -0.
+/// are two, and so are 0 and -0, or 30 days and a month. The other kinds of values compare their stored bytes.
 fn is_same_value(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Float4(a), Value::Float4(b)) => a.to_bits() == b.to_bits(),
         (Value::Float8(a), Value::Float8(b)) => a.to_bits() == b.to_bits(),
         (Value::Numeric(a), Value::Numeric(b)) => a.borrowed() == b.borrowed(),
+        (Value::Interval(a), Value::Interval(b)) => {
+            (a.months, a.days, a.micros) == (b.months, b.days, b.micros)
+        }
         (Value::Vector(a), Value::Vector(b)) => all(a, b, |a, b| a.to_bits() == b.to_bits()),
         (a, b) => a == b,
     }
@@ -378,7 +381,10 @@ fn same_frame(a: Option<&Frame>, b: Option<&Frame>) -> bool {
     };
     match (a, b) {
         (Some(a), Some(b)) => {
-            a.units == b.units && bound(&a.start, &b.start) && bound(&a.end, &b.end)
+            a.units == b.units
+                && a.exclude == b.exclude
+                && bound(&a.start, &b.start)
+                && bound(&a.end, &b.end)
         }
         (None, None) => true,
         _ => false,
