@@ -98,8 +98,10 @@ const COLUMNS: &str = "SELECT a.attrelid, a.attnum, quote_ident(a.attname), \
      WHERE c.relkind IN ('r', 'p') AND NOT a.attisdropped ORDER BY a.attrelid, a.attnum";
 const VIEWS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), \
      quote_ident(a.attname), pg_get_viewdef(c.oid), c.relname, c.oid, \
-     c.relkind, c.relispopulated, array_to_string(c.reloptions, ', ') \
+     c.relkind, c.relispopulated, array_to_string(c.reloptions, ', '), \
+     format_type(a.atttypid, a.atttypmod) || coalesce(' COLLATE ' || quote_ident(l.collname), '') \
      FROM pg_class c LEFT JOIN pg_attribute a ON a.attrelid = c.oid \
+     LEFT JOIN pg_collation l ON l.oid = a.attcollation AND l.collname <> 'default' \
      JOIN pg_namespace n ON n.oid = c.relnamespace \
      WHERE c.relkind IN ('v', 'm') AND n.nspname NOT IN ('pg_catalog', 'information_schema') \
      AND c.relpersistence <> 't' ORDER BY c.oid, a.attnum";
@@ -169,6 +171,7 @@ impl Schema {
         let views = all.views.chunk_by(|a, b| a.text(0) == b.text(0));
         let mut edges = routines.edges(views.map(|view| (view[0].text(4), view[0].text(2))));
         edges.extend(dependencies.iter().cloned());
+        let postponed = break_cycles(&all.views, &mut edges);
         sort_views(&mut all.views, &edges);
         let left_out = match dump.postgres {
             true => all.leave_out_foreign(&dependencies),
@@ -214,7 +217,7 @@ impl Schema {
             all.other_indexes().partition(|index| is_early(index));
         after.extend(early.iter().map(|index| format!("\n{};\n", index.text(2))));
         routines.after_indexes(&mut after)?;
-        all.write_views(&mut routines, &mut after)?;
+        all.write_views(&mut routines, &postponed, &mut after)?;
         after.extend(defaults);
         for name in routines.left_out() {
             eprintln!("left out: function {name}");
@@ -559,7 +562,14 @@ impl Definitions {
         Ok(())
     }
 
-    fn write_views(&self, routines: &mut Routines, out: &mut String) -> Result<()> {
+    /// The views with the OIDs `postponed` first get a query of NULLs, and their own after all others.
+    fn write_views(
+        &self,
+        routines: &mut Routines,
+        postponed: &BTreeSet<String>,
+        out: &mut String,
+    ) -> Result<()> {
+        let mut replacements = String::new();
         for of_view in self.views.chunk_by(|a, b| a.text(0) == b.text(0)) {
             if is_graph(&of_view[0]) {
                 // Its indexes are written with the others.
@@ -585,10 +595,15 @@ impl Definitions {
                 INCREMENTAL if self.is_for_postgres => String::new(),
                 options => format!(" WITH ({options})"),
             };
-            writeln!(
-                out,
-                "\nCREATE {kind} {name}{columns}{with} AS {query}{end}{data};"
-            )?;
+            let definition = format!("{kind} {name}{columns}{with} AS {query}{end}{data}");
+            if postponed.contains(of_view[0].text(4)) {
+                let types = of_view.iter().filter_map(|row| row.field(8));
+                let nulls = Vec::from_iter(types.map(|of| format!("NULL::{of}"))).join(", ");
+                writeln!(out, "\nCREATE VIEW {name}{columns} AS SELECT {nulls};")?;
+                writeln!(replacements, "\nCREATE OR REPLACE {definition};")?;
+            } else {
+                writeln!(out, "\nCREATE {definition};")?;
+            }
             self.write_text_indexes(of_view[0].text(4), out)?;
             routines.after(of_view[0].text(4), out)?;
             let has_retention = |table: &Row| table.text(1).contains("retention");
@@ -596,6 +611,7 @@ impl Definitions {
                 eprintln!("left out: the frozen buckets of {name}, if it has any");
             }
         }
+        out.push_str(&replacements);
         Ok(())
     }
 
@@ -662,6 +678,33 @@ impl Definitions {
         }
         Ok(())
     }
+}
+
+/// Removes the edges by which a view needs itself through a function. Returns the OIDs of these views.
+fn break_cycles(columns: &[Row], edges: &mut Vec<Row>) -> BTreeSet<String> {
+    let mut users: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for edge in edges.iter() {
+        let of_required = users.entry(edge.text(1).to_owned()).or_default();
+        of_required.insert(edge.text(0).to_owned());
+    }
+    let plain = columns.iter().filter(|column| column.text(5) == "v");
+    let mut postponed = BTreeSet::new();
+    for view in BTreeSet::from_iter(plain.map(|column| column.text(4))) {
+        let (mut needing, mut next) = (BTreeSet::new(), vec![view]);
+        while let Some(required) = next.pop() {
+            let direct = users.get(required).into_iter().flatten();
+            next.extend(
+                direct
+                    .map(String::as_str)
+                    .filter(|user| needing.insert(*user)),
+            );
+        }
+        if needing.contains(view) {
+            edges.retain(|edge| edge.text(0) != view || !needing.contains(edge.text(1)));
+            postponed.insert(view.to_owned());
+        }
+    }
+    postponed
 }
 
 /// Puts each view after those that it reads. `CREATE OR REPLACE VIEW` can make a view read a younger one.
