@@ -30,6 +30,7 @@ mod explain;
 mod expr;
 pub mod extension;
 mod function;
+mod ledger;
 mod planner;
 mod rel;
 mod rules;
@@ -53,13 +54,14 @@ pub use bind::{
     Conflict, Shape, Variable, VariableUse, Variables, bind_stored, bind_with, no_record_field,
     unassigned_record,
 };
-pub use bind::{Derived, seeks_in_document};
+pub use bind::{Derived, RowRule, RowRules, seeks_in_document};
 pub use bind::{PartitionCheck, is_same_condition};
 pub use bind::{Place, check_column_type, check_domain, rebound, resolve_type};
 pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_view};
 pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutions};
 pub use bind::{async_trigger, trigger_condition, truncate_triggers};
 pub use bind::{graph_of, is_policy_shadowed, is_view_shadowed};
+pub use catalog_tables::sized;
 pub use catalog_tables::{CatalogCache, find_relation, is_system_relation, table_oid};
 pub use collation::checked_collation;
 pub use executor::{
@@ -71,6 +73,7 @@ pub use expr::simple::{Inputs, SimpleExpression, assigned, is_same_type, value_b
 pub use expr::types::{casts_on_assignment, plain as without_modifiers};
 pub use function::subscript::{with_element, with_slice};
 pub use function::{Argument, Function, Returns, Volatility, add_in, reference};
+pub use ledger::ByteLedger;
 pub use text_search::TextSettings;
 
 /// What can be called, for the reference documentation and for tests.

@@ -177,6 +177,12 @@ pub fn captured_by(catalog: &Snapshot, before: &Snapshot, routine: &Routine) -> 
     search(catalog, Some(before), routine.id, &[&*routine.name])
 }
 
+/// The definitions that call functions of these names, and can be bound in `before` but no longer in `catalog`.
+pub fn broken_callers(catalog: &Snapshot, before: &Snapshot, names: &[&str]) -> Vec<Address> {
+    // No routine has this id.
+    search(catalog, Some(before), CollectionId(0), names)
+}
+
 fn search(
     catalog: &Snapshot,
     before: Option<&Snapshot>,
@@ -323,7 +329,7 @@ impl Search<'_> {
                     let indexes = self
                         .catalog
                         .indexes_of(table.id)
-                        .filter(|i| i.columns.contains(&at));
+                        .filter(|i| i.entry_columns().contains(&at));
                     match column.is_hidden {
                         true if table.partition_key().contains(&at) => {
                             all.push(Address::Table(table.name.clone()))
@@ -341,7 +347,8 @@ impl Search<'_> {
                 .as_ref()
                 .is_some_and(|text| self.finds(CallSite::OfRow(table, text)))
             {
-                all.push(part(Part::Index, &index.name));
+                let address = part(Part::Index, &index.name);
+                all.extend((!all.contains(&address)).then_some(address));
             }
         }
         // The filter of a change stream calls only built-in functions, also beside an overload.

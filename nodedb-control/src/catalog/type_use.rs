@@ -203,9 +203,9 @@ fn of_triggers(catalog: &Snapshot, relation: &RelationName, triggers: &Triggers)
 
 fn of_index(catalog: &Snapshot, table: &Collection, index: &Index) -> Vec<Use> {
     let computed = index
-        .columns
-        .iter()
-        .map(|at| &table.columns[*at])
+        .entry_columns()
+        .into_iter()
+        .map(|at| &table.columns[at])
         .filter(|c| c.is_hidden);
     let texts = computed
         .filter_map(|column| column.default.as_ref())

@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::execution::{Execution, Tag};
 use super::{Session, utility};
-use crate::ddl::table::alter;
+use crate::ddl::table::{alter, revalidate};
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::execute::nested::RunAs;
 use crate::execute::read;
@@ -221,7 +221,7 @@ impl Session {
     }
 }
 
-/// A problem for each foreign key, valid check and exclusion constraint that a row violates.
+/// A problem for each foreign key, valid check, domain and exclusion constraint that a row violates.
 async fn violated_constraints(
     reader: &StatementContext,
     catalog: &crate::catalog::Snapshot,
@@ -251,6 +251,15 @@ async fn violated_constraints(
             .is_some()
         {
             problems.push(problem(&check.name, "a row violates it".to_owned()));
+        }
+    }
+    for (at, column) in table.shown().filter(|(_, own)| own.domain.is_some()) {
+        let query = revalidate::domain_query(catalog, table, at)?;
+        match RunAs::owner_of(table).first_row(reader, &query).await {
+            Err(failure) if revalidate::is_violation(&failure) => {
+                problems.push(problem(&column.name, failure.message().to_owned()));
+            }
+            other => drop(other?),
         }
     }
     for index in catalog.indexes_of(table.id) {

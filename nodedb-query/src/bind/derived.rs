@@ -6,12 +6,13 @@
 
 use std::sync::Arc;
 
-use nodedb_types::{Collection, DataType, Result, text};
+use nodedb_types::{Collection, DataType, Result, Value, text};
 
 use super::{BindContext, Binder};
 use crate::expr::{ColumnId, Expr};
 use crate::function::Volatility;
 use crate::function::record::{FIELD_AT, FIELDS_ARE_NULL};
+use crate::function::user_type::DOMAIN_CHECK;
 
 /// The bound expressions of a table's generated columns, the hidden ones included.
 pub struct Derived(Vec<(usize, Expr)>);
@@ -37,6 +38,98 @@ impl Derived {
         };
         let testing = self.0.iter().filter(|(_, e)| e.any(tests));
         testing.map(|(at, _)| *at).collect()
+    }
+
+    /// The positions of the columns that read the fields of a composite type at these positions, also by comparing rows.
+    pub fn reading_fields(&self, type_oid: u32, fields: &[usize]) -> Vec<usize> {
+        let reads = |e: &Expr| match e {
+            Expr::Call {
+                function,
+                arguments,
+                ..
+            } if function.name == FIELD_AT.name => {
+                arguments[0].data_type().user_oid() == Some(type_oid)
+                    && matches!(arguments[1].constant(), Some(Value::Int4(at)) if fields.contains(&(*at as usize)))
+            }
+            Expr::Compare(_, row, _) | Expr::Same(row, _) => {
+                !fields.is_empty() && contains_type(row.data_type(), type_oid)
+            }
+            _ => false,
+        };
+        let reading = self.0.iter().filter(|(_, e)| e.any(reads));
+        reading.map(|(at, _)| *at).collect()
+    }
+}
+
+/// An expression that a stored row has passed, and must pass again when a dump is loaded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum RowRule {
+    /// The check constraint at this position.
+    Check(usize),
+    /// The domain of the column at this position.
+    Domain(usize),
+    /// The expression of the generated column at this position, which may be hidden.
+    Generated(usize),
+}
+
+/// The rules of a table with their bound expressions.
+#[derive(Default)]
+pub struct RowRules(Vec<(RowRule, Expr)>);
+
+impl RowRules {
+    pub fn of(table: &Arc<Collection>, context: &BindContext<'_>) -> Result<RowRules> {
+        let mut binder = Binder::new(context, &[]);
+        let (_, relation) = binder.scan_of(table)?;
+        let mut all = Vec::new();
+        for (at, (name, e)) in binder.checks_of(table, &relation)?.into_iter().enumerate() {
+            let rule = match table.checks.get(at) {
+                Some(check) => check.is_valid.then_some(RowRule::Check(at)),
+                None => table.column(&name).map(RowRule::Domain),
+            };
+            all.extend(rule.map(|rule| (rule, e)));
+        }
+        let generated = binder.generated_of(table, &relation)?.into_iter();
+        all.extend(generated.map(|(at, e)| (RowRule::Generated(at), e)));
+        Ok(RowRules(all))
+    }
+
+    /// Those that test a value against other constraints of a domain than `before`.
+    pub fn with_other_domains(&self, before: &RowRules) -> Vec<RowRule> {
+        let tests_domain = |e: &Expr| matches!(e, Expr::Call { function, .. } if function.name == DOMAIN_CHECK.name);
+        let changed = self
+            .0
+            .iter()
+            .filter(|own| own.1.any(tests_domain) && !before.0.contains(own));
+        changed.map(|(rule, _)| *rule).collect()
+    }
+
+    /// The constraints whose result can depend on the labels or the attributes of a type.
+    pub fn depending_on(&self, type_oid: u32) -> Vec<RowRule> {
+        let is_row = |e: &Expr| matches!(e.data_type().element_or_self(), DataType::Record(_));
+        let depends = |(rule, e): &&(RowRule, Expr)| {
+            !matches!(rule, RowRule::Generated(_))
+                && e.any(|part| contains_type(part.data_type(), type_oid))
+                && e.any(|part| is_row(part) || !is_fixed(part))
+        };
+        self.0
+            .iter()
+            .filter(depends)
+            .map(|(rule, _)| *rule)
+            .collect()
+    }
+}
+
+/// Whether values of a type have values of the type with this OID in them, or are such values.
+fn contains_type(of: DataType, type_oid: u32) -> bool {
+    match of.element_or_self() {
+        of if of.user_oid() == Some(type_oid) => true,
+        DataType::Record(row) => {
+            let fields = row.fields().unwrap_or_default();
+            fields
+                .iter()
+                .any(|field| contains_type(field.data_type, type_oid))
+        }
+        _ => false,
     }
 }
 

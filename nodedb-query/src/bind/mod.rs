@@ -103,7 +103,7 @@ pub use define::{
     Reads, check_definitions, check_policy, check_transform, is_default_volatile, literal_types,
     policy_condition, reads_in, reads_of, type_over,
 };
-pub use derived::{Derived, seeks_in_document};
+pub use derived::{Derived, RowRule, RowRules, seeks_in_document};
 pub use domain::check_domain;
 pub use incremental::{Bucket, Incremental};
 use name::Scope;

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{Field, Schema};
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
+use nodedb_types::datatype::table::json::jsonb_from_written;
 use nodedb_types::failure::Object;
+use nodedb_types::json::DEPTH_MAX;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 
 use super::compiled::positioned;
@@ -14,9 +16,16 @@ use crate::array::Tiling;
 use crate::bind::RowCheck;
 use crate::plan::{Violation, check_not_null, failing_row};
 
-/// Fails with 22008 for an interval that could be stored and never read: batches count its time in nanoseconds.
+/// Fails with 22008 for an interval that could be stored and never read: batches count its time in nanoseconds. Fails
+/// with 54001 for JSON that no dump could load: the rows of a change stream are one level deeper than their values.
 fn check_readable(value: &Value) -> Result<()> {
+    let opens = |byte: &u8| matches!(byte, b'[' | b'{');
     match value {
+        Value::Jsonb(text)
+            if text.len() > 2 * DEPTH_MAX && text.bytes().filter(opens).count() > DEPTH_MAX =>
+        {
+            jsonb_from_written(text.clone()).map(drop)
+        }
         Value::Interval(interval) if interval.micros.checked_mul(1000).is_none() => Err(
             Failure::new(SqlState::DatetimeOverflow, "interval out of range").with_hint(
                 "The time part of an interval is at most 2,562,047 hours. Write the rest as days.",

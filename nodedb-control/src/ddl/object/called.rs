@@ -2,12 +2,13 @@
 //! also locks the names that the definition calls, so that a concurrent overload cannot take a call over (S3).
 //!
 //! Stored SQL has no list of what it calls. Its text is searched for names instead, which may lock more than it calls.
+//! The search is limited to the schemas that the author may use.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_query::extension::{PLPGSQL, Package};
-use nodedb_query::routine::{Declared, Language, Routine};
+use nodedb_query::routine::{Declared, Form, Language, Routine};
 use nodedb_types::name::OWN_TEMPORARY;
 use nodedb_types::trigger::Triggers;
 use nodedb_types::{Collection, CollectionId, DataType, Failure, RelationName, Result};
@@ -100,16 +101,28 @@ impl Uses {
     }
 
     /// The routines that may be called, and those that may be inlined into them.
-    fn routines<'a>(&mut self, catalog: &'a Snapshot) -> Vec<&'a Routine> {
+    fn routines<'a>(&mut self, ddl: &DdlContext, catalog: &'a Snapshot) -> Vec<&'a Routine> {
+        let info = &ddl.caller.info;
+        let seen = ddl.catalog().along(&info.path, info.role);
+        let is_in_reach = |name: &RelationName| match name.is_temporary() {
+            true => info.path.temporary.as_deref() == Some(name.schema()),
+            false => seen.check_uses(Some(name.schema())).is_ok(),
+        };
         let mut others: Vec<&Routine> = catalog.all_routines().map(|own| &**own).collect();
         let mut all = Vec::new();
         loop {
-            let is_used = |own: &mut &Routine| self.ids.contains(&own.id) || self.calls(&own.name);
+            let is_used = |own: &mut &Routine| {
+                self.ids.contains(&own.id) || self.calls(&own.name) && is_in_reach(&own.name)
+            };
             let found: Vec<_> = others.extract_if(.., is_used).collect();
             if found.is_empty() {
                 return all;
             }
             let inlined = found.iter().filter(|own| own.language == Language::Sql);
+            // An unquoted body was resolved with the rights of its own author.
+            let resolved = inlined.clone().filter(|own| own.form != Form::Quoted);
+            self.ids
+                .extend(resolved.flat_map(|own| &own.requires.routines));
             self.add_texts(inlined.map(|own| &own.source));
             all.extend(found);
         }
@@ -144,19 +157,33 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
     for change in ddl.command.open.schema.since(ddl.command.within.command) {
         uses.add(&change);
     }
-    let mut routines = uses.routines(before);
+    // A table may inline the new body of a function that the statement has replaced.
+    let after = ddl.catalog();
+    let replaced = uses
+        .own
+        .iter()
+        .filter_map(|id| before.routine_by_id(*id).and(after.routine_by_id(*id)));
+    let replaced = Vec::from_iter(
+        replaced
+            .map(|own| &**own)
+            .filter(|own| own.language == Language::Sql),
+    );
+    uses.add_texts(replaced.iter().map(|own| &own.source));
+    let mut routines = uses.routines(ddl, before);
+    super::inlined::hold_types(ddl, before, &[&routines[..], &replaced].concat(), stop).await?;
     routines.retain(|own| !uses.own.contains(&own.id));
     let mut extensions = before.extensions();
     extensions.retain(|own| uses.has_package(own.package) && !uses.own.contains(&own.package.id));
 
-    let ids = routines.iter().map(|routine| routine.id);
-    for id in ids.chain(extensions.iter().map(|extension| extension.package.id)) {
-        ddl.share(locks::relation(id), stop).await?;
-    }
+    // Names come first, as in `CREATE FUNCTION`. The other order could deadlock with it.
     let called = routines.iter().map(|routine| routine.name.clone());
     let names: BTreeSet<_> = called.chain(uses.built_in_names()).collect();
     for name in &names {
         ddl.share(locks::routine_name(name), stop).await?;
+    }
+    let ids = routines.iter().map(|routine| routine.id);
+    for id in ids.chain(extensions.iter().map(|extension| extension.package.id)) {
+        ddl.share(locks::relation(id), stop).await?;
     }
     let (now, installed) = (ddl.catalog(), ddl.catalog().extensions());
     let is_kept = |old: &Routine| {
@@ -169,7 +196,7 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
     let is_installed = |id| installed.iter().any(|extension| extension.package.id == id);
     // A routine that another transaction has created during the attempt is not locked.
     let has_new = ddl.has_catalog_changed() && {
-        let (used, own) = (uses.routines(&now), &uses.own);
+        let (used, own) = (uses.routines(ddl, &now), &uses.own);
         let is_new =
             |new: &&Routine| !own.contains(&new.id) && before.routine_by_id(new.id).is_none();
         used.iter().any(is_new)

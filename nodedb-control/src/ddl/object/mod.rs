@@ -3,6 +3,7 @@
 mod called;
 pub mod extension;
 pub mod group;
+mod inlined;
 pub mod model;
 pub(super) mod owned;
 pub mod property_graph;
@@ -27,6 +28,7 @@ use crate::persist::{boot, store};
 /// start. Ends the attempt if one of them has changed since.
 pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
     called::refuse_temporary(ddl)?;
+    inlined::refuse_broken(ddl, before)?;
     user_type::hold_used(ddl, before, stop).await?;
     called::hold(ddl, before, stop).await
 }

@@ -15,7 +15,7 @@ use nodedb_types::name::SearchPath;
 use nodedb_types::{CollectionId, Failure, RelationName, Result, SqlState};
 
 use crate::catalog::Snapshot;
-use crate::catalog::dependency::{Address, Part};
+use crate::catalog::dependency::{Address, Edge, Part, edges_to};
 use crate::catalog::object::{Kind, Object};
 use crate::catalog::pending::Change;
 use crate::catalog::routines::{callers_of_routine, captured_by};
@@ -77,6 +77,7 @@ async fn create(
             check_replacement(&old, &new)?;
             (new.id, new.access, new.comments) = (old.id, old.access.clone(), old.comments.clone());
             check_no_cycle(ddl, &new)?;
+            check_no_materialized_cycle(ddl, &new)?;
             redefine(ddl, &old, new, stop).await?;
         }
         None => {
@@ -158,6 +159,35 @@ fn check_no_cycle(ddl: &DdlContext, new: &Routine) -> Result<()> {
         {
             if !needed.contains(next) {
                 needed.push(*next);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The same for a cycle through materialized views. One with a plain view is allowed, because a dump can replace that later.
+fn check_no_materialized_cycle(ddl: &DdlContext, new: &Routine) -> Result<()> {
+    if new.requires.relations.is_empty() && new.requires.routines.is_empty() {
+        return Ok(());
+    }
+    let catalog = ddl.catalog();
+    let (mut users, mut at) = (vec![Address::Object(Kind::Routine, new.key())], 0);
+    while let Some(required) = users.get(at).cloned() {
+        at += 1;
+        for Edge { dependent, .. } in edges_to(&catalog, &required) {
+            let is_needed = match &dependent {
+                Address::Table(name) => new.requires.relations.contains(name),
+                Address::Object(Kind::Routine, key) => catalog
+                    .routine(key)
+                    .is_some_and(|own| new.requires.routines.contains(&own.id)),
+                _ => continue,
+            };
+            if is_needed {
+                let failure = Failure::unsupported("recursion through an unquoted function body");
+                return Err(failure.with_hint("Write the body as a string after AS."));
+            }
+            if !users.contains(&dependent) {
+                users.push(dependent);
             }
         }
     }

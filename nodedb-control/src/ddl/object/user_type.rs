@@ -4,7 +4,7 @@
 //! makes something use it takes the shared lock ([`hold_used`]).
 
 mod definitions;
-mod domain;
+pub(in crate::ddl) mod domain;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use nodedb_sql::statement::user_type::{
     Action, Attribute, AttributeChange, Definition, LabelChange, TypeStatement,
 };
 use nodedb_types::access::Access;
-use nodedb_types::datatype::{Enum, Field, Label, oid};
+use nodedb_types::datatype::{CatalogType, Enum, Field, Label, oid};
 use nodedb_types::schema::check_width;
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::ObjectName;
@@ -26,7 +26,7 @@ use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, type_use};
 use crate::ddl::change::{DdlContext, Outcome, duplicate, exists, missing};
 use crate::ddl::stop::Stop;
-use crate::ddl::table::derived;
+use crate::ddl::table::{derived, revalidate};
 use crate::ddl::{grant, locks, owner};
 
 pub async fn run(ddl: &DdlContext, statement: TypeStatement, stop: &mut Stop) -> Result<Outcome> {
@@ -252,6 +252,7 @@ fn field(
         let message = format!("column \"{name}\" specified more than once");
         return Err(Failure::new(SqlState::DuplicateColumn, message));
     }
+    refuse_object_names(&attribute.data_type, "an attribute of")?;
     let data_type = catalog
         .declared(&attribute.data_type)?
         .without_domain("an attribute")?;
@@ -329,6 +330,7 @@ async fn change_label(
         LabelChange::Add { .. } => replace(ddl, new).await?,
         LabelChange::Rename(..) => {
             definitions::replace_with_literals(ddl, new, None, stop).await?;
+            Box::pin(revalidate::after_type_change(ddl, old, stop)).await?;
         }
     }
     Ok(Outcome::Done)
@@ -384,13 +386,17 @@ async fn change_attributes(
         }
     }
     if (fields.len(), slots) != (own.fields().len(), own.slots) {
-        derived::refuse_other_fields(ddl, old)?;
+        let before = own.fields();
+        let is_dropped = |at: &usize| fields.iter().all(|field| field.slot != before[*at].slot);
+        let dropped = Vec::from_iter((0..before.len()).filter(is_dropped));
+        derived::refuse_other_fields(ddl, old, &dropped)?;
     }
     let new = UserType {
         body: Body::Composite(Composite::new(old.id, relation, fields, slots)?),
         ..old.clone()
     };
     definitions::replace_with_literals(ddl, new, None, stop).await?;
+    Box::pin(revalidate::after_type_change(ddl, old, stop)).await?;
     Ok(Outcome::noted(notices))
 }
 
@@ -443,4 +449,15 @@ pub async fn delete_part(
         _ => {}
     }
     replace(ddl, changed).await.map(|()| Vec::new())
+}
+
+/// Fails with 0A000 for `regclass` and its like. Only a column remembers that its numbers stand for names.
+fn refuse_object_names(written: &sqlparser::ast::DataType, what: &str) -> Result<()> {
+    match nodedb_query::catalog_type(written) {
+        Some(of @ (CatalogType::Registered(_) | CatalogType::AllRegistered(_))) => {
+            Err(Failure::unsupported(format!("{what} type {}", of.name()))
+                .with_hint("Use text, and cast it where the object is needed."))
+        }
+        _ => Ok(()),
+    }
 }

@@ -414,9 +414,28 @@ impl DdlContext {
         files: Option<Arc<dyn Files>>,
         bind: impl FnOnce(&BindContext<'_>) -> Result<T>,
     ) -> Result<T> {
+        self.bind_over(self.catalog(), who, files, bind)
+    }
+
+    /// [`DdlContext::bind`] in an earlier catalog.
+    pub(crate) fn bind_in<T>(
+        &self,
+        catalog: &Arc<Snapshot>,
+        bind: impl FnOnce(&BindContext<'_>) -> Result<T>,
+    ) -> Result<T> {
+        self.bind_over(catalog.clone(), Authority::of_node(), None, bind)
+    }
+
+    fn bind_over<T>(
+        &self,
+        snapshot: Arc<Snapshot>,
+        who: Authority,
+        files: Option<Arc<dyn Files>>,
+        bind: impl FnOnce(&BindContext<'_>) -> Result<T>,
+    ) -> Result<T> {
         let context = BindContext {
             catalog: Arc::new(SessionCatalog {
-                snapshot: self.catalog(),
+                snapshot,
                 settings: Vec::new(),
                 sessions: self.caller.worker.node.sessions.clone(),
                 files,
@@ -430,8 +449,10 @@ impl DdlContext {
 
     /// Binds the expressions of a changed definition.
     pub(crate) fn check_definitions(&self, changed: &Collection) -> Result<()> {
-        let changed = Arc::new(changed.clone());
-        self.bind(|context| nodedb_query::check_definitions(&changed, context))
+        let (changed, catalog) = (Arc::new(changed.clone()), self.catalog());
+        let before = catalog.collection(&changed.name).map(|own| &**own);
+        let before = before.filter(|own| own.id == changed.id);
+        self.bind(|context| nodedb_query::check_definitions(&changed, before, context))
     }
 
     /// Fails unless the engine of an existing collection supports its changed definition. Removes options that the

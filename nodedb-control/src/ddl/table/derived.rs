@@ -13,11 +13,12 @@ use nodedb_query::routine::Routine;
 use nodedb_query::user_type::UserType;
 use nodedb_types::{Collection, Failure, Result, SqlState};
 
-use super::rewrite;
+use super::{revalidate, rewrite};
 use crate::catalog::dependency::Address;
 use crate::catalog::routines::callers_of_routine;
 use crate::ddl::change::DdlContext;
 use crate::ddl::index;
+use crate::ddl::object::user_type;
 use crate::ddl::stop::Stop;
 use crate::write::exclusion;
 
@@ -82,16 +83,27 @@ fn has_derived(table: &Collection) -> bool {
 }
 
 /// Runs `change`, which gives a locked routine another definition. Then it writes the tables again whose stored values the
-/// routine computes differently now. The role must own these tables, because an error can show their rows.
+/// routine computes differently now, and tests the values of the domains that call it. The role must own these tables,
+/// because an error can show their rows.
 pub(in crate::ddl) async fn recomputing(
     ddl: &DdlContext,
     routine: &Routine,
     change: impl Future<Output = Result<()>>,
     stop: &mut Stop,
 ) -> Result<()> {
+    let callers = callers_of_routine(&ddl.catalog(), routine);
+    let mut has_domains = false;
+    for caller in &callers {
+        if let Address::OfType(name, ..) = caller
+            && let Some(domain) = user_type::lock(ddl, name, stop).await?
+        {
+            user_type::domain::lock_family(ddl, &domain, stop).await?;
+            has_domains = true;
+        }
+    }
     let catalog = ddl.catalog();
     let mut before: Vec<(Arc<Collection>, Derived)> = Vec::new();
-    for caller in callers_of_routine(&catalog, routine) {
+    for caller in callers {
         if let Address::Table(name) | Address::Part(name, ..) = &caller
             && let Some(table) = catalog.collection(name).filter(|table| has_derived(table))
             && before.iter().all(|(known, _)| known.id != table.id)
@@ -100,6 +112,9 @@ pub(in crate::ddl) async fn recomputing(
         }
     }
     change.await?;
+    if has_domains {
+        Box::pin(revalidate::after_domain_change(ddl, &catalog, stop)).await?;
+    }
     for (old, values) in before {
         if derived(ddl, &old)?.changed_since(&values).is_empty() {
             continue;
@@ -146,7 +161,12 @@ async fn recompute(
             .with_detail("Primary keys, foreign keys and partition keys are not computed again."));
     }
     ddl.command.open.check_settled(table.id)?;
-    ddl.check_definitions(table)?;
+    // The texts of these columns are the same, but their meaning is new.
+    let mut unchanged = Collection::clone(table);
+    for at in columns {
+        unchanged.columns[*at].default = None;
+    }
+    ddl.bind(|context| nodedb_query::check_definitions(table, Some(&unchanged), context))?;
     let all = rewrite::same(table, table.kept());
     rewrite::replace(ddl, table, Collection::clone(table), Some(&all), stop).await?;
     let catalog = ddl.catalog();
@@ -157,11 +177,21 @@ async fn recompute(
     Ok(())
 }
 
-/// Fails with 0A000 if a stored value would change when a composite type gains or loses an attribute.
-pub(in crate::ddl) fn refuse_other_fields(ddl: &DdlContext, of: &UserType) -> Result<()> {
+/// Fails with 0A000 if a stored value would change when a composite type gains or loses an attribute. `dropped`: the
+/// positions of those that it loses.
+pub(in crate::ddl) fn refuse_other_fields(
+    ddl: &DdlContext,
+    of: &UserType,
+    dropped: &[usize],
+) -> Result<()> {
     let catalog = ddl.catalog();
     for table in catalog.all_collections().filter(|table| has_derived(table)) {
-        if let Some(at) = derived(ddl, table)?.testing_all_fields(of.oid()).first() {
+        let values = derived(ddl, table)?;
+        let changed = [
+            values.testing_all_fields(of.oid()),
+            values.reading_fields(of.oid(), dropped),
+        ];
+        if let Some(at) = changed.concat().first() {
             let text = table.columns[*at].default.as_deref().unwrap_or_default();
             let what = format!("changing type {} in this way", of.name);
             return Err(Failure::unsupported(what)

@@ -21,6 +21,7 @@ pub mod preview;
 pub mod property;
 pub mod readers;
 pub mod rename;
+pub mod revalidate;
 pub mod rewrite;
 pub mod serial;
 pub mod sync;

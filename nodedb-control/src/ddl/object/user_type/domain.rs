@@ -3,19 +3,17 @@
 use std::collections::BTreeSet;
 
 use nodedb_query::user_type::{Body, Domain, UserType};
-use nodedb_sql::build::Sql;
 use nodedb_sql::name::fold;
 use nodedb_sql::print::stored_expression;
-use nodedb_sql::sql;
 use nodedb_sql::statement::user_type::{DomainChange, DomainClause};
 use nodedb_types::schema::Check;
-use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
+use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast;
 
 use crate::catalog::{Snapshot, serial, type_use};
 use crate::ddl::change::{DdlContext, Outcome, duplicate, missing};
 use crate::ddl::stop::Stop;
-use crate::ddl::table::create;
+use crate::ddl::table::{create, revalidate};
 
 pub(super) fn define(
     ddl: &DdlContext,
@@ -24,6 +22,7 @@ pub(super) fn define(
     clauses: &[DomainClause],
 ) -> Result<Domain> {
     let catalog = ddl.catalog();
+    super::refuse_object_names(base, "a domain over")?;
     let base = create::declared(base, &catalog)?;
     if base.data_type.is_pseudo() {
         let message = format!(
@@ -153,7 +152,7 @@ pub(super) async fn alter(
     ddl.bind(|context| nodedb_query::check_domain(name, &domain, context))?;
     let is_stricter =
         domain.not_null && !before.not_null || domain.checks.len() > before.checks.len();
-    let body = Body::Domain(domain);
+    let (body, catalog) = (Body::Domain(domain), ddl.catalog());
     super::replace(
         ddl,
         UserType {
@@ -163,13 +162,18 @@ pub(super) async fn alter(
     )
     .await?;
     if is_stricter {
-        validate(ddl, old, stop).await?;
+        lock_family(ddl, old, stop).await?;
+        Box::pin(revalidate::after_domain_change(ddl, &catalog, stop)).await?;
     }
     Ok(Outcome::Done)
 }
 
-/// Locks the tables that have columns of a domain, and fails unless their values satisfy its new definition.
-async fn validate(ddl: &DdlContext, domain: &UserType, stop: &mut Stop) -> Result<()> {
+/// Locks the domains that are declared over a locked one, directly or not.
+pub(in crate::ddl) async fn lock_family(
+    ddl: &DdlContext,
+    domain: &UserType,
+    stop: &mut Stop,
+) -> Result<()> {
     let mut family = BTreeSet::from([domain.id]);
     // A domain is younger than the one that it is declared over.
     let mut all: Vec<_> = ddl.catalog().all_types().cloned().collect();
@@ -183,40 +187,5 @@ async fn validate(ddl: &DdlContext, domain: &UserType, stop: &mut Stop) -> Resul
             family.insert(own.id);
         }
     }
-    let columns = |table: &Collection| -> Vec<String> {
-        let own = table
-            .shown()
-            .filter(|(_, c)| c.domain.is_some_and(|id| family.contains(&id)));
-        own.map(|(_, column)| column.name.clone()).collect()
-    };
-    for table in ddl
-        .catalog()
-        .all_collections()
-        .filter(|table| !columns(table).is_empty())
-    {
-        // The domain's owner wrote the constraints, so they must not see rows that this role could not read.
-        let may = |table: &Collection| ddl.owns(&table.access, "table", &table.name);
-        let table = ddl.table(&table.name, may, stop).await?;
-        for column in columns(&table) {
-            let cast = sql!(
-                "SELECT count(CAST({} AS {})) FROM {}",
-                Sql::name(&column),
-                Sql::relation(&domain.name),
-                Sql::relation(&table.name)
-            );
-            let checked = ddl.first_row(&table.name, &cast).await;
-            checked.map_err(|failure| violated(failure, &column, &table.name))?;
-        }
-    }
     Ok(())
-}
-
-fn violated(failure: Failure, column: &str, table: &str) -> Failure {
-    let what = match failure.code() {
-        SqlState::NotNullViolation => "null values",
-        SqlState::CheckViolation => "values that violate the new constraint",
-        _ => return failure,
-    };
-    let message = format!("column \"{column}\" of table \"{table}\" contains {what}");
-    Failure::new(failure.code(), message)
 }

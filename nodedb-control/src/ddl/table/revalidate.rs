@@ -1,0 +1,143 @@
+//! Tests stored rows again when a change of a type or a function changes a rule that they have passed (C1).
+
+use std::sync::Arc;
+
+use nodedb_query::user_type::UserType;
+use nodedb_query::{RowRule, RowRules};
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
+use nodedb_types::{Collection, Failure, Result, SqlState};
+
+use crate::catalog::Snapshot;
+use crate::ddl::change::DdlContext;
+use crate::ddl::stop::Stop;
+use crate::execute::nested::RunAs;
+
+fn has_rules(table: &&Arc<Collection>) -> bool {
+    let mut columns = table.columns.iter();
+    !table.checks.is_empty() || columns.any(|own| own.is_generated || own.domain.is_some())
+}
+
+/// Locks the tables that test values against a domain whose constraints mean something else than in `before`, and fails
+/// unless their rows pass. The caller has locked the domains.
+pub(in crate::ddl) async fn after_domain_change(
+    ddl: &DdlContext,
+    before: &Arc<Snapshot>,
+    stop: &mut Stop,
+) -> Result<()> {
+    for table in ddl.catalog().all_collections().filter(has_rules) {
+        let old = ddl.bind_in(before, |context| RowRules::of(table, context));
+        let rules = match ddl.bind(|context| RowRules::of(table, context)) {
+            // This change has not broken it.
+            Err(_) if old.is_err() => continue,
+            new => new?.with_other_domains(&old.unwrap_or_default()),
+        };
+        if rules.is_empty() {
+            continue;
+        }
+        // The role wrote the constraints, so they must not see rows that it could not read.
+        let owns = |table: &Collection| ddl.owns(&table.access, "table", &table.name);
+        let table = ddl.table(&table.name, owns, stop).await?;
+        for rule in rules {
+            test(ddl, &table, rule, ddl.validating(&table.name)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The same for the constraints that can depend on the labels or the attributes of a locked type. The role need not own
+/// the tables, so an error shows none of their values.
+pub(in crate::ddl) async fn after_type_change(
+    ddl: &DdlContext,
+    changed: &UserType,
+    stop: &mut Stop,
+) -> Result<()> {
+    for table in ddl.catalog().all_collections().filter(has_rules) {
+        let rules = ddl.bind(|context| RowRules::of(table, context));
+        for rule in rules.unwrap_or_default().depending_on(changed.oid()) {
+            let table = ddl.table(&table.name, |_| Ok(()), stop).await?;
+            let tested = test(ddl, &table, rule, RunAs::owner_of(&table)).await;
+            tested.map_err(|failure| match failure.code().code().starts_with("22") {
+                true => violated(&table, rule, SqlState::CheckViolation),
+                false => failure,
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// A query that fails with 23502 or 23514 if a value of a column is not one of its domain.
+pub fn domain_query(catalog: &Snapshot, table: &Collection, at: usize) -> Result<Sql> {
+    let column = &table.columns[at];
+    let domain = column.domain.and_then(|id| catalog.type_by_id(id));
+    let domain = domain.ok_or_else(|| Failure::internal("a domain that is not in the catalog"))?;
+    Ok(sql!(
+        "SELECT count(CAST({} AS {})) FROM {}",
+        Sql::name(&column.name),
+        Sql::relation(&domain.name),
+        Sql::relation(&table.name)
+    ))
+}
+
+/// Whether a query has failed because a value is not one of a domain.
+pub fn is_violation(failure: &Failure) -> bool {
+    matches!(
+        failure.code(),
+        SqlState::NotNullViolation | SqlState::CheckViolation
+    )
+}
+
+/// Fails unless all rows of a locked table pass a rule.
+async fn test(ddl: &DdlContext, table: &Collection, rule: RowRule, run: RunAs) -> Result<()> {
+    // Without the join, the planner would read the stored values of an index in place of its expression.
+    let rows = sql!(
+        "{}, (SELECT FROM generate_series(1, 1)) AS {}",
+        Sql::relation(&table.name),
+        Sql::name(if &*table.name == "one" {
+            "other"
+        } else {
+            "one"
+        })
+    );
+    let query = match rule {
+        RowRule::Check(at) => {
+            let condition = Sql::stored(&table.checks[at].condition)?;
+            sql!("SELECT 1 FROM {} HAVING NOT bool_and({})", rows, condition)
+        }
+        RowRule::Domain(at) => domain_query(&ddl.catalog(), table, at)?,
+        RowRule::Generated(at) => {
+            let value = Sql::stored(table.columns[at].default.as_deref().unwrap_or_default())?;
+            sql!("SELECT count({}) FROM {}", value, rows)
+        }
+    };
+    match run.first_row(&ddl.reader(), &query).await {
+        Ok(Some(_)) if matches!(rule, RowRule::Check(_)) => {
+            Err(violated(table, rule, SqlState::CheckViolation))
+        }
+        Err(failure) if is_violation(&failure) => Err(violated(table, rule, failure.code())),
+        other => other.map(drop),
+    }
+}
+
+fn violated(of: &Collection, rule: RowRule, code: SqlState) -> Failure {
+    let table = &of.name;
+    let what = match code {
+        SqlState::NotNullViolation => "null values",
+        _ => "values that violate the new constraint",
+    };
+    let message = match rule {
+        RowRule::Check(at) => {
+            let name = &of.checks[at].name;
+            format!("check constraint \"{name}\" of relation \"{table}\" is violated by some row")
+        }
+        RowRule::Generated(at) if of.columns[at].is_hidden => {
+            let text = of.columns[at].default.as_deref().unwrap_or_default();
+            format!("expression {text} of table \"{table}\" has {what}")
+        }
+        RowRule::Domain(at) | RowRule::Generated(at) => {
+            let column = &of.columns[at].name;
+            format!("column \"{column}\" of table \"{table}\" contains {what}")
+        }
+    };
+    Failure::new(code, message)
+}
