@@ -85,7 +85,11 @@ fn own_files(cores: u16) {
                 (2, Protocol::Pgwire) => files.clone(),
                 _ => sample(&files, usize::from(cores) + 4 * at),
             };
-            run_files(&files, cores, *protocol, &Known::none()).assert_clean();
+            // These files leave roles, schemas and types behind, so each gets a new node.
+            let per_node = if folder == "session" { 1 } else { usize::MAX };
+            for files in files.chunks(per_node) {
+                run_files(files, cores, *protocol, &Known::none()).assert_clean();
+            }
         }
     }
 }
