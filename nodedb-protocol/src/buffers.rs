@@ -1,21 +1,23 @@
 //! A limit for the large messages that all connections hold together (law P5).
 //!
 //! A client can leave a message half sent or an answer unread for as long as it likes. That memory does not come from
-//! the statements' pool, so such a client can only make other large messages fail.
+//! the statements' pool, so such a client can only make other large messages fail, and each role has its share (B2).
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use nodedb_bridge::share::Claimant;
+use nodedb_query::ByteLedger;
 use nodedb_types::limits::VALUE_BYTES_MAX;
 use nodedb_types::{Failure, Result, SqlState};
 
 /// A buffer up to this size is not counted, bytes.
 pub const UNCOUNTED_BYTES_MAX: usize = 256 << 10;
 
-/// The bytes in large buffers of one node.
+/// The bytes in large buffers of one node, as one claimant sees them.
 pub struct Buffers {
-    used: AtomicUsize,
+    used: Arc<ByteLedger>,
+    claimant: Claimant,
     limit: usize,
 }
 
@@ -29,8 +31,18 @@ impl Buffers {
     /// `limit`: in bytes; it is raised to the size of the largest value.
     pub fn new(limit: usize) -> Arc<Buffers> {
         Arc::new(Buffers {
-            used: AtomicUsize::new(0),
+            used: Arc::default(),
+            claimant: Claimant::Superuser,
             limit: limit.max(VALUE_BYTES_MAX),
+        })
+    }
+
+    /// The same buffers for a client that has logged in.
+    pub fn of(&self, claimant: Claimant) -> Arc<Buffers> {
+        Arc::new(Buffers {
+            used: self.used.clone(),
+            claimant,
+            limit: self.limit,
         })
     }
 
@@ -39,21 +51,20 @@ impl Buffers {
         if bytes <= UNCOUNTED_BYTES_MAX {
             return Ok(None);
         }
-        let others = self.used.fetch_add(bytes, Ordering::Relaxed);
-        let buffers = self.clone();
-        let reservation = Reservation { buffers, bytes };
-        if others > 0 && others + bytes > self.limit {
+        let capacity = |total| if total == 0 { usize::MAX } else { self.limit };
+        if self.used.take(self.claimant, bytes, capacity).is_none() {
             return Err(Failure::new(SqlState::OutOfMemory, "out of memory")
                 .with_detail("Large messages of connections have used up their memory.")
                 .with_hint("Try again later, or start the server with more --memory."));
         }
-        Ok(Some(reservation))
+        let buffers = self.clone();
+        Ok(Some(Reservation { buffers, bytes }))
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.buffers.used.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.buffers.used.release(self.buffers.claimant, self.bytes);
     }
 }
 

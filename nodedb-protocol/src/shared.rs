@@ -2,9 +2,13 @@
 
 use std::sync::{Arc, OnceLock};
 
+use nodedb_bridge::descriptors::Eviction;
+use nodedb_bridge::share::Claimant;
 use nodedb_control::node::Node;
+use nodedb_types::role::Role;
 use tokio::sync::mpsc;
 
+use crate::admission::Connections;
 use crate::buffers::Buffers;
 use crate::login::Logins;
 use crate::relay::Peers;
@@ -19,6 +23,7 @@ use crate::tls::Tls;
 pub struct Shared {
     /// Large messages that connections hold.
     pub buffers: Arc<Buffers>,
+    pub(crate) connections: Connections,
     pub logins: Logins,
     /// The cursors of RESP's `SCAN`.
     pub scans: Cursors,
@@ -33,7 +38,14 @@ pub struct Shared {
     /// Set by the server on a node of a cluster.
     pub peers: OnceLock<Box<dyn Peers>>,
     /// Brings relayed connections to the HTTP listener.
-    pub(crate) relayed_http: OnceLock<mpsc::Sender<Stream>>,
+    pub(crate) relayed_http: OnceLock<mpsc::Sender<(Stream, Eviction)>>,
+}
+
+impl Shared {
+    /// The large messages of connections, within the share of a role.
+    pub fn buffers_of(&self, role: &Role) -> Arc<Buffers> {
+        self.buffers.of(Claimant::of_role(role))
+    }
 }
 
 /// Gives a node its listeners' state.
@@ -46,6 +58,7 @@ impl Listening for Node {
         let shared = self.listeners.get_or_init(|| {
             Box::new(Shared {
                 buffers: Buffers::new(self.memory.limit()),
+                connections: Connections::default(),
                 logins: Logins::default(),
                 scans: Cursors::default(),
                 watches: Arc::default(),

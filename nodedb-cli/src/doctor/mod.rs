@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use indicatif::HumanBytes;
 use nodedb_server::config::IoSetting;
-use nodedb_server::{Config, memory};
+use nodedb_server::{Config, data_dir, memory, processors};
 
 use crate::serve::Settings;
 use crate::shell::Exit;
@@ -74,6 +74,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("io_uring", io_uring),
     ("open files", open_files),
     ("memory", memory),
+    ("cores", cores),
     ("file system", file_system),
     ("disk space", disk_space),
     ("sync time", sync_time),
@@ -139,12 +140,13 @@ fn open_files(_: &Config) -> io::Result<Finding> {
     let line = limits
         .lines()
         .find_map(|l| l.strip_prefix("Max open files"));
-    let soft = line.and_then(|line| line.split_whitespace().next());
-    let soft = soft.ok_or(io::ErrorKind::NotFound)?;
-    let fact = format!("the limit is {soft}");
-    match soft.parse::<u64>() {
+    // The server raises the soft limit to the hard one.
+    let hard = line.and_then(|line| line.split_whitespace().nth(1));
+    let hard = hard.ok_or(io::ErrorKind::NotFound)?;
+    let fact = format!("the limit is {hard}");
+    match hard.parse::<u64>() {
         Ok(limit) if limit < OPEN_FILES_WANTED => {
-            let advice = "Each connection needs one. Run ulimit -n 65536 before ndb serve.\n\
+            let advice = "Each connection needs one. Raise the hard limit (ulimit -Hn) to 65536.\n\
                 The package's service has that limit already.";
             finding(Level::Warning, fact, advice)
         }
@@ -173,6 +175,26 @@ fn memory(config: &Config) -> io::Result<Finding> {
         finding(Level::Warning, fact, advice)
     } else {
         good(fact)
+    }
+}
+
+fn cores(config: &Config) -> io::Result<Finding> {
+    let processors = processors::count();
+    let existing = data_dir::shards(&config.data_dir);
+    let existing = existing.map_err(|failure| io::Error::other(failure.to_string()))?;
+    let shards = existing.or(config.shards);
+    let shards = shards.unwrap_or_else(|| data_dir::default_shards(processors));
+    match (config.cores, processors::unused(processors, shards)) {
+        (Some(cores), _) if cores > shards => {
+            let fact = format!("{cores} cores are more than the {shards} shards");
+            let advice = "Lower --cores, or create a data directory with more --shards.";
+            finding(Level::Error, fact, advice)
+        }
+        (None, Some(fact)) => finding(Level::Warning, fact, processors::UNUSED_ADVICE),
+        (cores, _) => good(format!(
+            "{} for {shards} shards",
+            cores.unwrap_or(processors)
+        )),
     }
 }
 

@@ -21,25 +21,41 @@ const OWN_COLUMNS: [(&str, &str); 6] = [
     ("row_end_role", "text"),
 ];
 
-/// Writes them for those of `tables` that have any. It runs in the transaction that has read the rows.
+/// The names of the system-versioned tables.
+pub async fn tables(client: &Client) -> Result<Vec<String>> {
+    let query = format!("SELECT {TABLE} FROM pg_catalog.ndb_versioned_tables");
+    let rows = ask(client, &query).await?;
+    Ok(rows.iter().map(|row| row.text(0).to_owned()).collect())
+}
+
+/// Writes them for those of `tables` that have any. It runs in the transaction that has read the rows. The history
+/// of a table in `lost` is empty.
 pub async fn write(
     client: &Client,
     dump: &Dump,
     tables: &[Table],
+    lost: &[String],
     out: &mut impl Write,
 ) -> Result<()> {
     let find = |name: &str| tables.iter().find(|table| table.name == name);
     let versioned =
         format!("SELECT {TABLE}, since, retention FROM pg_catalog.ndb_versioned_tables ORDER BY 1");
     for row in ask(client, &versioned).await? {
-        let Some(Table { name, columns, .. }) = find(row.text(0)) else {
+        let Some(Table {
+            name,
+            columns,
+            generated,
+            ..
+        }) = find(row.text(0))
+        else {
             continue;
         };
         if dump.postgres {
             eprintln!("left out: the history of table {name}");
             continue;
         }
-        let data = columns.join(", ");
+        // A generated column may be part of the key.
+        let data = [&columns[..], generated].concat().join(", ");
         let declared = OWN_COLUMNS
             .map(|(column, of)| format!("NULL::{of} AS {column}"))
             .join(", ");
@@ -49,13 +65,10 @@ pub async fn write(
             "CREATE TEMPORARY TABLE ndb_versions AS SELECT {data}, {declared} FROM {name} WITH NO DATA;"
         )?;
         let own = OWN_COLUMNS.map(|(column, _)| column).join(", ");
-        copy_rows(
-            client,
-            &format!("(SELECT {data}, {own} FROM {name} FOR SYSTEM_TIME ALL)"),
-            "ndb_versions",
-            out,
-        )
-        .await?;
+        if !lost.contains(name) {
+            let versions = format!("(SELECT {data}, {own} FROM {name} FOR SYSTEM_TIME ALL)");
+            copy_rows(client, &versions, "ndb_versions", out).await?;
+        }
         writeln!(
             out,
             "ALTER TABLE {name} ADD SYSTEM VERSIONING USING ndb_versions SINCE {};",

@@ -25,7 +25,7 @@ fn run(folder: &Folder, line: &str) -> (Option<i32>, String) {
 #[test]
 fn the_doctor_says_what_to_change_and_leaves_nothing() {
     let folder = Folder::new("doctor");
-    let (code, said) = run(&folder, "ulimit -Sn 256; $0 doctor --io auto");
+    let (code, said) = run(&folder, "ulimit -n 256; $0 doctor --io auto");
     assert_eq!(code, Some(0), "{said}");
     assert!(
         said.contains("warning open files the limit is 256 Each"),
@@ -39,6 +39,30 @@ fn the_doctor_says_what_to_change_and_leaves_nothing() {
         said.contains("Lower --memory") && said.contains("cannot write in /proc"),
         "{said}"
     );
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn more_cores_or_processors_than_shards_are_reported() {
+    let folder = Folder::new("cores");
+    let (data, log) = (folder.path().join("data"), folder.path().join("log"));
+    let mut command = serving(&data, &["--shards", "4"]);
+    command
+        .arg("--log-file")
+        .arg(&log)
+        .env("NODEDB_TEST_FAULT", "eight_processors");
+    let server = Server::launch(&mut command).expect("a server");
+    let doctor = "NODEDB_TEST_FAULT=eight_processors $0 doctor --data-dir data";
+    let (_, said) = run(&folder, doctor);
+    assert!(said.contains("warning cores only 4 of 8"), "{said}");
+    let (_, said) = run(&folder, &format!("{doctor} --cores 4"));
+    assert!(said.contains("ok cores 4 for 4 shards"), "{said}");
+    let (code, said) = run(&folder, &format!("{doctor} --cores 8"));
+    assert_eq!(code, Some(1), "{said}");
+    assert!(said.contains("error cores 8 cores are more"), "{said}");
+    assert!(server.terminate().success());
+    let logged = std::fs::read_to_string(log).expect("a log");
+    assert!(logged.contains("only 4 of 8 processors"), "{logged}");
 }
 
 #[test]

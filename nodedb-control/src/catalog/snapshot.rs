@@ -1,5 +1,6 @@
 //! One immutable state of a database's catalog.
 
+mod invalid;
 mod partitions;
 mod shared;
 mod types;
@@ -61,11 +62,12 @@ pub struct Snapshot {
     database: DatabaseId,
     shared: Arc<shared::Shared>,
     objects: Arc<Objects>,
+    invalid_indexes: Arc<BTreeSet<IndexId>>,
     /// Each change starts a new one.
     cache: Arc<nodedb_query::CatalogCache>,
     path: Arc<SearchPath>,
     /// Who looks names up; `None`: the node itself.
-    role: Option<RoleId>,
+    pub(super) role: Option<RoleId>,
 }
 
 #[derive(Clone, Default, Debug)]
@@ -103,6 +105,7 @@ impl Default for Snapshot {
             database: DatabaseId::DEFAULT,
             shared: Arc::default(),
             objects: Arc::default(),
+            invalid_indexes: Arc::default(),
             cache: Arc::default(),
             path: Arc::default(),
             role: None,
@@ -193,10 +196,7 @@ impl Snapshot {
     /// The same for a name by itself.
     pub fn find(&self, schema: Option<&str>, name: &str) -> RelationName {
         let is_seen = |name: &RelationName| self.has_relation(name) && self.uses(name.schema());
-        match schema {
-            Some(_) => self.path.find(schema, name, |name| self.has_relation(name)),
-            None => self.path.find(schema, name, is_seen),
-        }
+        nodedb_query::find_relation(&self.path, schema, name, is_seen)
     }
 
     /// The name that a new relation gets. 3F000 when there is no schema for it.
@@ -576,6 +576,10 @@ impl Snapshot {
     /// The collection, or 42P01 with the closest name as hint.
     pub fn require(&self, name: &RelationName) -> Result<&Arc<Collection>> {
         self.collection(name).ok_or_else(|| {
+            if nodedb_query::is_system_relation(name.schema(), name) {
+                let message = format!("permission denied: \"{name}\" is a system catalog");
+                return Failure::new(SqlState::InsufficientPrivilege, message);
+            }
             if self.sequences.contains_key(name) || self.view_definition(name).is_some() {
                 let message = format!("\"{name}\" is not a table");
                 return Failure::new(SqlState::WrongObjectType, message);
@@ -754,7 +758,7 @@ impl Catalog for SessionCatalog {
     }
 
     fn indexes(&self, collection: CollectionId) -> Vec<Arc<Index>> {
-        self.snapshot.indexes_of(collection).cloned().collect()
+        self.snapshot.indexes_with_state(collection)
     }
 
     fn referred(&self, collection: CollectionId) -> BTreeSet<usize> {
@@ -847,6 +851,8 @@ impl Catalog for SessionCatalog {
     fn virtual_table(&self, schema: &str, name: &str) -> Option<Arc<dyn VirtualTable>> {
         // Jobs and streams are read by statements of their own.
         match schema {
+            // Only a relation that the search path knows can be provided, so that no user's can shadow it.
+            _ if !nodedb_query::is_system_relation(schema, name) => None,
             "pg_catalog" if name == "ndb_consumers" => self
                 .sessions
                 .clone()

@@ -147,6 +147,14 @@ pub fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Use> {
             );
         }
     }
+    for stream in catalog.streams_of(table.id) {
+        let filter = stream.options.filter.as_deref().unwrap_or_default();
+        add(
+            Part::Stream,
+            stream.shown_name(),
+            named(catalog, filter, false),
+        );
+    }
     if let Some(view) = table.defining_view() {
         let whole = Address::Table(table.name.clone());
         all.retain(|(address, _)| !matches!(address, Address::Part(_, Part::Column, _)));
@@ -195,9 +203,9 @@ fn of_triggers(catalog: &Snapshot, relation: &RelationName, triggers: &Triggers)
 
 fn of_index(catalog: &Snapshot, table: &Collection, index: &Index) -> Vec<Use> {
     let computed = index
-        .columns
-        .iter()
-        .map(|at| &table.columns[*at])
+        .entry_columns()
+        .into_iter()
+        .map(|at| &table.columns[at])
         .filter(|c| c.is_hidden);
     let texts = computed
         .filter_map(|column| column.default.as_ref())

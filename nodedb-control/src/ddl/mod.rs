@@ -1,6 +1,7 @@
-//! Schema changes: one module for each kind of object. All run in a transaction through [`change`].
+//! Schema changes: one module for each kind of object. All run in a transaction through [`attempt`].
 
 pub mod access_token;
+pub mod attempt;
 pub mod cascade;
 pub mod change;
 pub mod comment;
@@ -14,6 +15,7 @@ pub mod namespace;
 pub mod object;
 pub mod owner;
 pub mod policy;
+pub mod quota;
 pub mod role;
 pub mod sequence;
 pub mod statement;

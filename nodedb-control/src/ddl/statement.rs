@@ -30,17 +30,6 @@ use super::{comment, drop, grant, namespace, policy, role, sequence};
 /// The names of temporary relations must have their session's schema already. `CREATE TABLE AS` runs through
 /// [`rewrite::create_as`], because its session binds the query.
 pub async fn run(ddl: &DdlContext, statement: SchemaStatement, stop: &mut Stop) -> Result<Outcome> {
-    let before = ddl.catalog();
-    let outcome = dispatch(ddl, statement, stop).await?;
-    super::object::hold_used(ddl, &before, stop).await?;
-    Ok(outcome)
-}
-
-async fn dispatch(
-    ddl: &DdlContext,
-    statement: SchemaStatement,
-    stop: &mut Stop,
-) -> Result<Outcome> {
     let catalog = ddl.catalog();
     // On the heap, so that this future is not as large as the largest of them.
     match statement {
@@ -186,7 +175,7 @@ async fn create_schema(
             );
             return Err(Failure::new(SqlState::InvalidTableDefinition, message));
         }
-        Box::pin(dispatch(within, element, stop)).await?;
+        Box::pin(run(within, element, stop)).await?;
     }
     Ok(done)
 }
@@ -409,7 +398,7 @@ async fn change_role(
     statement: RoleStatement,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let named = |name: &ast::Ident| role_name(name, &ddl.caller.info.user);
+    let named = |name: &ast::Ident| role_name(name, &ddl.caller.info);
     match statement {
         RoleStatement::Create { name, options } => {
             role::create(ddl, name::fold(&name)?, options, stop).await
@@ -441,12 +430,12 @@ async fn change_role(
     }
 }
 
-/// The role that a statement names. `own`: the session's, which `CURRENT_USER` means.
-pub fn role_name(name: &ast::Ident, own: &str) -> Result<String> {
-    let words = ["current_user", "current_role", "session_user"];
-    let is_own = |word: &&str| name.value.eq_ignore_ascii_case(word);
-    match name.quote_style {
-        None if words.iter().any(is_own) => Ok(own.to_owned()),
-        _ => name::fold(name),
-    }
+/// The role that a statement names, which may be by `CURRENT_USER`, `CURRENT_ROLE` or `SESSION_USER`.
+pub fn role_name(name: &ast::Ident, info: &nodedb_query::catalog::SessionInfo) -> Result<String> {
+    let folded = name::fold(name)?;
+    Ok(match (&*folded, name.quote_style) {
+        ("current_user" | "current_role", None) => info.user.clone(),
+        ("session_user", None) => info.session_user.clone(),
+        _ => folded,
+    })
 }

@@ -15,12 +15,11 @@ use sqlparser::ast::Ident;
 
 use super::change::{DdlContext, Outcome};
 use super::consumer::{self, Start};
-use super::object::view;
+use super::object::{new_id, view};
 use super::stop::Stop;
 use crate::catalog::dependency::{Address, Part};
 use crate::catalog::trigger::{names_column, renamed_condition};
 use crate::catalog::type_use;
-use crate::persist::boot;
 
 /// A locked table or view.
 struct Subject {
@@ -262,13 +261,6 @@ async fn create(
     Ok(())
 }
 
-async fn new_id(ddl: &DdlContext, stop: &mut Stop) -> Result<CollectionId> {
-    let _lock = stop.unless(ddl.worker().node.changes.lock()).await?;
-    boot::next_id(ddl.worker(), "collection", CollectionId::FIRST_USER.0)
-        .await
-        .map(CollectionId)
-}
-
 /// Replaces the copies that a locked partition has of row triggers of its table. A trigger that has changed is among both
 /// `removed` and `added`. Fails with 42710 if the partition has a trigger of its own with a new one's name.
 pub(super) async fn replace_copies(
@@ -316,7 +308,16 @@ async fn lock_function(
     definition: &Definition,
     stop: &mut Stop,
 ) -> Result<CollectionId> {
-    let (schema, name) = nodedb_sql::name::relation(&definition.function)?;
+    // Dumps write a built-in function with its schema.
+    let parts = definition
+        .function
+        .0
+        .iter()
+        .filter_map(|part| part.as_ident());
+    let (schema, name) = match &Vec::from_iter(parts.map(nodedb_sql::name::lowered))[..] {
+        [schema, name] if schema == "pg_catalog" => (Some(schema.clone()), name.clone()),
+        _ => nodedb_sql::name::relation(&definition.function)?,
+    };
     let missing = || {
         let message = format!(
             "function {}() does not exist",

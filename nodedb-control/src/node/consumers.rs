@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use super::model::LocalModels;
 use super::outbound::Outbound;
 use super::registry::Registry;
+use super::restored::HeldJobs;
 use crate::catalog::Snapshot;
 use crate::catalog::consumer::{self, Definition, Position};
 
@@ -37,8 +38,12 @@ pub enum State {
 pub struct Progress {
     pub state: State,
     pub is_paused: bool,
+    /// A restored copy holds it. Only [`Consumers::list`] sets this.
+    pub is_held: bool,
     pub is_dropped: bool,
     pub position: Position,
+    /// The consumer reached `position` with this version of the catalog, or with a later one.
+    pub catalog_version: u64,
     /// The commit in its row. It is behind `position` while there are no events for it.
     pub saved: CommitTs,
     pub events: u64,
@@ -54,6 +59,7 @@ impl Progress {
     pub fn state_name(&self) -> &'static str {
         match self.state {
             _ if self.is_paused => "paused",
+            _ if self.is_held => "held",
             State::Waiting => "waiting",
             State::Running => "running",
             State::Retrying => "retrying",
@@ -64,7 +70,7 @@ impl Progress {
     /// The age of its position in seconds, or 0 if it has nothing to do. `None` if it has no position yet.
     pub fn lag_seconds(&self, now_ms: u64) -> Option<f64> {
         match self.position.commit_ts {
-            _ if self.state == State::Waiting && !self.is_paused => Some(0.0),
+            _ if self.state == State::Waiting && !self.is_paused && !self.is_held => Some(0.0),
             CommitTs(0) => None,
             position => Some(now_ms.saturating_sub(position.unix_ms()) as f64 / 1000.0),
         }
@@ -118,13 +124,19 @@ impl Status {
         self.wake.subscribe()
     }
 
-    /// Waits until all commits up to `until` are applied. Fails with 55000 if the consumer is paused, stopped or dropped.
-    pub async fn wait_for(&self, until: CommitTs) -> Result<()> {
+    /// Waits until all commits up to `until` are applied, and the definitions of `catalog_version` are in effect.
+    /// Fails with 55000 if the consumer is paused, stopped or dropped.
+    ///
+    /// The position alone does not cover a schema change. That is published after its commit, so the consumer can pass
+    /// the commit while it still has the old definitions.
+    pub async fn wait_for(&self, until: CommitTs, catalog_version: u64) -> Result<()> {
         let mut progress = self.progress.subscribe();
         self.wake();
         loop {
             let reason = match &*progress.borrow_and_update() {
-                now if now.position.commit_ts > until => return Ok(()),
+                now if now.position.commit_ts > until && now.catalog_version >= catalog_version => {
+                    return Ok(());
+                }
                 now if now.is_dropped => Some("was dropped"),
                 now if now.is_paused => Some("is paused"),
                 now if now.state == State::Stopped => Some("has stopped"),
@@ -202,6 +214,7 @@ impl LogSamples {
 #[derive(Default)]
 pub struct Consumers {
     all: Mutex<BTreeMap<CollectionId, Arc<Status>>>,
+    pub held: HeldJobs,
     /// The server sets it at startup.
     pub log: OnceLock<LogHold>,
     /// The same.
@@ -264,7 +277,11 @@ impl Consumers {
         let entries = self.entries();
         let with_progress = |definition: Definition| {
             let progress = entries.get(&definition.id).map(|status| status.progress());
-            (definition, progress.unwrap_or_default())
+            let progress = Progress {
+                is_held: self.held.holds(definition.kind, definition.id),
+                ..progress.unwrap_or_default()
+            };
+            (definition, progress)
         };
         all.into_iter().map(with_progress).collect()
     }

@@ -4,8 +4,10 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use nodedb_bridge::share::{self, Claimant, Permit, Shares};
 use nodedb_query::catalog::Signal;
 use nodedb_types::limits::CONNECTIONS_MAX;
+use nodedb_types::role::Right;
 use nodedb_types::scram::is_same;
 use nodedb_types::{Failure, Result, RoleId, SessionId, SqlState};
 
@@ -14,12 +16,14 @@ use super::cancel::Cancel;
 use super::consumers::Consumers;
 use super::notifications::{Listener, Queue};
 use super::recall::Recalls;
+use crate::catalog::Snapshot;
 
 /// Every session that is open.
 #[derive(Default)]
 pub struct Registry {
     last: AtomicU64,
     open: Mutex<HashMap<u64, Entry>>,
+    shares: Shares,
     pub notifications: Queue,
     pub consumers: Consumers,
     /// What the sessions' vector queries have measured.
@@ -42,6 +46,13 @@ pub struct Registered {
     pub activity: Arc<Activity>,
     pub listener: Arc<Listener>,
     registry: Arc<Registry>,
+    _permit: Permit,
+}
+
+/// The 53300 of a client that has its share of `capacity` connections or sessions.
+pub fn too_many_clients(capacity: usize) -> Failure {
+    let message = "sorry, too many clients already";
+    Failure::new(SqlState::TooManyConnections, message).with_detail(share::exceeded(capacity))
 }
 
 impl Registry {
@@ -50,19 +61,16 @@ impl Registry {
     }
 
     /// `secret`: what a cancel request must bring along. `activity`: what the session with this id is
-    /// doing. 53300 when there are too many.
+    /// doing. 53300 when the claimant has its share of the sessions.
     pub fn enter(
         self: &Arc<Self>,
+        claimant: Claimant,
         secret: Vec<u8>,
         activity: impl FnOnce(SessionId) -> Activity,
     ) -> Result<Registered> {
+        let permit = self.shares.take(claimant, CONNECTIONS_MAX);
+        let _permit = permit.ok_or_else(|| too_many_clients(CONNECTIONS_MAX))?;
         let mut open = self.entries();
-        if open.len() >= CONNECTIONS_MAX {
-            return Err(Failure::new(
-                SqlState::TooManyConnections,
-                "sorry, too many clients already",
-            ));
-        }
         let id = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         let cancel = Arc::new(Cancel::default());
         let activity = Arc::new(activity(SessionId(id)));
@@ -78,6 +86,7 @@ impl Registry {
             cancel,
             activity,
             registry: self.clone(),
+            _permit,
         })
     }
 
@@ -107,6 +116,18 @@ impl Registry {
                 entry.cancel.terminate();
             }
         }
+    }
+
+    /// Ends the sessions whose role or database is gone, and those of clients that may no longer log in. A job runs as
+    /// an owner, which needs no `LOGIN`.
+    pub fn end_revoked(&self, catalog: &Snapshot) {
+        self.end_those(|session| {
+            let has_role = match session.origin.client {
+                Some(_) => (catalog.role(&session.user)).is_some_and(|role| role.has(Right::Login)),
+                None => catalog.role_by_id(session.role).is_some(),
+            };
+            !has_role || catalog.database_by_id(session.database).is_none()
+        });
     }
 
     /// What a session does; `None` when it has ended.
@@ -212,7 +233,7 @@ mod tests {
                 logging,
             )
         };
-        let session = registry.enter(vec![1, 2, 3, 4], activity);
+        let session = registry.enter(Claimant::Superuser, vec![1, 2, 3, 4], activity);
         let session = session.expect("there is room");
         let process = session.id.0 as u32;
         registry.cancel(process, &[1, 2, 3]);

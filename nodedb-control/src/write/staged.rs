@@ -13,11 +13,13 @@ use nodedb_bridge::plan::{
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_query::plan::{WritePlan, WriteSource};
 use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
-use nodedb_types::{CollectionId, Failure, Result, ShardId, SqlState};
+use nodedb_types::{CollectionId, Failure, Result, ShardId, SqlState, threshold};
 
 use super::{Done, Drained, Target, autocommit, check_size, drain, pause, pipeline, write_bytes};
+use crate::catalog::system::SYNC;
 use crate::dispatch::route::{Pace, into_requests};
 use crate::node::Counters;
+use crate::persist::sync;
 use crate::transaction::deadlock::unless_deadlocked;
 
 use crate::transaction::two_phase::staged_bytes;
@@ -78,7 +80,7 @@ pub(crate) async fn try_again(
     tries: u32,
     failure: Failure,
 ) -> Result<()> {
-    let is_stale = caller.stale();
+    let is_stale = caller.stale() || failure.needs_new_plan();
     command.open.undo(command.within.command, !is_stale).await?;
     if is_stale {
         return Err(failure);
@@ -172,7 +174,8 @@ async fn keyed(
     rows.iter().for_each(|row| command.open.write(row.shard));
     let is_plain = target.returning.is_none() && !command.open.sorts_locks.get();
     let core = dispatcher.single_core(&rows);
-    let Some(core) = core.filter(|_| is_plain && bytes <= STAGE_CHUNK_BYTES_MAX) else {
+    let Some(core) = core.filter(|_| is_plain && bytes <= threshold(STAGE_CHUNK_BYTES_MAX, 128))
+    else {
         // Boxed, so that the future of the usual write stays small.
         return Box::pin(in_parts(caller, command, &statement, target, rows)).await;
     };
@@ -239,7 +242,7 @@ async fn in_parts(
     let parts: Vec<(Vec<RecordBatch>, u64)> = unless_deadlocked(caller, command, all).await?;
     let affected = parts.iter().map(|(_, rows)| rows).sum();
     let mut batches: Vec<RecordBatch> = parts.into_iter().flat_map(|(b, _)| b).collect();
-    let mut memory = Charge::new(caller.worker.node.account());
+    let mut memory = Charge::new(caller.account());
     let mut shown = Vec::new();
     if let Some(returning) = &target.returning {
         if !keeps_order {
@@ -265,10 +268,32 @@ pub async fn write_system(
     caller: &StatementContext,
     command: &Command,
     collection: CollectionId,
+    mut rows: Vec<RowWrite>,
+) -> Result<u64> {
+    if collection != SYNC {
+        return write_system_part(caller, command, collection, rows).await;
+    }
+    for row in &mut rows {
+        sync::place(&caller.worker, row)?;
+    }
+    let mut changed = 0;
+    for (_, rows) in caller.worker.dispatcher.scatter(rows) {
+        changed += write_system_part(caller, command, collection, rows).await?;
+    }
+    Ok(changed)
+}
+
+/// Writes rows of a system collection that belong to one core.
+async fn write_system_part(
+    caller: &StatementContext,
+    command: &Command,
+    collection: CollectionId,
     rows: Vec<RowWrite>,
 ) -> Result<u64> {
     let dispatcher = &caller.worker.dispatcher;
-    command.open.write(ShardId::CATALOG);
+    let shard = rows.first().map_or(ShardId::CATALOG, |row| row.shard);
+    command.open.write(shard);
+    rows.iter().for_each(|row| command.open.write(row.shard));
     let mut within = TransactionRef::clone(&command.within);
     within.keeps_snapshot = false;
     let statement = caller.worker.statement(
@@ -284,7 +309,7 @@ pub async fn write_system(
         rows,
         returning: None,
     });
-    let reader = dispatcher.send_to(ShardId::CATALOG, &statement, op).await;
+    let reader = dispatcher.send_to(shard, &statement, op).await;
     let written = unless_deadlocked(caller, command, dispatcher.written(reader));
     Ok(written.await?.1)
 }

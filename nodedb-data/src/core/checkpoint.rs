@@ -279,14 +279,20 @@ impl State {
         let dir = checkpoint.store_dir.borrow().clone();
         let mut passed: Option<Position> = None;
         for (&id, shard) in &self.shards {
-            self.prepare_index_snapshots(shard).await?;
+            self.prepare_index_snapshots(shard).await;
             let from = self.needed_from();
             let snapshot = self.snapshot_between_commits(id).await?;
+            self.copy_out_skipped(shard).await?;
             let held = || self.watermarks.are_extents_held();
             let is_at_rest = || self.wal().stats().bytes == checkpoint.log_bytes.get();
             let written = shard
                 .write_checkpoint(snapshot, &self.io, &dir, &self.budget, held, is_at_rest)
-                .await?;
+                .await;
+            // An index can fail while it prepares or makes its snapshot.
+            for table in shard.tables() {
+                self.report_invalid(&table);
+            }
+            let written = written?;
             // Indexes may now merge what was sealed for their snapshots, and free what the
             // snapshots shared.
             for table in shard.tables() {
@@ -308,16 +314,15 @@ impl State {
         }
     }
 
-    async fn prepare_index_snapshots(&self, shard: &Shard) -> Result<()> {
+    async fn prepare_index_snapshots(&self, shard: &Shard) {
         for table in shard.tables() {
             for index in table.indexes() {
                 let prepared = self
                     .budget
                     .drive(|turn| index.method.borrow_mut().poll_prepare_save(turn));
-                prepared.await?;
+                prepared.await;
             }
         }
-        Ok(())
     }
 
     async fn snapshot_between_commits(&self, shard: ShardId) -> Result<ShardSnapshot> {
@@ -357,7 +362,7 @@ impl State {
         let open = self.transactions.borrow();
         let open = open.values().filter(|t| t.is_prepared_in(id)).map(|t| t.id);
         let in_doubt = self.in_doubt.borrow();
-        shard.snapshot(mark, open.chain(in_doubt.of_shard(id)).collect())
+        Ok(shard.snapshot(mark, open.chain(in_doubt.of_shard(id)).collect()))
     }
 
     /// Where a start has to read this core's chain from.

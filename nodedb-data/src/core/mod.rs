@@ -23,6 +23,7 @@ pub mod config;
 pub mod executor;
 mod ffi;
 mod gather;
+mod invalid;
 mod key_operation;
 mod large;
 mod lock_waits;
@@ -37,6 +38,7 @@ pub mod replica;
 pub mod reply;
 pub mod run;
 pub mod schema;
+mod set_aside;
 pub mod state;
 mod trace;
 pub mod transaction;
@@ -62,7 +64,7 @@ use nodedb_bridge::wiring::CoreEnds;
 use nodedb_types::schema::Collection;
 use nodedb_types::{CollectionId, Failure, Result};
 
-pub use config::{CoreConfig, Faults, PanicIn};
+pub use config::{CoreConfig, Faults, IndexFault, PanicIn};
 use executor::{Executor, LocalFuture, TaskKind};
 pub use ffi::thread_cpu_ns;
 pub use read_only::ReadOnlyFlag;
@@ -180,6 +182,7 @@ impl Core {
             upcalls_waiting: RefCell::default(),
             shards,
             catalog: RefCell::default(),
+            set_aside: ends.set_aside,
             wal: OnceCell::new(),
             to_apply: RefCell::default(),
             to_apply_signal: executor::Signal::default(),
@@ -558,6 +561,7 @@ fn report(state: &State, turns: Turns) -> CoreReport {
         collections: collections(state),
         indexes: state.known_indexes(),
         emitting: emitting(state),
+        set_aside: state.set_aside.collections().collect(),
         rows: tables.filter(|t| !t.id.is_system()).map(|t| t.rows()).sum(),
         turns_cpu: turns.cpu,
         turns_wall: turns.wall,

@@ -15,18 +15,21 @@ use std::sync::Arc;
 use nodedb_types::{Collection, CommitTs, Failure, Index, IndexId, Lsn, Result, SqlState, TxnId};
 
 use super::Shard;
-use super::manifest::{self, ColumnsEntry, IndexEntry, Manifest, Root, SnapshotEntry, TableEntry};
+use super::manifest::{
+    self, ColumnsEntry, IndexEntry, Manifest, Root, SetAsideMark, SnapshotEntry, TableEntry,
+};
+use super::set_aside::is_of_table;
 use super::table::{Table, TableIndex};
 use crate::core::executor::Signal;
 use crate::index::pages::Page;
-use crate::index::snapshot::SNAPSHOT_HEADER_BYTES_MAX;
+use crate::index::snapshot::{SNAPSHOT_HEADER_BYTES_MAX, invalid_cause};
 use crate::index::{IndexSnapshot, LoadedPart, SnapshotPart, step};
 use crate::io::IoHandle;
 use crate::pace::Budget;
 use crate::store::buffer_pool::PageKind;
 use crate::store::columns::{self, Columns};
 use crate::store::extent::{Extent, OwnedExtent};
-use crate::store::file::{ExtentReader, ExtentWriter, StoreFile, damaged};
+use crate::store::file::{ExtentReader, ExtentWriter, StoreFile, damaged, not_written};
 use crate::store::key_index::KeyIndex;
 use crate::store::key_page::{KeyPagesSnapshot, PageId, PageStore};
 use crate::store::location::{Chunk, LocationTable};
@@ -45,6 +48,8 @@ const FREE_UNITS: u32 = 2;
 pub struct Store {
     file: RefCell<Option<Rc<StoreFile>>>,
     sequence: Cell<u64>,
+    /// From where a start replays the log over the last checkpoint.
+    replay_from: Cell<Option<(ChainId, Position)>>,
     /// The manifest of the last checkpoint.
     manifest: RefCell<Vec<OwnedExtent>>,
     /// The parts of index snapshots that it names.
@@ -98,6 +103,9 @@ struct TableSnapshot {
     collection: Arc<Collection>,
     emit: Option<NonZeroU64>,
     dropped: bool,
+    set_aside: Option<SetAsideMark>,
+    /// Written in place of the fields below, for a table that could not be loaded.
+    unloaded: Option<Rc<TableEntry>>,
     next_id: u64,
     keys: (PageId, usize),
     pages: KeyPagesSnapshot,
@@ -107,7 +115,7 @@ struct TableSnapshot {
 }
 
 impl Table {
-    fn snapshot(&self) -> Result<TableSnapshot> {
+    fn snapshot(&self) -> TableSnapshot {
         let dropped = self.is_dropped();
         debug_assert!(
             dropped || self.has_columns() || self.keys.borrow().len() as u64 == self.rows(),
@@ -117,13 +125,17 @@ impl Table {
         for index in self.indexes.borrow().iter().filter(|_| !dropped) {
             // One that is not public yet becomes so by a record behind this checkpoint, or goes.
             let index_snapshot = match index.built.get() == u32::MAX {
-                true => index.method.borrow_mut().save()?,
+                true => index.method.borrow_mut().save(),
                 false => None,
             };
             let pages = index.method.borrow().pages().save();
             indexes.push((index.definition.clone(), index_snapshot, pages));
         }
-        Ok(TableSnapshot {
+        let set_aside = self.set_aside.borrow();
+        let set_aside = set_aside.as_ref().filter(|_| !dropped);
+        TableSnapshot {
+            set_aside: set_aside.map(|state| state.mark.clone()),
+            unloaded: set_aside.and_then(|state| state.unloaded.clone()),
             collection: self.collection(),
             emit: self.emit.get(),
             dropped,
@@ -136,13 +148,13 @@ impl Table {
                 .as_ref()
                 .map(|columns| columns.borrow().snapshot()),
             indexes,
-        })
+        }
     }
 }
 
 impl Shard {
     /// The shard as it is now: no commit may be half applied.
-    pub fn snapshot(&self, mark: CheckpointInfo, open: Vec<TxnId>) -> Result<ShardSnapshot> {
+    pub fn snapshot(&self, mark: CheckpointInfo, open: Vec<TxnId>) -> ShardSnapshot {
         assert!(
             self.applied_lsn.get() <= self.durable_lsn.get(),
             "a checkpoint holds only durable records"
@@ -153,14 +165,19 @@ impl Shard {
         let dropped: Vec<_> = dropping.iter().filter_map(Weak::upgrade).collect();
         let live = self.tables();
         let tables = live.iter().chain(&dropped).map(|t| t.snapshot());
-        Ok(ShardSnapshot {
+        ShardSnapshot {
             lsn: self.applied_lsn.get(),
             open,
             segments,
             next_segment,
-            tables: tables.collect::<Result<_>>()?,
+            tables: tables.collect(),
             mark,
-        })
+        }
+    }
+
+    /// The number of the last checkpoint, and from where a start replays the log over it.
+    pub fn last_checkpoint(&self) -> (u64, Option<(ChainId, Position)>) {
+        (self.store.sequence.get(), self.store.replay_from.get())
     }
 
     /// Pages and other bytes of the shard's file, and how many of them are free.
@@ -185,22 +202,10 @@ impl Shard {
         Ok(file)
     }
 
-    /// Empties the indexes of a table that have pinned a damaged page, so that the start builds them from the
-    /// rows. False when there is none.
-    pub async fn reset_damaged_indexes(&self, table: &Table) -> Result<bool> {
-        let mut any = false;
-        for index in table.indexes() {
-            let pages = index.method.borrow().pages().clone();
-            match table.paged(|_| pages.check_pinned()).await {
-                Err(failure) if failure.code() == SqlState::DataCorrupted => {
-                    self.store.parts.borrow_mut().remove(&index.definition.id);
-                    table.reset_index(index.definition.id)?;
-                    any = true;
-                }
-                read => read?,
-            }
-        }
-        Ok(any)
+    /// Empties an index, so that the start builds it from the rows.
+    pub fn reset_index(&self, table: &Table, id: IndexId) {
+        self.store.parts.borrow_mut().remove(&id);
+        table.reset_index(id);
     }
 
     /// Writes dirty pages of rows, keys and indexes to free blocks, so that they can be evicted. No
@@ -328,8 +333,12 @@ impl Shard {
             "a root reads back"
         );
         file.sync().await?;
+        if sequence == 1 {
+            file.add_to_inventory().await?;
+        }
         file.write_root(sequence, &root).await?;
         self.store.sequence.set(sequence);
+        self.store.replay_from.set(Some((mark.chain, mark.from)));
         Ok(())
     }
 }
@@ -356,6 +365,15 @@ async fn write_manifest(
         tables: Vec::new(),
     };
     for table in &snapshot.tables {
+        if let Some(entry) = &table.unloaded {
+            manifest.tables.push(TableEntry {
+                collection: table.collection.clone(),
+                emit: table.emit,
+                set_aside: table.set_aside.clone(),
+                ..TableEntry::clone(entry)
+            });
+            continue;
+        }
         let mut indexes = Vec::new();
         for (definition, index_snapshot, pages) in &table.indexes {
             // Those of an index that is being built are written only to leave memory.
@@ -392,6 +410,7 @@ async fn write_manifest(
             collection: table.collection.clone(),
             emit: table.emit,
             dropped: table.dropped,
+            set_aside: table.set_aside.clone(),
             next_id: table.next_id,
             keys_root: table.keys.0.0,
             keys_len: table.keys.1 as u64,
@@ -523,7 +542,9 @@ pub async fn load(
     let mut reader = ExtentReader::new(&file, budget);
     let manifest = read_manifest(&mut reader, root).await?;
     let segments = PageTable::new(&shard.buffer_pool, PageKind::Rows);
-    let segments = reader.get_pages(&manifest.segments, segments).await?;
+    let (segments, damaged_rows) = reader
+        .get_shared_pages(&manifest.segments, segments)
+        .await?;
     *shard.log.borrow_mut() = RowLog::from_snapshot(segments, manifest.next_segment);
     let (mut parts, mut dropped) = (Parts::new(), Vec::new());
     for entry in &manifest.tables {
@@ -532,8 +553,9 @@ pub async fn load(
             reader: &mut reader,
             budget,
             clock: root.clock,
+            damaged_rows: &damaged_rows,
         };
-        let table = load.table(entry, &mut parts, &file).await?;
+        let table = load.table_or_placeholder(entry, &mut parts, &file).await?;
         if entry.dropped {
             shard.add_dropping(&table);
             dropped.push(table);
@@ -545,6 +567,7 @@ pub async fn load(
     shard.restore_lsn(root.lsn);
     let store = &shard.store;
     store.sequence.set(root.sequence);
+    store.replay_from.set(Some((root.chain, root.from)));
     *store.manifest.borrow_mut() = root.manifest.iter().map(|&p| file.own(p)).collect();
     let index_snapshots = parts.len() as u64;
     *store.parts.borrow_mut() = parts;
@@ -561,9 +584,61 @@ struct LoadTable<'a, 'b> {
     reader: &'a mut ExtentReader<'b>,
     budget: &'a Budget,
     clock: CommitTs,
+    /// Segments of the row log that do not hold what was written.
+    damaged_rows: &'a [Extent],
 }
 
 impl LoadTable<'_, '_> {
+    /// Loads a table. A user's table that cannot be loaded is set aside, and keeps its extents (N1).
+    async fn table_or_placeholder(
+        &mut self,
+        entry: &TableEntry,
+        parts: &mut Parts,
+        file: &StoreFile,
+    ) -> Result<Rc<Table>> {
+        let (count, mut own_parts) = (self.reader.count(), Parts::new());
+        let lasting = entry.set_aside.clone().filter(|mark| mark.has_skipped);
+        let failure = match self.table(entry, &mut own_parts, file).await {
+            Ok(table) => {
+                parts.extend(own_parts);
+                if let Some(mark) = lasting {
+                    table.set_aside.take();
+                    table.mark_set_aside(mark, None);
+                }
+                return Ok(table);
+            }
+            Err(failure) if is_of_table(&failure) && !entry.collection.id.is_system() => failure,
+            Err(failure) => return Err(failure),
+        };
+        let (groups, extents) = entry.extents();
+        self.reader.keep(count, &groups, extents).await?;
+        let (shard, collection) = (self.shard, entry.collection.clone());
+        let table = Table::new(
+            shard.share,
+            collection,
+            shard.log.clone(),
+            &shard.buffer_pool,
+        );
+        table.emit.set(entry.emit);
+        let mark = lasting.unwrap_or_else(|| SetAsideMark::new(&failure));
+        table.mark_set_aside(mark, Some(Rc::new(entry.clone())));
+        if entry.dropped {
+            table.set_dropped();
+        }
+        Ok(Rc::new(table))
+    }
+
+    /// Sets a user's table aside if the segment of this row is damaged.
+    fn check_segment(&self, table: &Table, location: crate::store::row_log::Location) {
+        if self.damaged_rows.is_empty() || table.id.is_system() || table.is_set_aside() {
+            return;
+        }
+        let extent = self.shard.log.borrow().extent_of(location);
+        if let Some(extent) = extent.filter(|extent| self.damaged_rows.contains(extent)) {
+            table.mark_set_aside(SetAsideMark::new(&not_written(table.shard, extent)), None);
+        }
+    }
+
     async fn table(
         &mut self,
         entry: &TableEntry,
@@ -604,26 +679,59 @@ impl LoadTable<'_, '_> {
             table.set_dropped();
         }
         for index in &entry.indexes {
-            table.add_index(index.definition.clone())?;
+            table.add_index(index.definition.clone());
             let Some(index_snapshot) = &index.index_snapshot else {
                 continue;
             };
-            let added = table.find_index(index.definition.id);
-            let added = added.expect("it was added");
-            // One that another release has written is built from the rows.
-            let version = index_snapshot
-                .header
-                .first_chunk()
-                .map(|v| u16::from_le_bytes(*v));
-            if version.is_some_and(|v| v != added.method.borrow().snapshot_version()) {
-                self.skip_index_snapshot(index_snapshot, file).await?;
-                continue;
+            let (id, count) = (index.definition.id, self.reader.count());
+            match self.index(&table, id, index_snapshot, parts, file).await {
+                // The rows are whole, so the start builds the index from them.
+                Err(failure) if is_of_table(&failure) => {
+                    let (groups, extents) = index_snapshot.extents();
+                    self.reader.keep(count, &groups, extents).await?;
+                    table.reset_index(id);
+                }
+                loaded => loaded?,
             }
-            let kept = self.index_snapshot(&added, index_snapshot, file).await?;
-            parts.insert(index.definition.id, kept);
-            added.built.set(u32::MAX);
         }
         Ok(Rc::new(table))
+    }
+
+    /// Loads an index that was added to its table.
+    async fn index(
+        &mut self,
+        table: &Table,
+        id: IndexId,
+        index_snapshot: &SnapshotEntry,
+        parts: &mut Parts,
+        file: &StoreFile,
+    ) -> Result<()> {
+        let added = table.find_index(id);
+        let added = added.expect("it was added");
+        if let Some(cause) = invalid_cause(&index_snapshot.header) {
+            added.method.borrow_mut().invalidate(cause);
+            added.built.set(u32::MAX);
+            self.skip_index_snapshot(index_snapshot, file).await?;
+            return Ok(());
+        }
+        // One that another release has written is built from the rows.
+        let version = index_snapshot
+            .header
+            .first_chunk()
+            .map(|v| u16::from_le_bytes(*v));
+        if version.is_some_and(|v| v != added.method.borrow().snapshot_version()) {
+            self.skip_index_snapshot(index_snapshot, file).await?;
+            return Ok(());
+        }
+        let kept = self.index_snapshot(&added, index_snapshot, file).await?;
+        // So is one whose method refuses the snapshot.
+        if added.check_valid().is_err() {
+            table.reset_index(id);
+            return Ok(());
+        }
+        parts.insert(id, kept);
+        added.built.set(u32::MAX);
+        Ok(())
     }
 
     async fn key_pages(&mut self, tables: &[(u32, Extent)]) -> Result<PageStore> {
@@ -681,6 +789,7 @@ impl LoadTable<'_, '_> {
                     over.push(surrogate);
                 } else {
                     lost |= !log.borrow().could_hold(location);
+                    self.check_segment(table, location);
                     table.alive.borrow_mut().insert(surrogate.get());
                 }
                 seen += 1;
@@ -731,7 +840,7 @@ impl LoadTable<'_, '_> {
         pages.load(page_table, index_snapshot.parts.iter().map(|(id, _)| *id));
         method
             .borrow_mut()
-            .load(&index_snapshot.header, index_snapshot.parts.len())?;
+            .load(&index_snapshot.header, index_snapshot.parts.len());
         let mut kept = HashMap::new();
         for (number, (id, extents)) in index_snapshot.parts.iter().enumerate() {
             let bytes = self.reader.get_all(extents).await?;

@@ -5,9 +5,11 @@
 //! it blocks.
 
 pub mod csv;
+pub mod exact;
 mod infer;
 pub mod ndjson;
 pub mod sample;
+pub mod shape;
 
 use std::io::{BufRead, Read};
 

@@ -12,20 +12,24 @@ use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::datatype::table::timetz::TIMETZ;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::text::{Style, parse_in};
-use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value};
+use nodedb_types::{Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
 
+use super::derived::is_fixed;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope};
 use super::{BindContext, Binder};
 use crate::catalog::SessionInfo;
 use crate::expr::Expr;
-use crate::function::Volatility;
 use crate::rel::{ColumnId, Rel, Scan};
 
-/// Checks the expressions of a new collection.
+/// Checks the expressions of a new or changed collection. `before`: its definition so far.
 /// Fails with the SQLSTATE that PostgreSQL gives for one that cannot stand there.
-pub fn check_definitions(collection: &Arc<Collection>, context: &BindContext<'_>) -> Result<()> {
+pub fn check_definitions(
+    collection: &Arc<Collection>,
+    before: Option<&Collection>,
+    context: &BindContext<'_>,
+) -> Result<()> {
     let mut binder = Binder::new(context, &[]);
     binder.defines = true;
     for target in 0..collection.columns.len() {
@@ -36,7 +40,7 @@ pub fn check_definitions(collection: &Arc<Collection>, context: &BindContext<'_>
     }
     let (_, relation) = binder.collection(collection.clone(), None)?;
     binder.checks_of(collection, &relation)?;
-    check_generated(collection, context)?;
+    check_generated(collection, before, context)?;
     match binder.parameters.is_empty() {
         true => Ok(()),
         false => Err(Failure::new(
@@ -213,11 +217,15 @@ pub(super) struct Mode {
     pub is_existing: bool,
     /// Its value is stored, so it must not depend on the session's formats.
     pub has_default_formats: bool,
+    /// A constant in what was bound so far comes from the session or the catalog, such as a setting.
+    pub has_passing_constants: bool,
 }
 
-/// Refuses generated columns that are not a function of the row's own values.
+/// Refuses generated columns that are not a function of the row's own values. Those that are the same in `before` are
+/// not judged again: an earlier release may have accepted more.
 pub(super) fn check_generated(
     collection: &Arc<Collection>,
+    before: Option<&Collection>,
     context: &BindContext<'_>,
 ) -> Result<()> {
     if !collection.columns.iter().any(|column| column.is_generated) {
@@ -239,7 +247,23 @@ pub(super) fn check_generated(
         let mut binder = Binder::new(&context, &[]);
         binder.defines = true;
         let (scan, relation) = binder.scan_of(collection)?;
-        Ok((binder.generated_of(collection, &relation)?, scan))
+        let mut generated = Vec::new();
+        for (at, column) in collection.columns.iter().enumerate() {
+            binder.definition.has_passing_constants = false;
+            let Some(e) = binder.generated_at(collection, &relation, at)? else {
+                continue;
+            };
+            let reads = read_by(&e, &scan).into_iter().chain([at]);
+            let mut involved = reads.map(|at| &collection.columns[at]);
+            if before.is_some_and(|before| involved.all(|own| has_same(before, own))) {
+                continue;
+            }
+            if binder.definition.has_passing_constants {
+                return Err(not_immutable(column));
+            }
+            generated.push((at, e));
+        }
+        Ok((generated, scan))
     };
     let (here, scan) = bind(3600)?;
     // What another time zone gives is not written down.
@@ -251,28 +275,8 @@ pub(super) fn check_generated(
         if e.has_subquery() {
             return Err(Failure::unsupported("a subquery in a generated column"));
         }
-        let is_fixed = |e: &Expr| match e {
-            Expr::Volatile { .. } | Expr::Access { .. } => false,
-            Expr::Call {
-                function,
-                arguments,
-                ..
-            } => {
-                // These write their arguments out.
-                let writes = ["||", "concat", "concat_ws", "format"].contains(&function.name);
-                let text = DataType::Text(None);
-                let is_text_fixed = |e: &Expr| is_cast_fixed(e.data_type(), text);
-                function.volatility == Volatility::Immutable
-                    && (!writes || arguments.iter().all(is_text_fixed))
-            }
-            Expr::Cast { operand, to, .. } => is_cast_fixed(operand.data_type(), *to),
-            _ => true,
-        };
         if e != elsewhere || e.any(|part| !is_fixed(part)) {
-            return refused(match column.is_hidden {
-                true => "functions in index expression must be marked IMMUTABLE".to_owned(),
-                false => "generation expression is not immutable".to_owned(),
-            });
+            return Err(not_immutable(column));
         }
         let reads = read_by(e, &scan).into_iter();
         let mut generated = reads.filter(|read| collection.columns[*read].is_generated);
@@ -291,21 +295,21 @@ pub(super) fn check_generated(
     Ok(())
 }
 
-/// Whether a cast gives the same in every session. In PostgreSQL the text of a day or a moment depends on
-/// settings, and what such a text means, too.
-fn is_cast_fixed(from: DataType, to: DataType) -> bool {
-    let is_text = |t| matches!(t, DataType::Text(_) | DataType::Char(_));
-    let depends = |t| {
-        matches!(
-            t,
-            DataType::Date | DataType::Timestamp | DataType::TimestampTz | DataType::Interval
-        )
+/// Whether a table has a column of the same name and type, whose values come about in the same way.
+fn has_same(table: &Collection, column: &Column) -> bool {
+    table.columns.iter().any(|own| {
+        (&own.name, own.data_type, own.is_generated)
+            == (&column.name, column.data_type, column.is_generated)
+            && (!own.is_generated || own.default == column.default)
+    })
+}
+
+fn not_immutable(column: &Column) -> Failure {
+    let message = match column.is_hidden {
+        true => "functions in index expression must be marked IMMUTABLE",
+        false => "generation expression is not immutable",
     };
-    match (is_text(from), is_text(to)) {
-        (true, false) => !depends(to),
-        (false, true) => !depends(from),
-        _ => true,
-    }
+    Failure::new(SqlState::InvalidObjectDefinition, message)
 }
 
 /// Whether the default of a column gives each row a value of its own.
@@ -431,16 +435,29 @@ impl Binder<'_> {
         relation: &NamedRelation,
     ) -> Result<Vec<(usize, Expr)>> {
         let mut generated = Vec::new();
-        for (at, column) in collection.columns.iter().enumerate() {
-            if let (true, Some(text)) = (column.is_generated, &column.default) {
-                let bound = self.in_default_formats(|binder| {
-                    let bound = binder.over(collection, relation, text)?;
-                    binder.assigned(collection, at, bound)
-                });
-                generated.push((at, bound?));
-            }
+        for at in 0..collection.columns.len() {
+            let bound = self.generated_at(collection, relation, at)?;
+            generated.extend(bound.map(|bound| (at, bound)));
         }
         Ok(generated)
+    }
+
+    /// The expression of one column, if it is generated.
+    fn generated_at(
+        &mut self,
+        collection: &Collection,
+        relation: &NamedRelation,
+        at: usize,
+    ) -> Result<Option<Expr>> {
+        let column = &collection.columns[at];
+        let (true, Some(text)) = (column.is_generated, &column.default) else {
+            return Ok(None);
+        };
+        let bound = self.in_default_formats(|binder| {
+            let bound = binder.over(collection, relation, text)?;
+            binder.assigned(collection, at, bound)
+        });
+        bound.map(Some)
     }
 
     /// What the hidden columns of a collection hold, of which indexes are made. `all`: its columns as the

@@ -127,6 +127,7 @@ impl Binder<'_> {
             let message = format!("infinite recursion detected in policy for relation \"{name}\"");
             return Err(Failure::new(SqlState::InvalidObjectDefinition, message));
         }
+        self.effects.hides_rows = true;
         let who = self.who();
         let (mut permissive, mut restrictive) = (Vec::new(), Vec::new());
         let (first, second): (Vec<_>, Vec<_>) = collection
@@ -322,6 +323,7 @@ pub fn stream_filter(
     environment: Environment,
 ) -> Result<Arc<dyn RowTest>> {
     let mut binder = Binder::new(context, &[]);
+    let condition: &str = &binder.without_overloads(condition)?;
     let (scan, relation) = binder.scan_of(collection)?;
     let allowed = binder.over(collection, &relation, condition)?;
     let allowed = binder.resolve_unknown(allowed)?;
@@ -344,7 +346,12 @@ pub fn stream_filter(
         is_hidden: true,
         ..Column::new(condition, DataType::Bool)
     });
-    super::define::check_generated(&Arc::new(probe), context).map_err(|failure| match failure.code() {
+    // The filter is new even if an index has the same expression.
+    let mut before = Collection::clone(collection);
+    before
+        .columns
+        .retain(|own| !own.is_hidden || own.name != condition);
+    super::define::check_generated(&Arc::new(probe), Some(&before), context).map_err(|failure| match failure.code() {
         SqlState::InvalidObjectDefinition => {
             let message = "the filter of a change stream must be immutable, and cannot read generated columns";
             Failure::new(failure.code(), message)

@@ -1,6 +1,6 @@
 //! Temporary files: rows that do not fit into a statement's memory.
 //!
-//! All temporary files of a node share one budget. A statement that would exceed it fails with 53400.
+//! All temporary files of a node share one budget, of which a role gets its share (B2). A statement that would exceed it fails with 53400.
 //! The files also leave some bytes of their disk free for the log; a statement that would take them
 //! fails with 53100.
 //!
@@ -24,10 +24,13 @@ use datafusion_execution::TaskContext;
 use datafusion_execution::spill_file::{SpillFile, SpillWriter, TempFileFactory};
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
+use nodedb_bridge::descriptors;
+use nodedb_bridge::share::Claimant;
 use nodedb_types::{Failure, SqlState};
 
 use super::error::wrap;
-use super::stop;
+use super::{stop, threads};
+use crate::ByteLedger;
 
 /// The disk's free space is read each time the files have grown by so many bytes.
 const DISK_CHECK_BYTES: u64 = 1 << 20;
@@ -53,7 +56,7 @@ pub struct TemporaryFiles(Arc<Budget>);
 #[derive(Debug)]
 struct Budget {
     config: TemporaryFilesConfig,
-    used: AtomicU64,
+    used: ByteLedger,
     written: AtomicU64,
 }
 
@@ -61,14 +64,14 @@ impl TemporaryFiles {
     pub fn new(config: TemporaryFilesConfig) -> TemporaryFiles {
         TemporaryFiles(Arc::new(Budget {
             config,
-            used: AtomicU64::new(0),
+            used: ByteLedger::default(),
             written: AtomicU64::new(0),
         }))
     }
 
     /// Bytes of the files that exist.
     pub fn used_bytes(&self) -> u64 {
-        self.0.used.load(Ordering::Relaxed)
+        self.0.used.total() as u64
     }
 
     /// Bytes that all files together may have.
@@ -103,30 +106,30 @@ impl TemporaryFiles {
             path,
             bytes: AtomicU64::new(0),
             budget: self.0.clone(),
+            claimant: threads::claimant(),
         })))
     }
 }
 
 impl Budget {
     /// Counts bytes that are about to be written; none when it fails.
-    fn charge(&self, bytes: u64) -> nodedb_types::Result<()> {
-        let before = self.used.fetch_add(bytes, Ordering::Relaxed);
-        let after = before + bytes;
-        let is_due = before / DISK_CHECK_BYTES != after / DISK_CHECK_BYTES;
-        let checked = match after > self.config.bytes_max {
-            true => Err(self.exceeded()),
-            false if is_due => self.check_disk(bytes),
+    fn charge(&self, claimant: Claimant, bytes: u64) -> nodedb_types::Result<()> {
+        let capacity = |_| self.config.bytes_max as usize;
+        let before = self.used.take(claimant, bytes as usize, capacity);
+        let before = before.ok_or_else(|| self.exceeded())? as u64;
+        match before / DISK_CHECK_BYTES != (before + bytes) / DISK_CHECK_BYTES {
+            true => (self.check_disk(bytes)).inspect_err(|_| self.release(claimant, bytes)),
             false => Ok(()),
-        };
-        if checked.is_err() {
-            self.used.fetch_sub(bytes, Ordering::Relaxed);
         }
-        checked
+    }
+
+    fn release(&self, claimant: Claimant, bytes: u64) {
+        self.used.release(claimant, bytes as usize);
     }
 
     fn exceeded(&self) -> Failure {
         let detail = format!(
-            "All statements together may write {} bytes.",
+            "All statements together may write {} bytes, and one role its share of them.",
             self.config.bytes_max
         );
         Failure::new(
@@ -157,6 +160,7 @@ struct Named {
     /// Its length, which is charged to the budget.
     bytes: AtomicU64,
     budget: Arc<Budget>,
+    claimant: Claimant,
 }
 
 impl Drop for Named {
@@ -165,7 +169,7 @@ impl Drop for Named {
         // A file that cannot be deleted takes space until the next start, so it stays charged.
         if deleted.map_or_else(|e| e.kind() == ErrorKind::NotFound, |()| true) {
             let bytes = *self.bytes.get_mut();
-            self.budget.used.fetch_sub(bytes, Ordering::Relaxed);
+            self.budget.release(self.claimant, bytes);
         }
     }
 }
@@ -179,12 +183,16 @@ impl TemporaryFile {
             path,
             bytes: length,
             budget,
+            claimant,
         } = &*self.0;
         let count = bytes.len() as u64;
-        budget.charge(count)?;
+        budget.charge(*claimant, count)?;
         budget.written.fetch_add(count, Ordering::Relaxed);
         let start = length.fetch_add(count, Ordering::Relaxed);
-        let file = OpenOptions::new().write(true).open(path);
+        let file = OpenOptions::new()
+            .write(true)
+            .open(path)
+            .and_then(descriptors::check);
         let written = file.and_then(|file| file.write_all_at(bytes, start));
         written.map_err(|e| of_io(&e))?;
         Ok(start)
@@ -193,7 +201,7 @@ impl TemporaryFile {
     /// Fills `bytes` from `start` on.
     pub(super) fn read(&self, start: u64, bytes: &mut [u8]) -> nodedb_types::Result<()> {
         stop::check()?;
-        let file = File::open(&self.0.path);
+        let file = File::open(&self.0.path).and_then(descriptors::check);
         let read = file.and_then(|file| file.read_exact_at(bytes, start));
         read.map_err(|e| of_io(&e))
     }

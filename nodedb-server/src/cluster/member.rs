@@ -4,12 +4,15 @@
 //! closed and opened again from disk, so nothing that was pending needs undoing. Raft and the sockets outlive them.
 
 use std::fs::File;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+use nodedb_bridge::descriptors::Opening;
 use nodedb_cluster::{
     ClientAddresses, Cluster, ClusterConfig, Event, Host, Install, SnapshotFiles,
 };
@@ -22,7 +25,7 @@ use nodedb_data::backup::mark::MARK;
 use nodedb_protocol::relay;
 use nodedb_protocol::shared::Listening;
 use nodedb_types::{Failure, Result};
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 
 use super::files::Files;
 use super::ports::Port;
@@ -51,6 +54,7 @@ struct Server {
     /// Bounded by its senders: each kind of event is sent once for a set of planes, or on an operator's request.
     messages: Sender<Message>,
     open: Arc<Mutex<Option<OpenPlanes>>>,
+    data_dir: PathBuf,
 }
 
 impl Host for Server {
@@ -59,14 +63,19 @@ impl Host for Server {
         let _ = self.messages.send(Some(event));
     }
 
-    fn relay(&self, socket: std::net::TcpStream, opening: OwnedSemaphorePermit) {
+    fn relay(
+        &self,
+        socket: std::net::TcpStream,
+        opening: Opening,
+        evicted: BoxFuture<'static, ()>,
+    ) {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(open) = &*open else { return };
         // A refusal closes the connection, and the follower tries again.
         let _ = open.pool.submit(Box::new(move |worker| {
             Box::pin(async move {
                 if let Ok(socket) = tokio::net::TcpStream::from_std(socket) {
-                    relay::serve(socket, worker, opening).await;
+                    relay::serve(socket, worker, opening, evicted).await;
                 }
             })
         }));
@@ -76,6 +85,13 @@ impl Host for Server {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let open = open.as_ref()?;
         Some(Box::new(Files::of(&open.source, open.is_open.clone())))
+    }
+
+    fn free_bytes(&self) -> u64 {
+        match rustix::fs::statvfs(&self.data_dir) {
+            Ok(disk) if !planted::has_no_room() => disk.f_bavail.saturating_mul(disk.f_frsize),
+            _ => 0,
+        }
     }
 }
 
@@ -111,6 +127,7 @@ impl Member {
         let server = Server {
             messages: sender.clone(),
             open: Arc::default(),
+            data_dir: config.data_dir.clone(),
         };
         let mut supervisor = Supervisor {
             open: server.open.clone(),
@@ -222,6 +239,8 @@ impl Supervisor {
     fn install(&self, snapshot: Install) -> Result<()> {
         // It describes the log that is about to be replaced. Usually there is none.
         let _ = std::fs::remove_file(self.setup.config.data_dir.join(MARK));
+        // So does the inventory. The next start makes one of the new files.
+        crate::data_dir::remove_inventory(&self.setup.config.data_dir)?;
         let installed = snapshot.run();
         installed.map_err(|e| cannot("cannot install the snapshot", &e))
     }

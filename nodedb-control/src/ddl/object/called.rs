@@ -1,11 +1,17 @@
-//! Locks the routines and extensions that a new definition uses, so that a concurrent `DROP` cannot miss it.
+//! Locks the routines and extensions that a new definition uses, so that a concurrent `DROP` cannot miss it. It
+//! also locks the names that the definition calls, so that a concurrent overload cannot take a call over (S3).
 //!
 //! Stored SQL has no list of what it calls. Its text is searched for names instead, which may lock more than it calls.
+//! The search is limited to the schemas that the author may use.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use nodedb_query::extension::{PLPGSQL, Package};
-use nodedb_query::routine::{Declared, Language, Routine};
+use nodedb_query::routine::{Declared, Form, Language, Routine};
+use nodedb_types::name::OWN_TEMPORARY;
 use nodedb_types::trigger::Triggers;
-use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, SqlState};
+use nodedb_types::{Collection, CollectionId, DataType, Failure, RelationName, Result};
 
 use crate::catalog::Snapshot;
 use crate::catalog::object::Object;
@@ -13,7 +19,6 @@ use crate::catalog::pending::Change;
 use crate::ddl::change::DdlContext;
 use crate::ddl::locks;
 use crate::ddl::stop::Stop;
-use crate::transaction::locks::table;
 
 /// What the new definitions of a statement refer to.
 #[derive(Default)]
@@ -96,19 +101,42 @@ impl Uses {
     }
 
     /// The routines that may be called, and those that may be inlined into them.
-    fn routines<'a>(&mut self, catalog: &'a Snapshot) -> Vec<&'a Routine> {
+    fn routines<'a>(&mut self, ddl: &DdlContext, catalog: &'a Snapshot) -> Vec<&'a Routine> {
+        let info = &ddl.caller.info;
+        let seen = ddl.catalog().along(&info.path, info.role);
+        let is_in_reach = |name: &RelationName| match name.is_temporary() {
+            true => info.path.temporary.as_deref() == Some(name.schema()),
+            false => seen.check_uses(Some(name.schema())).is_ok(),
+        };
         let mut others: Vec<&Routine> = catalog.all_routines().map(|own| &**own).collect();
         let mut all = Vec::new();
         loop {
-            let is_used = |own: &mut &Routine| self.ids.contains(&own.id) || self.calls(&own.name);
+            let is_used = |own: &mut &Routine| {
+                self.ids.contains(&own.id) || self.calls(&own.name) && is_in_reach(&own.name)
+            };
             let found: Vec<_> = others.extract_if(.., is_used).collect();
             if found.is_empty() {
                 return all;
             }
             let inlined = found.iter().filter(|own| own.language == Language::Sql);
+            // An unquoted body was resolved with the rights of its own author.
+            let resolved = inlined.clone().filter(|own| own.form != Form::Quoted);
+            self.ids
+                .extend(resolved.flat_map(|own| &own.requires.routines));
             self.add_texts(inlined.map(|own| &own.source));
             all.extend(found);
         }
+    }
+
+    /// The names in `public` under which a routine would overload a built-in function that may be called.
+    fn built_in_names(&self) -> impl Iterator<Item = RelationName> {
+        let is_outside = |c: char| !c.is_alphanumeric() && c != '_';
+        let heads = self.text.split_inclusive('(');
+        let heads = heads.filter_map(|head| head.strip_suffix('('));
+        let words = heads.filter_map(move |head| head.rsplit(is_outside).next());
+        words
+            .filter(|word| nodedb_query::has_built_in_meaning(word))
+            .map(RelationName::from)
     }
 
     fn has_package(&self, package: &Package) -> bool {
@@ -122,24 +150,40 @@ fn plain(text: &str) -> String {
     text.to_lowercase().replace('"', "")
 }
 
-/// Keeps what a statement's new definitions call from being dropped or replaced before the commit. Fails with 40001 if that has
+/// Keeps what a statement's new definitions call from being dropped or replaced before the commit. Ends the attempt if that has
 /// happened since `before`, the catalog at the start of the statement.
 pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
     let mut uses = Uses::default();
     for change in ddl.command.open.schema.since(ddl.command.within.command) {
         uses.add(&change);
     }
-    let mut routines = uses.routines(before);
+    // A table may inline the new body of a function that the statement has replaced.
+    let after = ddl.catalog();
+    let replaced = uses
+        .own
+        .iter()
+        .filter_map(|id| before.routine_by_id(*id).and(after.routine_by_id(*id)));
+    let replaced = Vec::from_iter(
+        replaced
+            .map(|own| &**own)
+            .filter(|own| own.language == Language::Sql),
+    );
+    uses.add_texts(replaced.iter().map(|own| &own.source));
+    let mut routines = uses.routines(ddl, before);
+    super::inlined::hold_types(ddl, before, &[&routines[..], &replaced].concat(), stop).await?;
     routines.retain(|own| !uses.own.contains(&own.id));
     let mut extensions = before.extensions();
     extensions.retain(|own| uses.has_package(own.package) && !uses.own.contains(&own.package.id));
 
-    let mut caller = ddl.caller.clone();
-    caller.command = Some(ddl.command.clone());
+    // Names come first, as in `CREATE FUNCTION`. The other order could deadlock with it.
+    let called = routines.iter().map(|routine| routine.name.clone());
+    let names: BTreeSet<_> = called.chain(uses.built_in_names()).collect();
+    for name in &names {
+        ddl.share(locks::routine_name(name), stop).await?;
+    }
     let ids = routines.iter().map(|routine| routine.id);
     for id in ids.chain(extensions.iter().map(|extension| extension.package.id)) {
-        stop.unless(table::share(&caller, locks::relation(id)))
-            .await??;
+        ddl.share(locks::relation(id), stop).await?;
     }
     let (now, installed) = (ddl.catalog(), ddl.catalog().extensions());
     let is_kept = |old: &Routine| {
@@ -150,11 +194,74 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
         new.is_some_and(|new| new.id == old.id && (old.language != Language::Sql || is_same(new)))
     };
     let is_installed = |id| installed.iter().any(|extension| extension.package.id == id);
-    if routines.iter().all(|old| is_kept(old))
-        && extensions.iter().all(|old| is_installed(old.package.id))
-    {
-        return Ok(());
+    // A routine that another transaction has created during the attempt is not locked.
+    let has_new = ddl.has_catalog_changed() && {
+        let (used, own) = (uses.routines(ddl, &now), &uses.own);
+        let is_new =
+            |new: &&Routine| !own.contains(&new.id) && before.routine_by_id(new.id).is_none();
+        used.iter().any(is_new)
+    };
+    let is_known =
+        |new: &Arc<Routine>| uses.own.contains(&new.id) || before.routine(&new.key()).is_some();
+    let is_current = routines.iter().all(|old| is_kept(old))
+        && names
+            .iter()
+            .flat_map(|name| now.routines_named(name))
+            .all(is_known)
+        && extensions.iter().all(|old| is_installed(old.package.id));
+    match is_current && !has_new {
+        true => Ok(()),
+        false => Err(ddl.outdated()),
     }
-    let message = "a function or an extension that the statement uses was changed by a concurrent transaction";
-    Err(Failure::new(SqlState::SerializationFailure, message))
+}
+
+/// Fails with 0A000 if a permanent definition of the statement needs a temporary object. It would outlive the object in
+/// a crash, and `pg_temp` means another schema in each session.
+///
+/// Two uses are allowed, because a start removes them: the function of a synchronous trigger, and a sequence in a default.
+pub fn refuse_temporary(ddl: &DdlContext) -> Result<()> {
+    let catalog = ddl.catalog();
+    let routines = catalog.all_routines().filter(|own| own.name.is_temporary());
+    let routines: Vec<_> = routines.collect();
+    let is_temporary = |id: &CollectionId| routines.iter().any(|own| own.id == *id);
+    let (mut uses, mut is_found) = (Uses::default(), false);
+    for change in ddl.command.open.schema.since(ddl.command.within.command) {
+        match &change {
+            Change::MakeCollection(table) | Change::ChangeCollection(table)
+                if !table.name.is_temporary() =>
+            {
+                let policies = table.policies.all.iter();
+                let conditions = policies.flat_map(|own| own.using.iter().chain(&own.check));
+                is_found |= conditions
+                    .flat_map(|own| &own.reads)
+                    .any(|(read, _)| read.is_temporary());
+                is_found |= table
+                    .triggers
+                    .iter()
+                    .any(|own| own.is_async && is_temporary(&own.routine));
+            }
+            Change::PutObject(Object::Routine(_, routine)) if !routine.name.is_temporary() => {
+                is_found |= routine.required_relations().any(|name| name.is_temporary());
+                is_found |= routine.requires.routines.iter().any(is_temporary);
+            }
+            Change::PutObject(object) if !object.header().name.is_temporary() => {}
+            Change::MakeIndex(index) if !index.name.is_temporary() => {}
+            _ => continue,
+        }
+        if !routines.is_empty() {
+            uses.add(&change);
+        }
+    }
+    is_found |= routines.iter().any(|own| {
+        let schemas = [OWN_TEMPORARY, own.name.schema()];
+        schemas
+            .iter()
+            .any(|schema| uses.calls(&format!("{schema}.{}", &*own.name)))
+    });
+    match is_found {
+        true => Err(Failure::unsupported(
+            "a permanent definition that needs a temporary object",
+        )),
+        false => Ok(()),
+    }
 }

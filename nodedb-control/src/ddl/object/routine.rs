@@ -14,12 +14,14 @@ use nodedb_types::access::ObjectKind;
 use nodedb_types::name::SearchPath;
 use nodedb_types::{CollectionId, Failure, RelationName, Result, SqlState};
 
-use crate::catalog::dependency::Address;
+use crate::catalog::Snapshot;
+use crate::catalog::dependency::{Address, Edge, Part, edges_to};
 use crate::catalog::object::{Kind, Object};
 use crate::catalog::pending::Change;
-use crate::catalog::routines::callers_of_routine;
+use crate::catalog::routines::{callers_of_routine, captured_by};
 use crate::ddl::change::{DdlContext, Outcome};
 use crate::ddl::stop::Stop;
+use crate::ddl::table::derived;
 use crate::ddl::{cascade, locks, namespace};
 
 /// `body_path`: the search path with which the body of a new routine is checked. `None`: it is not checked.
@@ -29,12 +31,8 @@ pub async fn run(
     body_path: Option<Arc<SearchPath>>,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let before = ddl.catalog();
     match statement {
-        RoutineStatement::Create(new) => {
-            create(ddl, &new, body_path, stop).await?;
-            super::hold_used(ddl, &before, stop).await?;
-        }
+        RoutineStatement::Create(new) => create(ddl, &new, body_path, stop).await?,
         RoutineStatement::Alter(signature, alteration) => {
             alter(ddl, &signature, &alteration, stop).await?
         }
@@ -79,13 +77,15 @@ async fn create(
             check_replacement(&old, &new)?;
             (new.id, new.access, new.comments) = (old.id, old.access.clone(), old.comments.clone());
             check_no_cycle(ddl, &new)?;
-            redefine(ddl, &old, new).await?;
+            check_no_materialized_cycle(ddl, &new)?;
+            redefine(ddl, &old, new, stop).await?;
         }
         None => {
             new.id = super::new_id(ddl, stop).await?;
             new.access = ddl.access_of_new(ObjectKind::Routine, name.schema());
+            let before = ddl.catalog();
             super::insert(ddl, Object::routine(Arc::new(new))).await?;
-            check_captures_nothing(ddl, &key)?;
+            check_captures_nothing(ddl, &before, &key)?;
         }
     }
     match ddl.catalog().routine(&key) {
@@ -165,6 +165,35 @@ fn check_no_cycle(ddl: &DdlContext, new: &Routine) -> Result<()> {
     Ok(())
 }
 
+/// The same for a cycle through materialized views. One with a plain view is allowed, because a dump can replace that later.
+fn check_no_materialized_cycle(ddl: &DdlContext, new: &Routine) -> Result<()> {
+    if new.requires.relations.is_empty() && new.requires.routines.is_empty() {
+        return Ok(());
+    }
+    let catalog = ddl.catalog();
+    let (mut users, mut at) = (vec![Address::Object(Kind::Routine, new.key())], 0);
+    while let Some(required) = users.get(at).cloned() {
+        at += 1;
+        for Edge { dependent, .. } in edges_to(&catalog, &required) {
+            let is_needed = match &dependent {
+                Address::Table(name) => new.requires.relations.contains(name),
+                Address::Object(Kind::Routine, key) => catalog
+                    .routine(key)
+                    .is_some_and(|own| new.requires.routines.contains(&own.id)),
+                _ => continue,
+            };
+            if is_needed {
+                let failure = Failure::unsupported("recursion through an unquoted function body");
+                return Err(failure.with_hint("Write the body as a string after AS."));
+            }
+            if !users.contains(&dependent) {
+                users.push(dependent);
+            }
+        }
+    }
+    Ok(())
+}
+
 /// The routines whose unquoted bodies name a table, and are no longer valid.
 pub(in crate::ddl) fn broken_over(ddl: &DdlContext, table: &RelationName) -> Vec<Address> {
     let catalog = ddl.catalog();
@@ -227,8 +256,13 @@ fn check_replacement(old: &Routine, new: &Routine) -> Result<()> {
     Ok(())
 }
 
+/// Stores another definition under the same key, and computes the values again that tables store of it.
+async fn redefine(ddl: &DdlContext, old: &Routine, new: Routine, stop: &mut Stop) -> Result<()> {
+    derived::recomputing(ddl, old, replace_for_callers(ddl, old, new), stop).await
+}
+
 /// Stores another definition under the same key. Those that call it must go on doing so.
-async fn redefine(ddl: &DdlContext, old: &Routine, new: Routine) -> Result<()> {
+async fn replace_for_callers(ddl: &DdlContext, old: &Routine, new: Routine) -> Result<()> {
     let before = callers_of_routine(&ddl.catalog(), old);
     replace(ddl, new).await?;
     let after = callers_of_routine(&ddl.catalog(), old);
@@ -242,22 +276,16 @@ async fn redefine(ddl: &DdlContext, old: &Routine, new: Routine) -> Result<()> {
         .with_hint("A check constraint, a generated column or an index can only call a function in SQL whose body is one expression."))
 }
 
-/// Fails with 0A000 if a stored definition would call a routine that has just got its name.
-fn check_captures_nothing(ddl: &DdlContext, key: &RelationName) -> Result<()> {
+/// Fails with 0A000 if a stored definition would call a routine that has just got its name, or could no longer
+/// choose among the overloads.
+fn check_captures_nothing(ddl: &DdlContext, before: &Snapshot, key: &RelationName) -> Result<()> {
     let catalog = ddl.catalog();
     let Some(routine) = catalog.routine(key) else {
         return Ok(());
     };
-    let is_by_name = |caller: &Address| {
-        matches!(
-            caller,
-            Address::Object(Kind::Type | Kind::View | Kind::Graph | Kind::Routine, _)
-                | Address::Table(_)
-        ) || caller.is_expression()
-    };
-    match callers_of_routine(&catalog, routine)
+    match captured_by(&catalog, before, routine)
         .into_iter()
-        .find(is_by_name)
+        .find(|caller| is_by_name(caller, routine))
     {
         None => Ok(()),
         Some(caller) => Err(Failure::unsupported(
@@ -279,6 +307,11 @@ async fn alter(
     change(ddl, owned(ddl, signature, stop).await?, alteration, stop).await
 }
 
+/// Whether a caller has the name of a routine in its text. A trigger has the id of its function, but its `WHEN` has names.
+fn is_by_name(caller: &Address, routine: &Routine) -> bool {
+    !(routine.is_trigger() && matches!(caller, Address::Part(_, Part::Trigger, _)))
+}
+
 /// Alters a locked routine.
 pub(in crate::ddl) async fn change(
     ddl: &DdlContext,
@@ -291,7 +324,7 @@ pub(in crate::ddl) async fn change(
         Alteration::Options(options) => {
             new.set_options(options)?;
             check_leakproof(ddl, &new, Some(&old))?;
-            return redefine(ddl, &old, new).await;
+            return redefine(ddl, &old, new, stop).await;
         }
         Alteration::Rename(to) => old.name.beside(name::fold(to)?),
         Alteration::SetSchema(schema) => {
@@ -310,11 +343,10 @@ pub(in crate::ddl) async fn change(
         let message = format!("function {shown} already exists in schema \"{schema}\"");
         return Err(Failure::new(SqlState::DuplicateFunction, message));
     }
-    let is_by_name =
-        |caller: &Address| !matches!(caller, Address::Part(..)) || caller.is_expression();
+
     if let Some(caller) = callers_of_routine(&ddl.catalog(), &old)
         .into_iter()
-        .find(is_by_name)
+        .find(|caller| is_by_name(caller, &old))
     {
         return Err(
             Failure::unsupported("renaming a function that a definition calls")
@@ -322,6 +354,7 @@ pub(in crate::ddl) async fn change(
         );
     }
     let was_valid = old.form != Form::Quoted && is_valid(ddl, &old);
+    let before = ddl.catalog();
     ddl.note(Change::DropObject(Object::routine(old)));
     replace(ddl, new).await?;
     if was_valid
@@ -333,7 +366,7 @@ pub(in crate::ddl) async fn change(
         let what = "renaming a function whose unquoted body names its arguments beside a table";
         return Err(Failure::unsupported(what).with_hint("Drop it, and create it again."));
     }
-    check_captures_nothing(ddl, &key)
+    check_captures_nothing(ddl, &before, &key)
 }
 
 /// Puts the new name of a table or a type into the signatures that have it.

@@ -23,7 +23,7 @@ use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::failure::Object;
 use nodedb_types::schema::{Check, EXPIRES_AT, Reference};
-use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState};
+use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState, Value};
 
 use super::readers::{NewName, Readers};
 use super::{
@@ -33,6 +33,7 @@ use crate::catalog::dependency::{self, Address};
 use crate::catalog::pending::Change;
 use crate::catalog::snapshot::SessionCatalog;
 use crate::catalog::{Snapshot, key_value, system};
+use crate::ddl::attempt::Definition;
 use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::object::routine;
 use crate::ddl::object::view::{self, Altering};
@@ -50,6 +51,18 @@ pub async fn alter(
     operation: Operation,
     stop: &mut Stop,
 ) -> Result<Outcome> {
+    let owns = |found: &Collection| ddl.owns(&found.access, found.kind_name(), table);
+    alter_if(ddl, table, operation, &owns, stop).await
+}
+
+/// The same with another check of the role's rights. A cascade needs no right to the table.
+pub(in crate::ddl) async fn alter_if(
+    ddl: &DdlContext,
+    table: &RelationName,
+    operation: Operation,
+    may: &dyn Fn(&Collection) -> Result<()>,
+    stop: &mut Stop,
+) -> Result<Outcome> {
     let altering = match &operation {
         Operation::DropColumn { name, cascade, .. } => Altering::Drop {
             what: Address::part(table, dependency::Part::Column, &name::fold(name)?),
@@ -63,13 +76,13 @@ pub async fn alter(
         _ => Altering::Other,
     };
     let cascade = matches!(altering, Altering::Drop { cascade: true, .. });
-    let owns = |found: &Collection| {
-        ddl.owns(&found.access, found.kind_name(), table)?;
+    let is_allowed = |found: &Collection| {
+        may(found)?;
         super::topic::check_operation(found, &operation)?;
         super::array::check_operation(found, &operation)?;
         super::materialized::check_operation(found, &operation)
     };
-    let mut collection = ddl.table(table, owns, stop).await?;
+    let mut collection = ddl.table(table, is_allowed, stop).await?;
     let operation = match super::array::repeated_key(&collection, &operation) {
         Some(to) if name::fold(to)? == collection.key_name() => return Ok(Outcome::Done),
         Some(to) => Operation::RenameConstraint {
@@ -82,7 +95,7 @@ pub async fn alter(
     {
         return super::topic::change_options(ddl, &collection, operation).await;
     }
-    // A deferred check finds its table and columns by their ids, and its constraint by the name.
+    // A deferred check finds its table, columns and index by their ids. A foreign key has only its name.
     if !matches!(
         operation,
         Operation::RenameColumn { .. } | Operation::Rename(_)
@@ -126,7 +139,7 @@ pub async fn alter(
 
 /// Fails if a change of a table has made an unquoted function body invalid, or drops that function with `CASCADE`.
 /// `before`: those that were invalid already.
-async fn revalidate_bodies(
+pub(in crate::ddl) async fn revalidate_bodies(
     ddl: &DdlContext,
     table: &RelationName,
     before: &[Address],
@@ -395,15 +408,34 @@ impl DdlContext {
         self.bind_with(who, self.caller.worker.node.files.get().cloned(), bind)
     }
 
-    fn bind_with<T>(
+    pub(crate) fn bind_with<T>(
         &self,
+        who: Authority,
+        files: Option<Arc<dyn Files>>,
+        bind: impl FnOnce(&BindContext<'_>) -> Result<T>,
+    ) -> Result<T> {
+        self.bind_over(self.catalog(), who, files, bind)
+    }
+
+    /// [`DdlContext::bind`] in an earlier catalog.
+    pub(crate) fn bind_in<T>(
+        &self,
+        catalog: &Arc<Snapshot>,
+        bind: impl FnOnce(&BindContext<'_>) -> Result<T>,
+    ) -> Result<T> {
+        self.bind_over(catalog.clone(), Authority::of_node(), None, bind)
+    }
+
+    fn bind_over<T>(
+        &self,
+        snapshot: Arc<Snapshot>,
         who: Authority,
         files: Option<Arc<dyn Files>>,
         bind: impl FnOnce(&BindContext<'_>) -> Result<T>,
     ) -> Result<T> {
         let context = BindContext {
             catalog: Arc::new(SessionCatalog {
-                snapshot: self.catalog(),
+                snapshot,
                 settings: Vec::new(),
                 sessions: self.caller.worker.node.sessions.clone(),
                 files,
@@ -417,8 +449,10 @@ impl DdlContext {
 
     /// Binds the expressions of a changed definition.
     pub(crate) fn check_definitions(&self, changed: &Collection) -> Result<()> {
-        let changed = Arc::new(changed.clone());
-        self.bind(|context| nodedb_query::check_definitions(&changed, context))
+        let (changed, catalog) = (Arc::new(changed.clone()), self.catalog());
+        let before = catalog.collection(&changed.name).map(|own| &**own);
+        let before = before.filter(|own| own.id == changed.id);
+        self.bind(|context| nodedb_query::check_definitions(&changed, before, context))
     }
 
     /// Fails unless the engine of an existing collection supports its changed definition. Removes options that the
@@ -437,6 +471,9 @@ impl DdlContext {
             super::sync::refuse_new_columns(old, changed)?;
         }
         crate::catalog::type_use::qualify_table(&catalog, changed);
+        if let Some(old) = catalog.collection_by_id(changed.id) {
+            super::derived::check(self, old, changed)?;
+        }
         let indexes = catalog.indexes_of(changed.id);
         key_value::check_constraints(changed, indexes.map(|index| &**index))?;
         if catalog.references_to(changed.id).next().is_some() {
@@ -447,6 +484,7 @@ impl DdlContext {
 
     /// Another definition of a collection.
     pub(crate) async fn replace(&self, mut changed: Collection) -> Result<()> {
+        self.lock(Definition::Table(changed.id)).await?;
         self.fit_to_engine(&mut changed)?;
         comment::prune(&mut changed);
         let row = store::row_replace(
@@ -518,6 +556,7 @@ async fn add(
         ConstraintKind::PrimaryKey(columns) => {
             let changed = definition::with_key(&collection, added.name.as_ref(), columns, catalog)?;
             change_key(ddl, &collection, changed, stop).await?;
+            history::add_with_key(ddl, &collection.name, &added.attributes.options, stop).await?;
         }
     }
     Ok(Outcome::Done)
@@ -620,11 +659,20 @@ async fn validate(ddl: &DdlContext, table: &Collection, name: &str) -> Result<Ou
     ddl.replace(changed).await.map(|()| Outcome::Done)
 }
 
+/// The query for a row that violates a check constraint.
+pub fn first_violation(of: &Collection, check: &Check) -> Result<Sql> {
+    let (from, condition) = (Sql::relation(&of.name), Sql::stored(&check.condition)?);
+    Ok(sql!(
+        "SELECT 1 FROM {} WHERE NOT {} LIMIT 1",
+        from,
+        condition
+    ))
+}
+
 /// 23514 when a row breaks a condition.
 pub(super) async fn holds(ddl: &DdlContext, of: &Collection, check: &Check) -> Result<()> {
     let (table, name) = (&of.name, &check.name);
-    let (from, condition) = (Sql::relation(table), Sql::stored(&check.condition)?);
-    let broken = sql!("SELECT 1 FROM {} WHERE NOT {} LIMIT 1", from, condition);
+    let broken = first_violation(of, check)?;
     if ddl.first_row(table, &broken).await?.is_none() {
         return Ok(());
     }
@@ -679,7 +727,7 @@ pub(super) async fn enforce(
     let mut changed = Collection::clone(&collection);
     for reference in references {
         let to = ddl.lock_exclusive(reference.to, stop).await?;
-        let to = to.ok_or_else(change::dropped)?;
+
         key_value::check_referred(&to)?;
         ddl.may_refer(&to, &reference.to_columns)?;
         if reference.is_valid {
@@ -716,13 +764,18 @@ pub(super) fn orphans(of: &Collection, from: &Sql, reference: &Reference, to: &C
             "{}.{} = {}",
             parent,
             Sql::name(&to.columns[*other].name),
-            own(at)
+            crate::write::compared(own(at), &of.columns[*at], &to.columns[*other])
         )
     });
+    // Under `MATCH FULL`, a key that is partly NULL needs a row too, and cannot have one.
+    let known = match reference.is_match_full {
+        true => Sql::join(" OR ", known),
+        false => Sql::join(" AND ", known),
+    };
     sql!(
-        "FROM {} WHERE {} AND NOT EXISTS (SELECT 1 FROM {} AS {} WHERE {})",
+        "FROM {} WHERE ({}) AND NOT EXISTS (SELECT 1 FROM {} AS {} WHERE {})",
         from,
-        Sql::join(" AND ", known),
+        known,
         Sql::relation(&to.name),
         parent,
         Sql::join(" AND ", same),
@@ -734,23 +787,6 @@ pub(super) async fn refers(ddl: &DdlContext, of: &Collection, reference: &Refere
     let catalog = ddl.catalog();
     let to = catalog.collection_by_id(reference.to);
     let to = to.ok_or_else(|| Failure::internal("a foreign key refers to no collection"))?;
-    if reference.is_match_full {
-        let columns = Sql::list(
-            reference
-                .columns
-                .iter()
-                .map(|at| Sql::name(&of.columns[*at].name)),
-        );
-        let mixed = sql!(
-            "SELECT 1 FROM {} WHERE num_nulls({}) > 0 AND num_nonnulls({}) > 0 LIMIT 1",
-            Sql::relation(&of.name),
-            columns,
-            columns
-        );
-        if ddl.first_row(&of.name, &mixed).await?.is_some() {
-            return Err(crate::write::mixes_nulls(of, reference));
-        }
-    }
     let Some(row) = first_orphan(&ddl.reader(), of, to, reference).await? else {
         return Ok(());
     };
@@ -760,6 +796,9 @@ pub(super) async fn refers(ddl: &DdlContext, of: &Collection, reference: &Refere
     };
     let values = reference.columns.iter().enumerate().map(value);
     let values = values.collect::<Result<Vec<_>>>()?;
+    if values.iter().any(Value::is_null) {
+        return Err(crate::write::mixes_nulls(of, reference));
+    }
     Err(crate::write::not_present(of, reference, to, &values))
 }
 

@@ -21,7 +21,7 @@ use nodedb_types::limits::ADDED_DEFAULT_BYTES_MAX;
 use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::schema::{Check, DOCUMENT};
 use nodedb_types::{
-    Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value, row,
+    Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value, row, threshold,
 };
 use sqlparser::ast::{DataType as SqlType, Expr, ObjectName, Value as SqlValue};
 
@@ -75,6 +75,14 @@ pub fn require(collection: &Collection, name: &str) -> Result<usize> {
             format!("column \"{name}\" of relation \"{table}\" does not exist"),
         )
     })
+}
+
+/// The condition of rows that `NOT NULL` refuses. `IS NULL` would also hold for a row value whose fields are all NULL.
+pub(super) fn violates_not_null(column: &Column) -> Sql {
+    match column.data_type {
+        DataType::Record(_) => sql!("num_nulls({}) = 1", Sql::name(&column.name)),
+        _ => sql!("{} IS NULL", Sql::name(&column.name)),
+    }
 }
 
 /// The 23502 of rows that have a NULL where there may be none.
@@ -222,13 +230,17 @@ async fn default_value(ddl: &DdlContext, collection: &Collection, at: usize) -> 
     let Some(default) = &column.default else {
         return Ok(Value::Null);
     };
+    // A cast would cut a value that is too long. An assignment refuses it, as when a row is written (C1).
+    let unlimited = nodedb_query::without_modifiers(column.data_type);
     let query = sql!(
         "SELECT CAST({} AS {})",
         Sql::stored(default)?,
-        Sql::data_type(&column.data_type)
+        Sql::data_type(&unlimited)
     );
     match ddl.first_row(&collection.name, &query).await? {
-        Some(row) => value_at(RecordBatch::column(&row, 0), 0, &column.data_type),
+        Some(row) => {
+            value_at(RecordBatch::column(&row, 0), 0, &unlimited)?.coerce(&column.data_type)
+        }
         None => Err(Failure::internal("an expression without a value")),
     }
 }
@@ -236,7 +248,7 @@ async fn default_value(ddl: &DdlContext, collection: &Collection, at: usize) -> 
 async fn is_default_large(ddl: &DdlContext, collection: &Collection, at: usize) -> Result<bool> {
     let value = default_value(ddl, collection, at).await?;
     let encoded = row::encode(&[value], &[collection.columns[at].data_type])?;
-    Ok(encoded.len() > ADDED_DEFAULT_BYTES_MAX)
+    Ok(encoded.len() > threshold(ADDED_DEFAULT_BYTES_MAX, 16))
 }
 
 /// What rows from before columns were added have in them, with one more.
@@ -287,7 +299,7 @@ pub async fn drop(
         computed.map(|(generated, _)| *generated).collect()
     };
     let generated = computed(&reads(collection)?);
-    let sequences = sequence::lock_owned(ddl, collection.id, at).await?;
+    let sequences = sequence::lock_owned(ddl, collection.id, at, stop).await?;
     let dependents = || dependents_of(ddl, collection, at, &generated, &sequences);
     let column = Address::part(table, Part::Column, name);
     let notices = cascade::drop_dependents(ddl, &column, dependents, cascade, stop).await?;
@@ -402,8 +414,8 @@ pub async fn alter(
         ColumnChange::DropDefault => column.default = None,
         ColumnChange::SetNotNull => {
             column.not_null = true;
-            let (from, column) = (Sql::relation(table), Sql::name(&name));
-            let nulls = sql!("SELECT 1 FROM {} WHERE {} IS NULL LIMIT 1", from, column);
+            let (from, is_null) = (Sql::relation(table), violates_not_null(column));
+            let nulls = sql!("SELECT 1 FROM {} WHERE {} LIMIT 1", from, is_null);
             if ddl.first_row(table, &nulls).await?.is_some() {
                 return Err(has_nulls(collection, &name));
             }
@@ -606,9 +618,6 @@ async fn set_type(
     check_index_conditions(ddl, &changed)?;
     check_literals_keep_meaning(ddl, collection, &changed, &name)?;
     let catalog = ddl.catalog();
-    for index in catalog.indexes_of(collection.id) {
-        constraint::check_index(&changed, index)?;
-    }
     let own = collection.references.iter();
     let own = own.filter(|r| r.columns.contains(&at));
     let others = catalog.references_to(collection.id);
@@ -618,6 +627,9 @@ async fn set_type(
         .chain(others)
         .map(|(of, r)| (of.id, r.clone()));
     let both: Vec<_> = both.collect();
+    for (of, _) in &both {
+        ddl.lock_exclusive(*of, stop).await?;
+    }
     if using.is_none()
         && definition::is_wider(from, to)
         && !is_computed

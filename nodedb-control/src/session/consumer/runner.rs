@@ -11,7 +11,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::{Either, select};
-use nodedb_bridge::account;
 use nodedb_types::limits::DEAD_LETTERS_MAX;
 use nodedb_types::limits::{
     CONSUMER_BACKOFF_MS_MAX, CONSUMER_BACKOFF_MS_MIN, CONSUMER_SAVE_BYTES,
@@ -30,6 +29,7 @@ use crate::persist::consumer::{self as stored, Edit, Row};
 use crate::persist::store;
 use crate::runtime;
 use crate::session::Session;
+use crate::session::transient::is_transient;
 
 struct Runner<H: Handler> {
     worker: Rc<Worker>,
@@ -89,25 +89,6 @@ pub(super) async fn run<H: Handler>(context: JobContext, consumer: Definition, h
             }
         }
     }
-}
-
-/// Whether a failure says nothing about the events.
-fn is_transient(failure: &Failure) -> bool {
-    use SqlState::{
-        AdminShutdown, CannotConnectNow, DeadlockDetected, DiskFull, IoError, LockNotAvailable,
-        SerializationFailure, TooManyConnections,
-    };
-    matches!(
-        failure.code(),
-        SerializationFailure
-            | DeadlockDetected
-            | LockNotAvailable
-            | DiskFull
-            | TooManyConnections
-            | AdminShutdown
-            | CannotConnectNow
-            | IoError
-    ) || account::is_pool_exhausted(failure)
 }
 
 impl<H: Handler> Runner<H> {
@@ -181,7 +162,7 @@ impl<H: Handler> Runner<H> {
 
     async fn failed_to_read(&mut self, failure: Failure) -> Result<()> {
         self.close();
-        if failure.code() != SqlState::ObjectNotInPrerequisiteState {
+        if failure.code() != SqlState::ObjectNotInPrerequisiteState || is_transient(&failure) {
             return Err(failure);
         }
         // The failure of a topic names its range already.
@@ -212,8 +193,10 @@ impl<H: Handler> Runner<H> {
             }
         }
         self.failures = 0;
-        self.status
-            .update(|now| (now.state, now.position) = (State::Waiting, end));
+        self.status.update(|now| {
+            (now.state, now.position) = (State::Waiting, end);
+            now.catalog_version = self.catalog_version;
+        });
         let (Some(source), mut wakes) = (&mut self.source, self.wakes.clone()) else {
             return Ok(());
         };
@@ -313,8 +296,12 @@ impl<H: Handler> Runner<H> {
         for (event, number) in self.batch.events[..kept].iter().zip(1..) {
             let letter = self.handler.dead_letter(event)?;
             let is_shown = letter.shown.len() <= DEAD_LETTER_SHOWN_BYTES_MAX;
+            // Like an event that is too large, one that is nested too deeply is not shown.
             let shown = is_shown
                 .then(|| json::canonical(&letter.shown))
+                .filter(
+                    |shown| !matches!(shown, Err(f) if f.code() == SqlState::StatementTooComplex),
+                )
                 .transpose()?;
             letters.push(vec![
                 stored::letter_key(self.consumer.id, last.wrapping_add(number)),
@@ -398,7 +385,7 @@ impl<H: Handler> Runner<H> {
         (self.failures, self.attempts) = (0, 0);
         self.status.update(|now| {
             now.events += events as u64;
-            now.position = position;
+            (now.position, now.catalog_version) = (position, self.catalog_version);
         });
     }
 

@@ -171,7 +171,7 @@ impl Session {
     /// Without a target it waits for all consumers of the role that are not paused, and for the events that these cause.
     async fn wait_for_consumers(&self, target: Option<&Target>) -> Result<()> {
         let node = &self.worker.node;
-        let consumers = &node.sessions.consumers;
+        let (consumers, version) = (&node.sessions.consumers, self.worker.catalog.version());
         if let Some(target) = target {
             let consumer = self.consumer(target)?;
             if !consumer.kind.has_task() {
@@ -180,12 +180,23 @@ impl Session {
                     consumer.kind.name()
                 )));
             }
-            return consumers.of(consumer.id).wait_for(node.clock.now()).await;
+            if consumers.held.holds(consumer.kind, consumer.id) {
+                let message = "cannot wait for a consumer that is held since a restore";
+                return Err(
+                    Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+                        .with_hint("Use ALTER CONSUMER name RESUME, or RESUME JOBS."),
+                );
+            }
+            return consumers
+                .of(consumer.id)
+                .wait_for(node.clock.now(), version)
+                .await;
         }
         let (mut all, who) = (consumer::all(&self.worker.catalog.load()), self.who());
         all.retain(|known| {
             known.kind.has_task() && (who.is_superuser || who.has_role(known.owner))
         });
+        all.retain(|known| !consumers.held.holds(known.kind, known.id));
         let all: Vec<_> = all.iter().map(|known| consumers.of(known.id)).collect();
         let events = || {
             all.iter()
@@ -195,7 +206,7 @@ impl Session {
         for _ in 0..ASYNC_TRIGGER_DEPTH_MAX + 2 {
             let (before, now) = (events(), node.clock.now());
             for status in all.iter().filter(|status| !status.is_paused()) {
-                status.wait_for(now).await?;
+                status.wait_for(now, version).await?;
             }
             if events() == before {
                 break;
@@ -251,7 +262,11 @@ impl Session {
                 status.update(|progress| progress.state = State::Running);
                 Ok(Vec::new())
             }
-            Action::Pause | Action::Resume => Ok(Vec::new()),
+            Action::Resume => {
+                crate::persist::restored::resume(&self.worker, consumer.id).await?;
+                Ok(Vec::new())
+            }
+            Action::Pause => Ok(Vec::new()),
         }
     }
 

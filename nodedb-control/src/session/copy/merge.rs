@@ -21,7 +21,7 @@ use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::limits::MERGED_POINTS_BYTES_MAX;
 use nodedb_types::row::{self, RowView};
-use nodedb_types::{Collection, Failure, Result, Value, key};
+use nodedb_types::{Collection, Failure, Result, Value, key, threshold};
 
 use super::{CopyIn, Held, bind_insert, is_of_row};
 use crate::dispatch::route::Pace;
@@ -113,7 +113,7 @@ impl CopyIn {
         if changed.is_empty() {
             return Ok(());
         }
-        let mut held = Held::new(&self.caller.worker);
+        let mut held = Held::new(self.caller.account());
         for (at, (shard, old)) in self.held.iter().enumerate() {
             if let Some(row) = changed.get(&at).map_or(Some(old.row), Option::as_deref) {
                 let (key, values) = (old.key, None);
@@ -170,12 +170,12 @@ impl Merging {
             key_places: key_places.ok_or_else(|| Failure::internal("a merge without a key"))?,
             pending: BTreeMap::new(),
             bytes: 0,
-            memory: Charge::new(session.worker.node.account()),
+            memory: Charge::new(session.account()),
         })
     }
 
     /// Adds a row as [`CopyIn::push`] does.
-    pub fn push(
+    pub async fn push(
         &mut self,
         copy: &mut CopyIn,
         values: &mut [Value],
@@ -188,10 +188,11 @@ impl Merging {
             }
         }
         let merged = values.to_vec();
-        let made = match copy.maker.make(values) {
+        match copy.make(values).await {
             Err(failure) if is_of_row(&failure) => return Ok(Err(failure)),
             made => made?,
-        };
+        }
+        let made = copy.maker.last();
         let bytes = 2 * (key.len() + made.row.len()) + size_of_val(&merged[..]);
         let bytes = bytes + size_of::<(Vec<u8>, Vec<Value>, RowWrite)>();
         self.memory.add(bytes)?;
@@ -210,7 +211,7 @@ impl Merging {
 
     /// Whether [`Merging::flush`] is due.
     pub fn is_full(&self) -> bool {
-        self.bytes >= MERGED_POINTS_BYTES_MAX
+        self.bytes >= threshold(MERGED_POINTS_BYTES_MAX, 128)
     }
 
     /// Writes the rows that are pending.
@@ -226,7 +227,7 @@ impl Merging {
             let written = copy.write_keyed(rows.to_vec()).await;
             written.map_err(|failure| copy.redacted(failure))?;
         }
-        (self.bytes, self.memory) = (0, Charge::new(worker.node.account()));
+        (self.bytes, self.memory) = (0, Charge::new(copy.caller.account()));
         Ok(())
     }
 }

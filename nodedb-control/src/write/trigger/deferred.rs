@@ -6,7 +6,7 @@ use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::Charge;
 use nodedb_query::routine::Callee;
 use nodedb_types::trigger::Trigger;
-use nodedb_types::{CollectionId, Result};
+use nodedb_types::{CollectionId, Result, RoleId};
 
 use super::{call, row_bytes};
 use crate::transaction::deferred::DeferredCheck;
@@ -16,6 +16,8 @@ use crate::transaction::{Command, StatementContext};
 /// One firing of a trigger.
 struct Queued {
     data: TriggerData,
+    /// The role that was current when it was queued.
+    role: RoleId,
     _memory: Charge,
 }
 
@@ -38,13 +40,14 @@ pub(super) fn defer(
     else {
         return Ok(Some(call));
     };
-    let mut memory = Charge::new(caller.worker.node.account());
+    let mut memory = Charge::new(caller.account());
     let rows = [&data.old, &data.new].into_iter().flatten();
     memory.add(size_of::<Queued>() + rows.map(|row| row_bytes(row)).sum::<usize>())?;
     command.open.deferred.push(
         command.within.command,
         Rc::new(Queued {
             data,
+            role: call.role.unwrap_or(caller.info.role),
             _memory: memory,
         }),
     );
@@ -84,7 +87,7 @@ impl DeferredCheck for Queued {
             let invocation = Invocation {
                 callee: Callee::of_trigger(routine.clone()).into(),
                 arguments: Vec::new(),
-                role: None,
+                role: Some(self.role),
                 trigger: Some(TriggerData {
                     definition: trigger.clone(),
                     ..self.data.clone()

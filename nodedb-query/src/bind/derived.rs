@@ -1,0 +1,228 @@
+//! What a value that is computed from a row and stored may depend on (C1).
+//!
+//! Generated columns hold such values, and so do the hidden columns of indexes and partition keys. A value must not depend
+//! on the session, or on names that `ALTER TYPE` can change. It may depend on the body of a function: [`Derived`] shows when
+//! a schema change has given it another meaning.
+
+use std::sync::Arc;
+
+use nodedb_types::{Collection, DataType, Result, Value, text};
+
+use super::{BindContext, Binder};
+use crate::expr::{ColumnId, Expr};
+use crate::function::Volatility;
+use crate::function::record::{FIELD_AT, FIELDS_ARE_NULL};
+use crate::function::user_type::DOMAIN_CHECK;
+
+/// The bound expressions of a table's generated columns, the hidden ones included.
+pub struct Derived(Vec<(usize, Expr)>);
+
+impl Derived {
+    pub fn of(table: &Arc<Collection>, context: &BindContext<'_>) -> Result<Derived> {
+        let mut binder = Binder::new(context, &[]);
+        let (_, relation) = binder.scan_of(table)?;
+        binder.generated_of(table, &relation).map(Derived)
+    }
+
+    /// The positions of the columns that are computed in another way than `before`.
+    pub fn changed_since(&self, before: &Derived) -> Vec<usize> {
+        let changed = self.0.iter().filter(|own| !before.0.contains(own));
+        changed.map(|(at, _)| *at).collect()
+    }
+
+    /// The positions of the columns that test all fields of a composite type for NULL.
+    pub fn testing_all_fields(&self, type_oid: u32) -> Vec<usize> {
+        let tests = |e: &Expr| {
+            matches!(e, Expr::Call { function, arguments, .. }
+                if function.name == FIELDS_ARE_NULL.name && arguments[0].data_type().user_oid() == Some(type_oid))
+        };
+        let testing = self.0.iter().filter(|(_, e)| e.any(tests));
+        testing.map(|(at, _)| *at).collect()
+    }
+
+    /// The positions of the columns that read the fields of a composite type at these positions, also by comparing rows.
+    pub fn reading_fields(&self, type_oid: u32, fields: &[usize]) -> Vec<usize> {
+        let reads = |e: &Expr| match e {
+            Expr::Call {
+                function,
+                arguments,
+                ..
+            } if function.name == FIELD_AT.name => {
+                arguments[0].data_type().user_oid() == Some(type_oid)
+                    && matches!(arguments[1].constant(), Some(Value::Int4(at)) if fields.contains(&(*at as usize)))
+            }
+            Expr::Compare(_, row, _) | Expr::Same(row, _) => {
+                !fields.is_empty() && contains_type(row.data_type(), type_oid)
+            }
+            _ => false,
+        };
+        let reading = self.0.iter().filter(|(_, e)| e.any(reads));
+        reading.map(|(at, _)| *at).collect()
+    }
+}
+
+/// An expression that a stored row has passed, and must pass again when a dump is loaded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum RowRule {
+    /// The check constraint at this position.
+    Check(usize),
+    /// The domain of the column at this position.
+    Domain(usize),
+    /// The expression of the generated column at this position, which may be hidden.
+    Generated(usize),
+}
+
+/// The rules of a table with their bound expressions.
+#[derive(Default)]
+pub struct RowRules(Vec<(RowRule, Expr)>);
+
+impl RowRules {
+    pub fn of(table: &Arc<Collection>, context: &BindContext<'_>) -> Result<RowRules> {
+        let mut binder = Binder::new(context, &[]);
+        let (_, relation) = binder.scan_of(table)?;
+        let mut all = Vec::new();
+        for (at, (name, e)) in binder.checks_of(table, &relation)?.into_iter().enumerate() {
+            let rule = match table.checks.get(at) {
+                Some(check) => check.is_valid.then_some(RowRule::Check(at)),
+                None => table.column(&name).map(RowRule::Domain),
+            };
+            all.extend(rule.map(|rule| (rule, e)));
+        }
+        let generated = binder.generated_of(table, &relation)?.into_iter();
+        all.extend(generated.map(|(at, e)| (RowRule::Generated(at), e)));
+        Ok(RowRules(all))
+    }
+
+    /// Those that test a value against other constraints of a domain than `before`.
+    pub fn with_other_domains(&self, before: &RowRules) -> Vec<RowRule> {
+        let tests_domain = |e: &Expr| matches!(e, Expr::Call { function, .. } if function.name == DOMAIN_CHECK.name);
+        let changed = self
+            .0
+            .iter()
+            .filter(|own| own.1.any(tests_domain) && !before.0.contains(own));
+        changed.map(|(rule, _)| *rule).collect()
+    }
+
+    /// The constraints whose result can depend on the labels or the attributes of a type.
+    pub fn depending_on(&self, type_oid: u32) -> Vec<RowRule> {
+        let is_row = |e: &Expr| matches!(e.data_type().element_or_self(), DataType::Record(_));
+        let depends = |(rule, e): &&(RowRule, Expr)| {
+            !matches!(rule, RowRule::Generated(_))
+                && e.any(|part| contains_type(part.data_type(), type_oid))
+                && e.any(|part| is_row(part) || !is_fixed(part))
+        };
+        self.0
+            .iter()
+            .filter(depends)
+            .map(|(rule, _)| *rule)
+            .collect()
+    }
+}
+
+/// Whether values of a type have values of the type with this OID in them, or are such values.
+fn contains_type(of: DataType, type_oid: u32) -> bool {
+    match of.element_or_self() {
+        of if of.user_oid() == Some(type_oid) => true,
+        DataType::Record(row) => {
+            let fields = row.fields().unwrap_or_default();
+            fields
+                .iter()
+                .any(|field| contains_type(field.data_type, type_oid))
+        }
+        _ => false,
+    }
+}
+
+/// Whether one node of an expression gives the same for equal operands, in every session and after every `ALTER TYPE`.
+pub(super) fn is_fixed(e: &Expr) -> bool {
+    match e {
+        Expr::Volatile { .. } | Expr::Access { .. } => false,
+        Expr::Call {
+            function,
+            arguments,
+            returns,
+        } => {
+            let name = function.name;
+            // These write their arguments out.
+            let writes = ["||", "concat", "concat_ws", "format"].contains(&name);
+            let is_text_fixed = |e: &Expr| is_cast_fixed(e.data_type(), DataType::Text(None));
+            let takes_names = arguments.iter().any(|e| e.data_type().needs_definition());
+            let shows_names = takes_names && is_written(*returns) && name != FIELD_AT.name;
+            let reads_names = returns.needs_definition()
+                && (name.starts_with("enum_")
+                    || name.contains("populate_record")
+                    || name == "session_row");
+            function.volatility == Volatility::Immutable
+                && !shows_names
+                && !reads_names
+                && (!writes || !is_written(*returns) || arguments.iter().all(is_text_fixed))
+        }
+        Expr::Cast { operand, to, .. } => is_cast_fixed(operand.data_type(), *to),
+        _ => true,
+    }
+}
+
+/// Whether values of a type can hold the text of other values.
+fn is_written(of: DataType) -> bool {
+    let of = of.element_or_self();
+    matches!(of, DataType::Text(_) | DataType::Char(_) | DataType::Jsonb) || of.is_json()
+}
+
+/// Whether a cast always gives the same. In PostgreSQL the text of a day or a moment depends on settings, and what such a
+/// text means, too. The text of an enum or a row depends on the definition of its type.
+fn is_cast_fixed(from: DataType, to: DataType) -> bool {
+    let is_text = |t| matches!(t, DataType::Text(_) | DataType::Char(_));
+    let depends = |t| {
+        matches!(
+            t,
+            DataType::Date | DataType::Timestamp | DataType::TimestampTz | DataType::Interval
+        )
+    };
+    let (from, to) = (from.element_or_self(), to.element_or_self());
+    if let (DataType::Record(from), DataType::Record(to)) = (from, to) {
+        let [from, to] = [from, to].map(|of| of.fields().unwrap_or_default());
+        let mut pairs = from.iter().zip(to.iter());
+        return pairs.all(|(from, to)| is_cast_fixed(from.data_type, to.data_type));
+    }
+    match (is_text(from), is_text(to)) {
+        _ if from.needs_definition() != to.needs_definition() => false,
+        (true, false) => !depends(to),
+        (false, true) => !depends(from),
+        _ => true,
+    }
+}
+
+/// Whether an expression over a collection of documents looks for a field in the column `document`. It no longer finds the
+/// field once that is a column.
+pub fn seeks_in_document(
+    table: &Arc<Collection>,
+    expression: &str,
+    field: &str,
+    context: &BindContext<'_>,
+) -> Result<bool> {
+    let mut binder = Binder::new(context, &[]);
+    let (_, relation) = binder.scan_of(table)?;
+    let bound = binder.over(table, &relation, expression)?;
+    let seeks = |document: ColumnId| bound.any(|e| seeks(e, document, field));
+    Ok(relation.document.is_some_and(seeks))
+}
+
+/// Whether a node has the document as an operand, beside a key, a path or a pattern with the field's name.
+fn seeks(e: &Expr, document: ColumnId, field: &str) -> bool {
+    let mut operands = e.children();
+    let (Some(first), Some(second)) = (operands.next(), operands.next()) else {
+        return false;
+    };
+    let names_it = |e: &Expr| {
+        let mut written = String::new();
+        if let Some(value) = e.constant().filter(|value| !value.is_null()) {
+            text::format(value, &mut written);
+        }
+        let mut words =
+            written.split(|c: char| !c.is_alphanumeric() && !field.contains(c) && c != '_');
+        words.any(|word| word == field)
+    };
+    [(first, second), (second, first)]
+        .iter()
+        .any(|(own, other)| own.as_column() == Some(document) && other.any(names_it))
+}
