@@ -153,7 +153,8 @@ class Database:
             if not (raced.code or "").startswith(EXCUSED_CLASSES):
                 change.start()
                 change.end(self.watcher)
-                if change.outcome.code != raced.code:
+                # A schema that is gone can be noticed at the name of any object in it.
+                if change.outcome.code != raced.code and not (raced.code == "3F000" and change.outcome.code == "42P01"):
                     differences.append(f"{change.kind.name}: {raced} in the race, {change.outcome} alone")
         return differences
 

@@ -19,7 +19,10 @@ await page.getByLabel("User", { exact: true }).fill(user);
 await page.locator("input[type=password]").fill(password);
 await page.locator("button[type=submit]").click();
 await page.locator("input[type=password]").waitFor({ state: "detached" });
-const tabs = ["schema?view=Diagram&", ...["Streams", "Topics", "Consumers", "Schedules"].map((tab) => `events?tab=${tab}&`)];
+const tabs = [
+  "schema?view=Diagram&",
+  ...["Streams", "Topics", "Consumers", "Schedules"].map((tab) => `events?tab=${tab}&`),
+];
 for (const address of [...Object.keys(TOUR).map((name) => `${name}?`), ...tabs]) {
   await page.goto(`${url}/#/${address}table=${table}`);
   do await page.waitForTimeout(400);

@@ -2,6 +2,7 @@
 
 import difflib
 import os
+import re
 import shutil
 import subprocess
 
@@ -165,7 +166,19 @@ def pg_dump(node):
 
 
 def comparable(dump):
-    """The lines of a dump without psql's random keys."""
+    """The lines of a dump without psql's random keys.
+
+    An index with an expression or a condition rewrites its table. That changes the order of rows if the table has no key,
+    as the guide on databases says, so such rows are sorted.
+    """
+
+    def ordered(copy):
+        table = re.escape(copy["table"])
+        has_key = re.search(rf"^ALTER TABLE ONLY {table}\n +ADD CONSTRAINT .* PRIMARY KEY", dump, re.M)
+        is_rewritten = re.search(rf"^CREATE .*INDEX .* ON {table} USING \w+ \(.*(\(| WHERE )", dump, re.M)
+        return copy["head"] + "".join(sorted(copy["rows"].splitlines(True))) if is_rewritten and not has_key else copy[0]
+
+    dump = re.sub(r"^(?P<head>COPY (?P<table>.*?) \(.*\) FROM stdin;\n)(?P<rows>(?:(?!\\\.$).*\n)*)", ordered, dump, flags=re.M)
     return [line for line in dump.split("\n") if not line.startswith(("\\restrict", "\\unrestrict"))]
 
 
