@@ -4,7 +4,7 @@ A body names columns and tables as text. After a rename it fails, or finds anoth
 """
 
 from .connection import literal, quote
-from .draw import listed
+from .draw import NothingFits, listed
 from .firings import logged
 from .schema import TYPES
 from .writes import write_view
@@ -140,6 +140,9 @@ def switch_trigger(draw):
 
 def rename_trigger(draw):
     relation, name = draw.pick(draw.schema.triggers)
+    # PostgreSQL refuses to rename a partition's copy of a trigger, with XX000.
+    if any(other is not relation and other.is_partitioned and own == name for other, own in draw.schema.triggers):
+        raise NothingFits
     return f"ALTER TRIGGER {quote(name)} ON {relation.sql} RENAME TO {quote(draw.numbered(draw.choice('abc')))}"
 
 
