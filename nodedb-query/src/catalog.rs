@@ -234,7 +234,7 @@ pub trait Files: Send + Sync {
     /// columns.
     fn table(&self, path: &str) -> Result<Arc<dyn VirtualTable>>;
 
-    /// The same for an import. Reading fails for a time with nanoseconds, which [`Files::table`] cuts off.
+    /// A file as a table, for an import. Reading fails for a time with nanoseconds, which [`Files::table`] cuts off.
     fn exact_table(&self, path: &str) -> Result<Arc<dyn VirtualTable>>;
 
     /// Begins a file with rows of these columns, in the format that the path's ending names. A file that is there

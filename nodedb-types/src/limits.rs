@@ -153,7 +153,7 @@ pub const EVENT_RING: usize = 4096;
 pub const CONNECTIONS_MAX: usize = 10_000;
 /// Connections whose clients have not logged in yet. A further one evicts the oldest of the address with the most.
 pub const OPENINGS_MAX: usize = 1024;
-/// The same on a node with little memory: a pool of clients can still connect at once.
+/// Connections without a login on a node with little memory: a pool of clients can still connect at once.
 pub const OPENINGS_MIN: usize = 128;
 /// Memory that such a connection may hold, bytes. All together get as much as the statements.
 pub const OPENING_BYTES: usize = 2 * HTTP_HEAD_BYTES_MAX;

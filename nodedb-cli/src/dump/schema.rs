@@ -29,7 +29,7 @@ pub struct Table {
     /// With its schema, as SQL reads it.
     pub name: String,
     pub columns: Vec<String>,
-    /// Those that are computed when the rows are loaded.
+    /// The columns that are computed when the rows are loaded.
     pub generated: Vec<String>,
     /// It has a column of type `regclass` or its like. Its rows are loaded when the objects that they can name exist.
     pub has_names: bool,

@@ -161,7 +161,7 @@ impl Shell {
         }
     }
 
-    /// The same for a query of the shell itself, as text. NULL is empty.
+    /// Runs a query of the shell itself, and returns its rows as text. NULL is empty.
     pub(super) async fn fetch_text(&mut self, sql: &str) -> Outcome<Vec<Vec<String>>> {
         let rows = self.fetch(&crate::shell::qualify::qualified(sql)).await?;
         Ok(rows.iter().map(texts).collect())

@@ -261,7 +261,7 @@ impl DdlContext {
         now.ok_or_else(|| self.outdated())
     }
 
-    /// The same for the table of this name. `may` checks the role's rights.
+    /// Locks the table of this name, and returns its definition. `may` checks the role's rights.
     pub async fn table(
         &self,
         name: &RelationName,

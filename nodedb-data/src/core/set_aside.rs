@@ -47,7 +47,7 @@ impl State {
         Ok(())
     }
 
-    /// The same for a table that may have been dropped.
+    /// Sets a table aside, unless it has been dropped.
     pub fn set_collection_aside(
         &self,
         shard: ShardId,
@@ -60,7 +60,7 @@ impl State {
         }
     }
 
-    /// The same for the table of a schema step that cannot be read or applied. A new table gets a placeholder.
+    /// Sets aside the table of a schema step that cannot be read or applied. A new table gets a placeholder.
     pub fn set_step_aside(&self, shard: ShardId, step: &[u8], failure: Failure) -> Result<()> {
         if let Some(collection) = placeholder(step) {
             let id = collection.id;

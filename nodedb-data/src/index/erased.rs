@@ -115,12 +115,12 @@ impl<E: IndexMethod> Erased<E> {
         }
     }
 
-    /// The same for a change that cannot stop early.
+    /// Runs a change that cannot stop early. A failure makes the index invalid.
     fn change<T: Default>(&mut self, change: impl FnOnce(&mut E) -> Result<T>) -> T {
         self.step(|method| Ok(change(method)?)).unwrap_or_default()
     }
 
-    /// The same for a change that may take several turns.
+    /// Runs a change that may take several turns. A failure makes the index invalid.
     fn poll(&mut self, poll: impl FnOnce(&mut E) -> Poll<Result<()>>) -> Poll<()> {
         match self.change(|method| Ok(poll(method)?.is_pending())) {
             true => Poll::Pending,

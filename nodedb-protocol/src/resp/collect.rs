@@ -82,7 +82,7 @@ async fn dropped(context: &JobContext, catalog: &Snapshot) -> Result<()> {
     done
 }
 
-/// The same for one database. It runs as the owner of the table that lists these keys.
+/// Collects the items of one database's dropped keys, as the owner of the table that lists these keys.
 async fn dropped_of(
     context: &JobContext,
     database: usize,

@@ -93,7 +93,7 @@ impl RowRules {
         Ok(RowRules(all))
     }
 
-    /// Those that test a value against other constraints of a domain than `before`.
+    /// The rules that test a value against other constraints of a domain than `before`.
     pub fn with_other_domains(&self, before: &RowRules) -> Vec<RowRule> {
         let tests_domain = |e: &Expr| matches!(e, Expr::Call { function, .. } if function.name == DOMAIN_CHECK.name);
         let changed = self

@@ -195,7 +195,7 @@ pub fn bind(
     budget::scope(|| bind_statement(statement, Binder::new(context, parameter_types)))
 }
 
-/// The same for an internal statement that contains stored definitions. Its names mean what they mean in those, whatever
+/// Binds an internal statement that contains stored definitions. Its names mean what they mean in those, whatever
 /// the session's search path is (S3).
 pub fn bind_stored(
     statement: &ast::Statement,

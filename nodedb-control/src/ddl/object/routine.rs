@@ -165,7 +165,7 @@ fn check_no_cycle(ddl: &DdlContext, new: &Routine) -> Result<()> {
     Ok(())
 }
 
-/// The same for a cycle through materialized views. One with a plain view is allowed, because a dump can replace that later.
+/// Refuses a cycle through materialized views. A cycle with a plain view is allowed, because a dump can replace that view later.
 fn check_no_materialized_cycle(ddl: &DdlContext, new: &Routine) -> Result<()> {
     if new.requires.relations.is_empty() && new.requires.routines.is_empty() {
         return Ok(());

@@ -55,7 +55,7 @@ pub async fn alter(
     alter_if(ddl, table, operation, &owns, stop).await
 }
 
-/// The same with another check of the role's rights. A cascade needs no right to the table.
+/// Alters a table, with the caller's check of the role's rights. A cascade needs no right to the table.
 pub(in crate::ddl) async fn alter_if(
     ddl: &DdlContext,
     table: &RelationName,

@@ -45,7 +45,7 @@ pub(in crate::ddl) async fn after_domain_change(
     Ok(())
 }
 
-/// The same for the constraints that can depend on the labels or the attributes of a locked type. The role need not own
+/// Validates the constraints that can depend on the labels or the attributes of a locked type. The role need not own
 /// the tables, so an error shows none of their values.
 pub(in crate::ddl) async fn after_type_change(
     ddl: &DdlContext,

@@ -45,7 +45,7 @@ impl Keys {
         self.0.is_empty()
     }
 
-    /// Those that `known` lacks. They are added to it, without their values.
+    /// The keys that `known` lacks. They are added to it, without their values.
     pub fn unless_in(mut self, known: &mut Keys) -> Keys {
         self.0
             .retain(|key, _| known.0.insert(key.clone(), Vec::new()).is_none());

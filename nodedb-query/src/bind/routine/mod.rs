@@ -631,7 +631,7 @@ pub fn is_built_in(name: &str) -> bool {
         || absent::is_absent(name)
 }
 
-/// The same, or the binder itself knows a call of this name. Such a call stays valid beside any routine.
+/// Whether a built-in function, or the binder itself, handles a call of this name. Such a call stays valid beside any routine.
 pub fn has_built_in_meaning(name: &str) -> bool {
     const OF_BINDER: [&str; 10] = [
         "enum_first",
