@@ -37,7 +37,7 @@ impl Buffers {
         })
     }
 
-    /// The same buffers for a client that has logged in.
+    /// Returns these buffers with the share of a client that has logged in.
     pub fn of(&self, claimant: Claimant) -> Arc<Buffers> {
         Arc::new(Buffers {
             used: self.used.clone(),

@@ -194,7 +194,7 @@ fn tidied(value: &ast::Expr) -> ast::Expr {
     }
 }
 
-/// The same for the name of a table.
+/// A table's name without needless quotes.
 fn tidied_name(name: &ast::ObjectName) -> ast::ObjectName {
     let parts = name.0.iter().filter_map(ast::ObjectNamePart::as_ident);
     Vec::from_iter(parts.map(|part| ident(&lowered(part)))).into()

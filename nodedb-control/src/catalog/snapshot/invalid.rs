@@ -12,7 +12,7 @@ use nodedb_types::{CollectionId, Index, IndexId, Result};
 use super::Snapshot;
 
 impl Snapshot {
-    /// The same catalog with another set of invalid indexes.
+    /// Returns this catalog with another set of invalid indexes.
     #[must_use]
     pub(crate) fn with_invalid_indexes(mut self, ids: &Arc<BTreeSet<IndexId>>) -> Snapshot {
         if !Arc::ptr_eq(&self.invalid_indexes, ids) {
