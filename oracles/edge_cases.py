@@ -41,7 +41,7 @@ NOT_OF_A_STATEMENT = {
     "a cache or a batch, which results do not show": "PLAN_CACHE_ STATEMENT_STATISTICS_MAX RECALL_KINDS_ TYPE_SWEEP_ _PAGE_BYTES "
     "STREAM_WINDOW_ STREAM_PENDING_ PER_SECOND CONSUMER_ GROUP_BATCH_ EMBEDDING_ SEQUENCE_RESERVED_ EXPIRY_SKIPPED_ ATTEMPT_UNITS_ "
     "SYNC_ DEAD_LETTER VECTOR_WALK_VISITS_",
-    "a request of another protocol": "MESSAGE_BYTES_MAX HTTP_HEAD_ REPLY_BYTES_ REPLY_KEY_ FETCH_ PARAMETERS_MAX MERGED_POINTS_ LIVE_",
+    "a request of another protocol": "MESSAGE_BYTES_MAX HTTP_HEAD_ REPLY_BYTES_ REPLY_KEY_ FETCH_ PARAMETERS_MAX MERGED_POINTS_ LIVE_ NATIVE_ SEARCH_PATH_",
     "gigabytes, or minutes of a debug build": "LARGE_COMMIT_ LOAD_CHUNKS_ STATEMENT_BYTES_ LARGE_ROW_ ARRAY_ELEMENTS_ BITS_MAX "
     "SORTED_EXPORT_ NOTIFY_TRANSACTION_ GEOMETRY_CROSSINGS_ GEOMETRY_SEGMENTS_ GEOMETRY_PAIRS_ H3_CELLS_ STREAM_TABLE_EVENTS_ "
     "STREAM_HISTORY_ DATABASES_MAX STATEMENT_EXPANSION_",
@@ -209,7 +209,7 @@ DEFINITIONS = {
 }
 EXPRESSIONS = {
     "SHORT_LENGTH_MAX": (lambda n: f"(v || '{'x' * n}')", 200),
-    "ROW_BYTES_MAX": (lambda n: f"(v || '{'x' * n}')", 2000),
+    "DEFINITION_BYTES_MAX": (lambda n: f"(v || '{'x' * n}')", 2000),
     "STATEMENT_DEPTH_MAX": (lambda n: nested("lower(", "v", ")", n), 255),
     "STATEMENT_TERMS_MAX": (lambda n: f"({listed('v', n, '||')})", 9990),
 }
@@ -230,7 +230,7 @@ def definition_cases():
         "stop word": "CREATE INDEX ON t USING fulltext (v) WITH (stopwords = '?')",
         "role setting": "CREATE ROLE @; ALTER ROLE @ SET app.note = '?'",
     }
-    for limit, slack in (("ADDED_DEFAULT_BYTES_MAX", 0), ("SHORT_LENGTH_MAX", 0), ("ROW_BYTES_MAX", 2000)):
+    for limit, slack in (("ADDED_DEFAULT_BYTES_MAX", 0), ("SHORT_LENGTH_MAX", 0), ("DEFINITION_BYTES_MAX", 2000)):
         for name, place in texts.items():
             yield Case(f"{limit},{name}", limit, lambda n, place=place: [T, ROW, place.replace("?", "x" * n)], USE_ROW, slack)
 

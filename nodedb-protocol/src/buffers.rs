@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use nodedb_bridge::share::Claimant;
 use nodedb_query::ByteLedger;
-use nodedb_types::limits::VALUE_BYTES_MAX;
+use nodedb_types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use nodedb_types::{Failure, Result, SqlState};
 
 /// A buffer up to this size is not counted, bytes.
@@ -51,14 +51,22 @@ impl Buffers {
         if bytes <= UNCOUNTED_BYTES_MAX {
             return Ok(None);
         }
-        let capacity = |total| if total == 0 { usize::MAX } else { self.limit };
+        self.take(bytes, usize::MAX).map(Some)
+    }
+
+    /// `alone_bytes_max`: the size up to which the node's only large buffer may exceed the limit.
+    fn take(self: &Arc<Self>, bytes: usize, alone_bytes_max: usize) -> Result<Reservation> {
+        let capacity = |total| match total {
+            0 if bytes <= alone_bytes_max => usize::MAX,
+            _ => self.limit,
+        };
         if self.used.take(self.claimant, bytes, capacity).is_none() {
             return Err(Failure::new(SqlState::OutOfMemory, "out of memory")
                 .with_detail("Large messages of connections have used up their memory.")
                 .with_hint("Try again later, or start the server with more --memory."));
         }
         let buffers = self.clone();
-        Ok(Some(Reservation { buffers, bytes }))
+        Ok(Reservation { buffers, bytes })
     }
 }
 
@@ -72,6 +80,8 @@ impl Drop for Reservation {
 pub struct Counted {
     buffers: Arc<Buffers>,
     reservation: Option<Reservation>,
+    uncounted_bytes_max: usize,
+    alone_bytes_max: usize,
 }
 
 impl Counted {
@@ -79,13 +89,31 @@ impl Counted {
         Counted {
             buffers: buffers.clone(),
             reservation: None,
+            uncounted_bytes_max: UNCOUNTED_BYTES_MAX,
+            alone_bytes_max: usize::MAX,
         }
+    }
+
+    /// Counts memory that has no size limit of its own, such as a decoded request. Even as the node's only large buffer,
+    /// it may exceed the limit only up to the size of the largest message.
+    pub fn bounded(buffers: &Arc<Buffers>) -> Counted {
+        Counted {
+            alone_bytes_max: MESSAGE_BYTES_MAX,
+            ..Counted::new(buffers)
+        }
+    }
+
+    /// Divides the bytes that are not counted among `count` buffers that one connection holds together.
+    pub fn divide_uncounted(&mut self, count: usize) {
+        self.uncounted_bytes_max = UNCOUNTED_BYTES_MAX / count;
     }
 
     /// Counts `bytes` in place of the previous size. Fails like [`Buffers::reserve`].
     pub fn resize(&mut self, bytes: usize) -> Result<()> {
         self.reservation = None;
-        self.reservation = self.buffers.reserve(bytes)?;
+        if bytes > self.uncounted_bytes_max {
+            self.reservation = Some(self.buffers.take(bytes, self.alone_bytes_max)?);
+        }
         Ok(())
     }
 

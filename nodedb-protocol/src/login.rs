@@ -133,6 +133,14 @@ impl Logins {
         })
     }
 
+    /// Whether a password of this user from this address is being checked.
+    fn is_checking(&self, from: Claimant, user: &str) -> bool {
+        let turns = lock(&self.turns);
+        turns
+            .get(&(from, user.to_owned()))
+            .is_some_and(|turn| turn.strong_count() > 0)
+    }
+
     /// How long an address has to wait for an answer to a password.
     fn delay(&self, from: IpAddr) -> Duration {
         let failures = lock(&self.failures);
@@ -287,7 +295,8 @@ pub async fn with_password(
     let verifier = asked.verifier.clone();
     let (logins, from) = (&node.shared().logins, claimant_of(origin.client));
     let is_remembered = || lock(&logins.right).get(&known) == Some(&verifier);
-    if is_remembered() {
+    // A client could take a missing answer for a wrong guess. So each guess waits for the check of the one before it.
+    if !logins.is_checking(from, user) && is_remembered() {
         return asked.judged(node, true);
     }
     let turn = logins.turn(from, user).lock_owned().await;
@@ -297,8 +306,15 @@ pub async fn with_password(
     let (tried, password) = (verifier.clone(), password.to_owned());
     // The turn lasts as long as the computation, also if the client goes.
     let fits = move || Ok((tried.fits(&password), turn));
-    let account = node.account_in(&node.memory.share_of(from));
-    let (is_right, turn) = logins.checks()?.start(account, fits)?.await?;
+    let account = node.account(from);
+    let check = logins.checks()?.start(account, fits)?;
+    let mut guess = Guess {
+        node,
+        origin,
+        user,
+        is_judged: false,
+    };
+    let (is_right, turn) = check.await?;
     if is_right {
         let mut right = lock(&node.shared().logins.right);
         if right.len() >= REMEMBERED_MAX {
@@ -307,7 +323,31 @@ pub async fn with_password(
         right.insert(known, verifier);
     }
     drop(turn);
-    asked.shown(node, is_right).await
+    let role = asked.shown(node, is_right).await;
+    guess.end();
+    role
+}
+
+/// A password that is being checked. It counts as a failed login if the client goes before the answer.
+struct Guess<'a> {
+    node: &'a Node,
+    origin: Origin,
+    user: &'a str,
+    is_judged: bool,
+}
+
+impl Guess<'_> {
+    fn end(&mut self) {
+        self.is_judged = true;
+    }
+}
+
+impl Drop for Guess<'_> {
+    fn drop(&mut self) {
+        if !self.is_judged {
+            note_failure(self.node, self.origin, self.user);
+        }
+    }
 }
 
 /// The role of a client that sends an access token. Fails with the same 28P01 for a wrong and an expired one.

@@ -15,6 +15,7 @@ use futures::future::{BoxFuture, Either, LocalBoxFuture, select};
 use nodedb_bridge::descriptors::{self, Opening};
 use nodedb_control::node::activity::Protocol;
 use nodedb_control::node::{Node, Worker};
+use nodedb_control::shutdown::FAREWELL;
 use nodedb_types::{Failure, Result, SqlState};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -153,11 +154,18 @@ impl Upstream {
     /// what the client has sent, and closes its half. The leader then ends the session, with 57P01 over pgwire.
     pub async fn carry(self, node: &Node, stream: &mut Stream) {
         let peers = node.shared().peers.get().expect("it has a cluster");
+        let client = stream.client();
         let (mut from_client, mut to_client) = tokio::io::split(stream);
         let (mut from_leader, mut to_leader) = tokio::io::split(self.tunnel);
         let is_answered = AtomicBool::new(true);
         let requests = async {
-            let sending = copy(&mut from_client, &mut to_leader, &is_answered, false);
+            let sending = copy(
+                &mut from_client,
+                &mut to_leader,
+                &is_answered,
+                false,
+                std::future::pending,
+            );
             let is_idle = || is_answered.load(Ordering::Relaxed);
             let closed = match node.shutdown.unless_begun(sending, is_idle).await {
                 Some(closed) => closed,
@@ -171,7 +179,7 @@ impl Upstream {
         let carried = async {
             tokio::select! {
                 biased;
-                _ = copy(&mut from_leader, &mut to_client, &is_answered, true) => {}
+                _ = copy(&mut from_leader, &mut to_client, &is_answered, true, || evicted_if_stalled(node, client)) => {}
                 () = requests => {}
                 () = peers.leader_lost(self.leader) => {}
             }
@@ -180,22 +188,46 @@ impl Upstream {
     }
 }
 
-/// Copies until the end of `from`, and then closes `to`. After each piece it stores `is_answer`.
-async fn copy(
+/// Counts a client that does not read as an opening, and completes when that is evicted. The leader may have closed its
+/// end long ago, which this node would see only after the client has read all before it.
+async fn evicted_if_stalled(node: &Node, client: Option<SocketAddr>) {
+    // reason: nothing tells whether the client will read again.
+    tokio::time::sleep(FAREWELL).await;
+    let (_opening, eviction) = Admission::begin(node, client);
+    eviction.happened().await;
+}
+
+/// Copies until the end of `from`, and then closes `to`. After each piece it stores `is_answer`. It fails if a write takes
+/// longer than the future of `give_up`.
+async fn copy<F: Future<Output = ()>>(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
     is_answered: &AtomicBool,
     is_answer: bool,
+    give_up: impl Fn() -> F,
 ) -> io::Result<()> {
     let mut buffer = Vec::with_capacity(BUFFER_BYTES);
     while from.read_buf(&mut buffer).await? > 0 {
         is_answered.store(false, Ordering::Relaxed);
-        to.write_all(&buffer).await?;
-        to.flush().await?;
+        let write = async {
+            to.write_all(&buffer).await?;
+            to.flush().await
+        };
+        unless(write, give_up()).await?;
         is_answered.store(is_answer, Ordering::Relaxed);
         buffer.clear();
     }
-    to.shutdown().await
+    unless(to.shutdown(), give_up()).await
+}
+
+async fn unless(
+    write: impl Future<Output = io::Result<()>>,
+    give_up: impl Future<Output = ()>,
+) -> io::Result<()> {
+    match select(pin!(write), pin!(give_up)).await {
+        Either::Left((written, _)) => written,
+        Either::Right(_) => Err(io::ErrorKind::TimedOut.into()),
+    }
 }
 
 /// For the protocols that cannot say why they close: whether this node serves the client. Otherwise it has relayed the

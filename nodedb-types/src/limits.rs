@@ -138,6 +138,8 @@ pub const GEOMETRY_PAIRS_MAX: usize = 1 << 23;
 pub const H3_CELLS_MAX: usize = 1 << 20;
 /// Most parameters of a statement: the protocol counts them in 16 bits.
 pub const PARAMETERS_MAX: usize = 65_535;
+/// Most values, names, rows and terms in one native request. Each takes much more memory than bytes on the wire.
+pub const NATIVE_ITEMS_MAX: usize = 4 * PARAMETERS_MAX;
 /// Longest message a client may send, bytes, before its body is read. The largest `bytea` fits in hexadecimal.
 pub const MESSAGE_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + (1 << 20);
 
@@ -173,6 +175,11 @@ pub const CATALOG_SHARE_OF_NODE: usize = 2;
 pub const DEFINITION_BYTES_MIN: usize = 2 << 10;
 /// How many times the stored row of a definition counts: decoded, it is larger, and older snapshots have versions of it.
 pub const DEFINITION_COPIES: usize = 2;
+/// Largest definition of a table, an index or another object without its ids, bytes. The rest of its row is room for the
+/// ids, which can be longer where a dump is loaded.
+pub const DEFINITION_BYTES_MAX: usize = ROW_BYTES_MAX - (16 << 10);
+/// Longest `search_path`, bytes. Each of its names takes much more memory than text, and plans keep their path.
+pub const SEARCH_PATH_BYTES_MAX: usize = 16 << 10;
 /// Transactions over several HTTP requests that are open at a time: each is a session whose client may
 /// be gone.
 pub const HTTP_TRANSACTIONS_MAX: usize = 1000;

@@ -141,6 +141,14 @@ impl SearchPath {
         }
     }
 
+    /// The memory that its names take, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.schemas
+            .iter()
+            .map(|name| name.len() + 3 * size_of_val(name))
+            .sum()
+    }
+
     /// Whether the names come from a stored definition, and not from a user.
     pub fn is_of_definitions(&self) -> bool {
         self.is_of_definitions

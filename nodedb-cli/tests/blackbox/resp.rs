@@ -35,7 +35,7 @@ impl Client {
         Client(BufReader::new(stream))
     }
 
-    async fn send(&mut self, words: &[&str]) -> std::io::Result<()> {
+    pub async fn send(&mut self, words: &[&str]) -> std::io::Result<()> {
         let mut request = format!("*{}\r\n", words.len());
         for word in words {
             request += &format!("${}\r\n{word}\r\n", word.len());
@@ -81,7 +81,7 @@ impl Client {
     }
 
     /// A command with as many words as it takes.
-    async fn ask_long(&mut self, command: &str, items: impl Iterator<Item = String>) -> Reply {
+    pub async fn ask_long(&mut self, command: &str, items: impl Iterator<Item = String>) -> Reply {
         let items: Vec<String> = items.collect();
         let words: Vec<&str> = command
             .split(' ')

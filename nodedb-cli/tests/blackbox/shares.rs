@@ -3,6 +3,8 @@
 //! No test measures time. Work that would never end must yield to a timeout, and other clients must get their answers
 //! meanwhile.
 
+mod requests;
+
 use std::pin::pin;
 use std::process::{Command, Stdio};
 
@@ -377,4 +379,28 @@ async fn an_expensive_password_delays_no_other_user() {
     assert_eq!(reply.status, 200, "{reply:?}");
     let is_waiting = |socket: &&TcpStream| socket.try_read(&mut [0]).is_err();
     assert!(waiting.iter().filter(is_waiting).count() > 10);
+}
+
+#[tokio::test]
+async fn the_state_of_idle_sessions_counts_for_their_role() {
+    for statement in [
+        "SELECT count(pg_notify('c', g || repeat('x', 7900))) FROM generate_series(1, 500) g",
+        "SELECT count(pg_advisory_lock(pg_backend_pid(), g)) FROM generate_series(1, 15000) g",
+        "PUBLISH TO q SELECT 'k', to_jsonb(repeat('x', 100000)) FROM generate_series(1, 10)",
+    ] {
+        let node = Node::start("shares-state").await;
+        run(&node.eve, "CREATE TOPIC q").await;
+        let mut sessions = Vec::new();
+        let refusal = loop {
+            let eve = node.connect("eve").await;
+            match code(&eve, &format!("BEGIN; {statement}")).await {
+                done if done == "00000" && sessions.len() < 40 => sessions.push(eve),
+                other => break other,
+            }
+        };
+        assert_eq!(refusal, "53200", "{statement}");
+        run(&node.root, "SELECT * FROM pg_stat_activity ORDER BY pid").await;
+        let path = "SELECT set_config('search_path', repeat('a,', 100000) || 'b', false)";
+        assert_eq!(code(&node.eve, path).await, "22023");
+    }
 }

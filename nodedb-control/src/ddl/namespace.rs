@@ -3,6 +3,7 @@
 //! A relation has its schema in its name. A statement that creates one takes a shared lock on the schema, and
 //! `DROP SCHEMA` takes an exclusive lock.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_query::denied;
@@ -109,16 +110,11 @@ pub async fn create(
     }
 
     let id = match &*name {
-        PUBLIC => NamespaceId::PUBLIC.0,
-        _ => boot::next_id(ddl.worker(), "schema", 1).await?,
+        PUBLIC => NamespaceId::PUBLIC,
+        _ => free_id(ddl, stop).await?,
     };
-
-    if id >= NamespaceId::MADE_MAX {
-        let message = "no schema id is left";
-        return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
-    }
     let made = Namespace {
-        id: NamespaceId(id),
+        id,
         name: name.into(),
         comments: Comments::new(),
         access: ddl.access_of_new(ObjectKind::Schema, ""),
@@ -236,4 +232,22 @@ pub async fn rename(ddl: &DdlContext, name: &str, to: String, stop: &mut Stop) -
     }
     delete(ddl, name).await?;
     Ok(Outcome::Done)
+}
+
+/// An id that no schema of this database has. There are few ids, so the counter wraps around and skips those in use.
+async fn free_id(ddl: &DdlContext, stop: &mut Stop) -> Result<NamespaceId> {
+    let count = NamespaceId::MADE_MAX - 1;
+    let drawn = boot::next_id(ddl.worker(), "schema", 1).await? - 1;
+    let used = || BTreeSet::from_iter(ddl.catalog().all_namespaces().map(|own| own.id.0));
+    let before = used();
+    let mut ids = (0..count).map(|step| (drawn % count + step) % count + 1);
+    let id = ids.find(|id| !before.contains(id)).map(NamespaceId);
+    let id =
+        id.ok_or_else(|| Failure::new(SqlState::ProgramLimitExceeded, "no schema id is left"))?;
+    // An open transaction may have chosen this id too.
+    ddl.take(super::locks::schema(id), stop).await?;
+    if used().contains(&id.0) {
+        return Err(ddl.outdated());
+    }
+    Ok(id)
 }

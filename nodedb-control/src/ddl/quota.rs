@@ -48,14 +48,15 @@ pub(super) fn charge_pending(ddl: &DdlContext) -> Result<()> {
 
 /// Checks a statement that has made all of its changes. `before`: the catalog that it began with.
 pub async fn check_statement(ddl: &DdlContext, before: &Arc<Snapshot>) -> Result<()> {
+    let (open, number) = (&ddl.command.open, ddl.command.within.command);
+    let changes = open.schema.since(number);
+    changes.iter().try_for_each(footprint::check_size)?;
     if ddl.caller.limits.claimant() == Claimant::Superuser {
         // It may have given definitions to other roles.
         ddl.worker().node.footprints.set_credit(0);
         return Ok(());
     }
     charge_pending(ddl)?;
-    let (open, number) = (&ddl.command.open, ddl.command.within.command);
-    let changes = open.schema.since(number);
     check(&ddl.caller, before.clone(), open.catalog(), &changes).await
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use nodedb_sql::statement::database::StoredSetting;
 use nodedb_sql::statement::role::Options;
 use nodedb_types::datetime::parse_timestamptz_in;
-use nodedb_types::limits::SETTINGS_BYTES_MAX;
+use nodedb_types::limits::{ROW_BYTES_MAX, SETTINGS_BYTES_MAX};
 use nodedb_types::role::{OWNER, Right, Role};
 use nodedb_types::scram::Verifier;
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
@@ -21,6 +21,9 @@ use crate::catalog::system;
 use crate::execute::compute::offload;
 use crate::persist::{boot, store};
 use crate::random::random;
+
+/// The longest SCRAM verifier, in bytes. Its salt is sent to clients that have not logged in.
+const VERIFIER_BYTES_MAX: usize = 512;
 
 fn undefined(name: &str) -> Failure {
     let message = format!("role \"{name}\" does not exist");
@@ -139,6 +142,15 @@ async fn verifier(ddl: &DdlContext, password: String) -> Result<Option<Verifier>
         return Ok(None);
     }
     if let Some(verifier) = Verifier::parse(&password) {
+        if password.len() > VERIFIER_BYTES_MAX {
+            return Err(Failure::new(
+                SqlState::ProgramLimitExceeded,
+                "encrypted password is too long",
+            )
+            .with_detail(format!(
+                "Encrypted passwords can have at most {VERIFIER_BYTES_MAX} bytes."
+            )));
+        }
         let not_empty = move || Ok((!verifier.fits("")).then_some(verifier));
         return offload(ddl.worker(), &ddl.caller.limits, not_empty).await;
     }
@@ -151,9 +163,27 @@ async fn verifier(ddl: &DdlContext, password: String) -> Result<Option<Verifier>
     offload(ddl.worker(), &ddl.caller.limits, new).await
 }
 
+/// Only a superuser can make the row of a role more than half full, so a superuser can always change the role.
+fn check_size(ddl: &DdlContext, role: &Role, values: &[Value]) -> Result<()> {
+    let bytes = |row: &[Value]| row.iter().map(nodedb_query::value_bytes).sum::<usize>();
+    let before = ddl
+        .catalog()
+        .role_by_id(role.id)
+        .map(|old| row(&old))
+        .transpose()?;
+    let most = bytes(&before.unwrap_or_default()).max(ROW_BYTES_MAX / 2);
+    if bytes(values) <= most || ddl.who().is_superuser {
+        return Ok(());
+    }
+    let message = format!("the definition of role \"{}\" is too large", role.name);
+    Err(Failure::new(SqlState::ProgramLimitExceeded, message)
+        .with_hint("Remove some of its settings, tokens or default privileges."))
+}
+
 pub(super) async fn write(ddl: &DdlContext, role: Role) -> Result<()> {
     ddl.lock(Definition::Role(role.id)).await?;
     let values = row(&role)?;
+    check_size(ddl, &role, &values)?;
     let replaced = store::row_replace(system::ROLES, &values)?;
     // The superuser has no row before something of it is changed.
     if ddl.write(system::ROLES, vec![replaced]).await? == 0 {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::plan::{Get, OutputColumn};
 use nodedb_bridge::request::{Op, Statement};
+use nodedb_bridge::share::Claimant;
 use nodedb_query::denied;
 use nodedb_types::access::{Authority, ObjectKind, Privilege};
 use nodedb_types::limits::GROUP_BATCH_BYTES;
@@ -64,13 +65,14 @@ pub async fn partitions_at(
 /// At most `limit` messages from `offset` on, as of now. Fails with 55000 if retention has passed that offset.
 pub async fn read(
     worker: &Worker,
+    claimant: Claimant,
     topic: &Collection,
     partition: u16,
     offset: i64,
     limit: u64,
 ) -> Result<Vec<Message>> {
     let snapshot = worker.slot.acquire();
-    let statement = worker.system_statement(snapshot.snapshot());
+    let statement = worker.statement_for(claimant, snapshot.snapshot());
     let all = partitions_at(worker, &statement, topic).await?;
     let Some(retained) = all.get(usize::from(partition)) else {
         return Ok(Vec::new());

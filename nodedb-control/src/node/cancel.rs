@@ -6,9 +6,10 @@
 //! before they send.
 
 use std::future::{Future, poll_fn};
+use std::pin::pin;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
@@ -19,7 +20,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use super::Node;
 use crate::runtime::Runtime;
-use crate::shutdown;
+use crate::shutdown::{self, FAREWELL};
 
 /// A session's cancel flag.
 #[derive(Default)]
@@ -30,9 +31,34 @@ pub struct Cancel {
     is_stopping: AtomicBool,
     /// Of the connection, which waits for the end of its session.
     connection: AtomicWaker,
+    /// The flag of the task that serves the session's client.
+    task: OnceLock<Arc<Cancel>>,
+}
+
+tokio::task_local! {
+    static TASK: Arc<Cancel>;
+}
+
+/// Runs a task that may serve a client. If the client's session is terminated, the task gets [`FAREWELL`] to end, and is
+/// then dropped. So a client that does not read keeps no locks, whatever its protocol waits for (B2).
+pub(crate) async fn until_terminated(task: impl Future<Output = ()>) {
+    let flag = Arc::new(Cancel::default());
+    let overdue = async {
+        flag.terminated().await;
+        // reason: the protocol may tell its client why the session ends.
+        tokio::time::sleep(FAREWELL).await;
+    };
+    futures::future::select(pin!(TASK.scope(flag.clone(), task)), pin!(overdue)).await;
 }
 
 impl Cancel {
+    /// Makes the termination of this session end the calling task, if that runs in [`until_terminated`].
+    pub(crate) fn attach_to_task(&self) {
+        if let Ok(task) = TASK.try_with(Arc::clone) {
+            self.task.get_or_init(|| task);
+        }
+    }
+
     /// Stops the statement that runs now, if there is one.
     pub fn raise(&self) {
         self.raised.store(true, Ordering::SeqCst);
@@ -50,6 +76,9 @@ impl Cancel {
         self.terminated.store(true, Ordering::SeqCst);
         self.raise();
         self.connection.wake();
+        if let Some(task) = self.task.get() {
+            task.terminate();
+        }
     }
 
     /// Waits until the session is to end; one task at a time.
@@ -131,7 +160,7 @@ impl Deadline {
 
     /// Awaits `work` unless the statement is cancelled or out of time first (57014).
     pub async fn guard<T>(&self, work: impl Future<Output = T>) -> Result<T> {
-        let mut work = std::pin::pin!(work);
+        let mut work = pin!(work);
         let mut alarm = self.deadline_ns.map(|ns| self.runtime.sleep_until(ns));
         poll_fn(|cx| {
             if let Poll::Ready(output) = work.as_mut().poll(cx) {

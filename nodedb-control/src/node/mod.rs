@@ -38,6 +38,7 @@ use nodedb_bridge::offload::Offload;
 use nodedb_bridge::plan::TransactionRef;
 use nodedb_bridge::port::{Backups, StreamReader};
 use nodedb_bridge::request::Statement;
+use nodedb_bridge::share::Claimant;
 use nodedb_bridge::trace::Tracer;
 use nodedb_query::catalog::{Files, SessionInfo, Sessions, Signal};
 use nodedb_query::plan::{Environment, RowIds};
@@ -263,9 +264,9 @@ impl Node {
             .is_some_and(|known| known.role() == cluster::Role::Following)
     }
 
-    /// A new memory account for work of the node itself. Work for a client takes [`Deadline::account`].
-    pub fn account(&self) -> Arc<MemoryAccount> {
-        self.account_in(&self.memory)
+    /// A new memory account in the share of a claimant. A statement takes [`Deadline::account`].
+    pub fn account(&self, claimant: Claimant) -> Arc<MemoryAccount> {
+        self.account_in(&self.memory.share_of(claimant))
     }
 
     /// A new account that borrows from a part of the statements' memory.
@@ -359,6 +360,11 @@ impl Worker {
 
     /// A request of the server itself, which reads at `snapshot`.
     pub fn system_statement(&self, snapshot: CommitTs) -> Arc<Statement> {
+        self.statement_for(Claimant::Superuser, snapshot)
+    }
+
+    /// A statement without a session or a deadline, whose memory counts in the share of a claimant.
+    pub fn statement_for(&self, claimant: Claimant, snapshot: CommitTs) -> Arc<Statement> {
         Arc::new(Statement {
             session: SessionId(0),
             actor: ActorId::SYSTEM,
@@ -366,7 +372,7 @@ impl Worker {
             deadline_ns: None,
             snapshot,
             schema_versions: [].into(),
-            account: self.node.account(),
+            account: self.node.account(claimant),
             within: None,
         })
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::Charge;
+use nodedb_bridge::share::Claimant;
 use nodedb_types::limits::{EMBEDDING_TEXT_BYTES_MAX, WEBHOOK_RETRY_AFTER_SECONDS_MAX};
 use nodedb_types::{Failure, Result, SqlState, budget, vector};
 use serde::Deserialize;
@@ -69,6 +70,7 @@ impl Embedder {
     pub async fn embed(
         &mut self,
         worker: &Worker,
+        claimant: Claimant,
         model: &Model,
         texts: &[&str],
     ) -> Result<Vec<Vec<f32>>> {
@@ -82,7 +84,7 @@ impl Embedder {
                 let message = format!("a text can have at most {EMBEDDING_TEXT_BYTES_MAX} bytes");
                 Err(Failure::new(SqlState::ProgramLimitExceeded, message))
             }
-            Provider::OpenAi => self.request(worker, options, texts).await,
+            Provider::OpenAi => self.request(worker, claimant, options, texts).await,
             Provider::Local => {
                 let (models, name) = (
                     worker.node.sessions.consumers.local_models()?,
@@ -109,6 +111,7 @@ impl Embedder {
     async fn request(
         &mut self,
         worker: &Worker,
+        claimant: Claimant,
         options: &Options,
         texts: &[&str],
     ) -> Result<Vec<Vec<f32>>> {
@@ -123,7 +126,7 @@ impl Embedder {
             texts.len() * options.dimensions as usize * ELEMENT_BYTES + ENVELOPE_BYTES;
         let body = std::mem::take(&mut body).to_string();
         // The client has a copy of the body. An endpoint that hangs keeps both for long.
-        let mut memory = Charge::new(worker.node.account());
+        let mut memory = Charge::new(worker.node.account(claimant));
         memory.add(2 * body.capacity() + answer_bytes_max)?;
         let key = options
             .api_key
@@ -169,7 +172,7 @@ impl Embedder {
         match worker.node.offload.get() {
             Some(offload) if answer.body.len() > INLINE_ANSWER_BYTES => {
                 offload
-                    .start(worker.node.account(), move || parse(&answer.body))?
+                    .start(worker.node.account(claimant), move || parse(&answer.body))?
                     .await
             }
             _ => budget::scope(|| parse(&answer.body)),

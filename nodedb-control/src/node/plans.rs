@@ -147,7 +147,11 @@ impl Prepared {
             .variables
             .as_ref()
             .map_or(0, |v| size_of_val(&v.all.list[..]));
-        bound.max(measured) + variables + self.hints.len() * size_of::<Option<DataType>>()
+        let settings = self.path.bytes() + self.system_time.as_deref().map_or(0, str::len);
+        bound.max(measured)
+            + variables
+            + settings
+            + self.hints.len() * size_of::<Option<DataType>>()
     }
 
     /// Fails with 0A000 unless its parameters and columns are those that its client was told.

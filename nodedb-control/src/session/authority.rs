@@ -24,7 +24,7 @@ use crate::catalog::snapshot::SessionCatalog;
 use nodedb_sql::parse::Statement;
 
 /// Fails with 42501 for a role that may not connect to the database.
-pub(super) fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {
+pub fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {
     let who = catalog.authority(role.id);
     let may = catalog.database().access.allows(ObjectKind::Database, &who);
     match may.has(Privilege::Connect) {

@@ -15,7 +15,6 @@ use nodedb_types::row::RowView;
 use nodedb_types::{DataType, Failure, Result};
 
 use super::statistics::Measurement;
-use crate::node::Node;
 use crate::node::activity::Running;
 use crate::node::cancel::Deadline;
 use crate::transaction::Cursor;
@@ -339,12 +338,15 @@ fn padded_row_bytes(columns: &[ResultColumn]) -> usize {
 
 /// Charges the padding of one row that a write returns. That is done before the write runs, because its rows are
 /// padded after the commit, when it must not fail any more.
-pub(super) fn reserve_padding(node: &Node, columns: &[ResultColumn]) -> Result<Option<Charge>> {
+pub(super) fn reserve_padding(
+    session: &super::Session,
+    columns: &[ResultColumn],
+) -> Result<Option<Charge>> {
     let bytes = padded_row_bytes(columns);
     if bytes == 0 {
         return Ok(None);
     }
-    let mut charge = Charge::new(node.account());
+    let mut charge = Charge::new(session.account());
     charge.add(PADDED_COPIES * bytes)?;
     Ok(Some(charge))
 }

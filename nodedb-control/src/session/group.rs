@@ -214,7 +214,7 @@ impl<'a> Member<'a> {
         let worker = &self.session.worker;
         let mut news = worker.node.topics.subscribe(table.id);
         let horizon = self.horizon();
-        let statement = worker.system_statement(horizon.snapshot());
+        let statement = worker.statement_for(self.session.claimant(), horizon.snapshot());
         let retained = topic::partitions_at(worker, &statement, table).await?;
         let mut waiting: Vec<_> = (0u16..)
             .zip(self.positions().await?)

@@ -102,6 +102,7 @@ use nodedb_types::text::Style;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
+pub use self::authority::may_connect;
 use crate::catalog::policy_changes::Epoch;
 use crate::catalog::{Snapshot, system};
 use crate::execute::{export, read};
@@ -185,7 +186,9 @@ impl Session {
                 logging,
             )
         })?;
-        if origin.client.is_none() {
+        if origin.client.is_some() {
+            place.cancel.attach_to_task();
+        } else {
             // It is registered, so `DROP DATABASE` either ends it or is seen here.
             crate::ddl::locks::check_not_dropped(worker)?;
         }
@@ -203,7 +206,7 @@ impl Session {
             system_time: None,
             acts_for: None,
         };
-        let locks = SessionLocks::new(node.clone(), worker.database(), place.id);
+        let locks = SessionLocks::new(node.clone(), worker.database(), place.id, claimant);
         let is_read_only = node.is_following() || settings.follower_reads() != FollowerReads::Off;
         let mut session = Session {
             worker: worker.clone(),
@@ -587,7 +590,7 @@ impl Session {
                     let columns = prepared.columns.clone();
                     let padding = match &columns {
                         Some(columns) if prepared.writes() => {
-                            execution::reserve_padding(&self.worker.node, columns)?
+                            execution::reserve_padding(self, columns)?
                         }
                         _ => None,
                     };

@@ -73,7 +73,7 @@ impl Session {
                 .await?;
             let memory = calls
                 .memory
-                .get_or_insert_with(|| Charge::new(self.worker.node.account()));
+                .get_or_insert_with(|| Charge::new(self.account()));
             memory.add(
                 text.len()
                     + model.options.dimensions as usize * size_of::<f32>()
@@ -94,7 +94,10 @@ impl Session {
     ) -> Result<Value> {
         let (runtime, mut attempts) = (&self.worker.runtime, 0);
         loop {
-            let failure = match embedder.embed(&self.worker, model, &[text]).await {
+            let failure = match embedder
+                .embed(&self.worker, self.claimant(), model, &[text])
+                .await
+            {
                 Ok(vectors) => return Ok(Value::Vector(vectors.concat())),
                 Err(failure) => failure,
             };

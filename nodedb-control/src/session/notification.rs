@@ -34,7 +34,9 @@ impl Session {
     ) -> Result<Execution> {
         let queue = |outbox: &Outbox, command| match statement {
             NotificationStatement::Notify { channel, payload } => {
-                outbox.notify(command, vec![notification(channel, payload)?])
+                outbox.notify(command, vec![notification(channel, payload)?], || {
+                    self.account()
+                })
             }
             NotificationStatement::Listen(channel) => {
                 if self.activity().origin.protocol != Protocol::Postgres {
@@ -60,12 +62,12 @@ impl Session {
         calls: &Calls,
         limits: &Deadline,
     ) -> Result<Execution> {
-        calls.notifications.open();
+        calls.notifications.open(self.account());
         let mut execution = run.await?;
         execution.buffer(self.account()).await?;
         // A write that has committed by itself has sent them already.
         let all = calls.notifications.take();
-        let queue = |outbox: &Outbox, command| outbox.notify(command, all);
+        let queue = |outbox: &Outbox, command| outbox.notify(command, all, || self.account());
         self.queue_for_commit(limits, queue).await?;
         Ok(execution)
     }

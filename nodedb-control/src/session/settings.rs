@@ -14,7 +14,7 @@ use std::sync::Arc;
 use nodedb_query::TextSettings;
 use nodedb_query::catalog::{Setting, names_in, similar};
 use nodedb_types::datatype::table::regconfig::{Dictionary, REGCONFIG};
-use nodedb_types::limits::SETTINGS_BYTES_MAX;
+use nodedb_types::limits::{SEARCH_PATH_BYTES_MAX, SETTINGS_BYTES_MAX};
 use nodedb_types::name::SearchPath;
 use nodedb_types::notice::Level;
 use nodedb_types::text::Style;
@@ -772,10 +772,8 @@ fn relation_kinds(value: &str) -> Checked {
 }
 
 fn search_path(value: &str) -> Checked {
-    match schemas(value) {
-        Some(_) => Ok(value.to_owned()),
-        None => Err(Refusal::Invalid),
-    }
+    let is_valid = value.len() <= SEARCH_PATH_BYTES_MAX && schemas(value).is_some();
+    is_valid.then(|| value.to_owned()).ok_or(Refusal::Invalid)
 }
 
 /// The names in a list such as `"$user", public`. An empty one stands for no schema.

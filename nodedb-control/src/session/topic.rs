@@ -5,6 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::share::Claimant;
 use nodedb_sql::build::cache_key;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::topic::Publish;
@@ -38,7 +40,7 @@ const DELETED_AT_A_TIME: u64 = 4096;
 
 /// Queues messages of one topic for the commit.
 pub(super) struct Publisher {
-    worker: Rc<Worker>,
+    account: Arc<MemoryAccount>,
     command: Command,
     id: CollectionId,
     topic: Topic,
@@ -76,12 +78,9 @@ impl Publisher {
             published_us: 0,
         };
         check_size(message.bytes())?;
-        open.deferred.messages.push(
-            &self.worker.node,
-            self.command.within.command,
-            self.id,
-            message,
-        )
+        open.deferred
+            .messages
+            .push(&self.account, self.command.within.command, self.id, message)
     }
 }
 
@@ -116,9 +115,9 @@ impl Session {
             let topic = Topic::require(found)?;
             topic::check_privilege(&catalog, &self.who(), found, Privilege::Insert)?;
             if locked.replace(found.id) == Some(found.id) {
-                let (worker, command) = (self.worker.clone(), caller.require_command()?.clone());
+                let command = caller.require_command()?.clone();
                 return Ok(Publisher {
-                    worker,
+                    account: self.account(),
                     command,
                     id: found.id,
                     topic,
@@ -264,6 +263,7 @@ async fn trim_all(
         while first < next && !context.must_stop() {
             let mut oldest = topic::read(
                 worker,
+                Claimant::Superuser,
                 table,
                 partition,
                 first,

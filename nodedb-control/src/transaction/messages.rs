@@ -3,13 +3,13 @@
 //! Each has the number of its command, so a rollback to a savepoint or a retry of a statement takes it back.
 
 use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::{CollectionId, Result};
 
 use crate::catalog::topic::Message;
-use crate::node::Node;
 use crate::node::topics::Wakeups;
 
 struct Queued {
@@ -43,7 +43,7 @@ impl Messages {
     /// Fails with 53200 if all messages take more memory than a statement may.
     pub(crate) fn push(
         &self,
-        node: &Node,
+        account: &Arc<MemoryAccount>,
         command: CommandNumber,
         topic: CollectionId,
         message: Message,
@@ -54,7 +54,7 @@ impl Messages {
             message,
         };
         let mut memory = self.memory.borrow_mut();
-        let memory = memory.get_or_insert_with(|| Charge::new(node.account()));
+        let memory = memory.get_or_insert_with(|| Charge::new(account.clone()));
         let used_bytes = self.used_bytes.get() + queued.memory();
         memory.add(used_bytes.saturating_sub(memory.bytes()))?;
         self.used_bytes.set(used_bytes);

@@ -477,7 +477,8 @@ impl Transaction {
         }
         if let Some(calls) = &caller.sequences {
             let notifications = calls.notifications.take();
-            self.outbox.notify(self.last.get(), notifications)?;
+            self.outbox
+                .notify(self.last.get(), notifications, || caller.account())?;
         }
         if self.written.get() == 0 {
             // Before its locks are released, so that the next holder's notifications come later.

@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::DatabaseId;
 use nodedb_types::limits::{
@@ -34,14 +35,23 @@ pub fn notification(channel: &str, payload: &str) -> Result<Arc<Notification>> {
 }
 
 /// Distinct notifications in their order.
-#[derive(Default)]
 struct Distinct {
     list: Vec<(CommandNumber, Arc<Notification>)>,
     seen: HashSet<Arc<Notification>>,
     bytes: usize,
+    memory: Charge,
 }
 
 impl Distinct {
+    fn new(account: Arc<MemoryAccount>) -> Distinct {
+        Distinct {
+            list: Vec::new(),
+            seen: HashSet::new(),
+            bytes: 0,
+            memory: Charge::new(account),
+        }
+    }
+
     fn add(&mut self, command: CommandNumber, notification: Arc<Notification>) -> Result<()> {
         if self.seen.contains(&notification) {
             return Ok(());
@@ -49,14 +59,18 @@ impl Distinct {
         if self.bytes + notification.bytes() > NOTIFY_TRANSACTION_BYTES_MAX {
             return Err(too_many());
         }
-        self.bytes += notification.bytes();
+        let bytes = self.bytes + notification.bytes();
+        self.memory.add(bytes.saturating_sub(self.memory.bytes()))?;
+        self.bytes = bytes;
         self.seen.insert(notification.clone());
         self.list.push((command, notification));
         Ok(())
     }
 
-    fn into_list(self) -> Vec<Arc<Notification>> {
-        self.list.into_iter().map(|(_, one)| one).collect()
+    fn take(&mut self) -> Vec<Arc<Notification>> {
+        self.seen.clear();
+        self.bytes = 0;
+        self.list.drain(..).map(|(_, one)| one).collect()
     }
 }
 
@@ -72,7 +86,7 @@ pub struct Outbox(RefCell<Option<Box<Queued>>>);
 
 #[derive(Default)]
 struct Queued {
-    notifications: Distinct,
+    notifications: Option<Distinct>,
     subscriptions: Vec<(CommandNumber, Arc<Listener>, Subscription)>,
 }
 
@@ -81,16 +95,20 @@ impl Outbox {
         self.0.borrow().is_none()
     }
 
-    /// `command` must not be lower than that of an earlier call. Fails with 54000 beyond the limit.
+    /// `command` must not be lower than that of an earlier call. Fails with 54000 beyond the limit, and with 53200.
     pub fn notify(
         &self,
         command: CommandNumber,
         notifications: Vec<Arc<Notification>>,
+        account: impl Fn() -> Arc<MemoryAccount>,
     ) -> Result<()> {
         let mut queued = self.0.borrow_mut();
         notifications.into_iter().try_for_each(|notification| {
             let queued = queued.get_or_insert_default();
-            queued.notifications.add(command, notification)
+            let all = queued
+                .notifications
+                .get_or_insert_with(|| Distinct::new(account()));
+            all.add(command, notification)
         })
     }
 
@@ -121,7 +139,12 @@ impl Outbox {
             return;
         };
         queued.subscriptions.retain(|(command, ..)| *command < from);
-        let Distinct { list, seen, bytes } = &mut queued.notifications;
+        let Some(Distinct {
+            list, seen, bytes, ..
+        }) = &mut queued.notifications
+        else {
+            return;
+        };
         while let Some((_, notification)) = list.pop_if(|(command, _)| *command >= from) {
             seen.remove(&notification);
             *bytes -= notification.bytes();
@@ -143,7 +166,9 @@ impl Outbox {
             session,
             database,
             subscriptions: subscriptions.map(|(_, to, change)| (to, change)).collect(),
-            notifications: queued.notifications.into_list(),
+            notifications: queued
+                .notifications
+                .map_or_else(Vec::new, |mut all| all.take()),
         };
         // The queue never drops a committed ticket.
         let _ = ticket.commit(at, publication).await;
@@ -161,8 +186,8 @@ impl StatementNotifications {
     }
 
     /// Accepts notifications from now on. The caller must [`take`](Self::take) them.
-    pub fn open(&self) {
-        *self.lock() = Some(Distinct::default());
+    pub fn open(&self, account: Arc<MemoryAccount>) {
+        *self.lock() = Some(Distinct::new(account));
     }
 
     pub fn is_open(&self) -> bool {
@@ -180,7 +205,6 @@ impl StatementNotifications {
 
     /// Those that were added since the last call.
     pub fn take(&self) -> Vec<Arc<Notification>> {
-        let all = self.lock().as_mut().map(std::mem::take);
-        all.map_or_else(Vec::new, Distinct::into_list)
+        self.lock().as_mut().map_or_else(Vec::new, Distinct::take)
     }
 }

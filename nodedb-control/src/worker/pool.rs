@@ -11,6 +11,7 @@ use futures::future::{Either, LocalBoxFuture, select};
 use nodedb_bridge::clock::Snapshots;
 use nodedb_bridge::offload::Supervisor;
 use nodedb_bridge::schedule;
+use nodedb_bridge::share::Claimant;
 use nodedb_bridge::wiring::WorkerEnds;
 use nodedb_types::limits::CONNECTIONS_MAX;
 use nodedb_types::{Failure, Result, SqlState};
@@ -20,7 +21,7 @@ use tokio::time::timeout;
 
 use super::{STACK_BYTES, TokioRuntime, pump};
 use crate::dispatch::Dispatcher;
-use crate::node::{Node, Worker, upcall};
+use crate::node::{Node, Worker, cancel, upcall};
 use crate::persist::{audit, sequence};
 use crate::shutdown::{self, FAREWELL, GRACE, Stage};
 
@@ -148,7 +149,8 @@ fn run(
     schedule::prompt();
     let of_node = node.clone();
     let offloads = node.offload.get().is_some();
-    let _governed = offloads.then(|| Supervisor::of_shared_thread(move || of_node.account()));
+    let _governed = offloads
+        .then(|| Supervisor::of_shared_thread(move || of_node.account(Claimant::Superuser)));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build_local(LocalOptions::default())
@@ -187,7 +189,7 @@ fn run(
                     let (work, busy) = (job(worker.clone()), Busy(load.clone()));
                     worker.runtime.spawn(Box::pin(async move {
                         let _busy = busy;
-                        work.await;
+                        cancel::until_terminated(work).await;
                     }));
                 }
                 () = &mut stopping => break,

@@ -3,7 +3,7 @@
 //! **Fixed memory** cannot be evicted: locations, sets of rows, and the directories and tails of
 //! indexes. It is measured after the maintenance of a changed table and at checkpoints. Beyond its
 //! limit, a write that would add to it fails with 53200 before it is logged. Reads and deletions
-//! continue.
+//! continue. Every role may create temporary tables, so these stop at three quarters of the limit.
 //!
 //! The **buffer pool** gets two thirds of the rest. A page can be evicted once it is written.
 //! Checkpoints write dirty pages in the background, but begin only between commits. When they fall
@@ -132,6 +132,12 @@ impl State {
     }
 
     fn check_growth(&self, more: &Growth) -> Result<()> {
+        let most = self.config.fixed_bytes_max / 4 * 3;
+        if more.has_temporary_rows && self.fixed_bytes() + more.bytes > most {
+            let message = "the node has no memory left for the rows of temporary tables";
+            return Err(Failure::new(SqlState::OutOfMemory, message)
+                .with_hint("Drop temporary tables, or start the server with more --memory."));
+        }
         match more.has_rows {
             true => self.check_fixed_memory(more.bytes),
             false => Ok(()),
@@ -146,6 +152,7 @@ const EFFECTS_PER_STEP: usize = 64;
 #[derive(Clone, Copy, Default)]
 pub struct Growth {
     has_rows: bool,
+    has_temporary_rows: bool,
     bytes: usize,
 }
 
@@ -155,13 +162,20 @@ impl Growth {
             return;
         }
         let count = |op| effects.iter().filter(|effect| effect.op == op).count();
-        self.has_rows |= table.is_indexed() && count(EventOp::Update) > 0;
+        if table.is_indexed() && count(EventOp::Update) > 0 {
+            self.note_rows(table);
+        }
         self.add_new(table, count(EventOp::Insert));
+    }
+
+    fn note_rows(&mut self, table: &Table) {
+        self.has_rows = true;
+        self.has_temporary_rows |= table.collection().name.is_temporary();
     }
 
     fn add_new(&mut self, table: &Table, rows: usize) {
         if rows > 0 && !table.id.is_system() {
-            self.has_rows = true;
+            self.note_rows(table);
             self.bytes += rows * table.indexes().len() * ENTRY_BYTES;
         }
     }

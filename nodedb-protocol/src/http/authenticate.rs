@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use nodedb_control::node::activity::Origin;
 use nodedb_control::node::{Node, cluster};
 use nodedb_control::persist::follower;
+use nodedb_control::session::may_connect;
 use nodedb_types::role::OWNER;
 use nodedb_types::{DatabaseId, Failure, SqlState, access_token};
 
@@ -184,6 +185,14 @@ fn database_of(node: &Node, headers: &HeaderMap) -> Result<Option<DatabaseId>, F
     };
     let named = headers.get(DATABASE_HEADER).map(id_of).transpose()?;
     Ok(named.filter(|id| *id != DatabaseId::DEFAULT))
+}
+
+/// Fails with 42501 unless the role may connect to the request's database. It is for requests that open no session.
+pub(super) fn check_connect(node: &Node, login: &Admitted) -> Result<(), Failure> {
+    let catalog = node
+        .catalogs
+        .get(login.origin.database.unwrap_or(DatabaseId::DEFAULT));
+    catalog.map_or(Ok(()), |catalog| may_connect(&catalog.load(), &login.role))
 }
 
 /// Whether a proxy says that it sends the request for somebody else.

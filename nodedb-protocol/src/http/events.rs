@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::body::{Body, Bytes};
-use axum::extract::{ConnectInfo, RawQuery, State};
+use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
@@ -25,7 +25,6 @@ use super::routes::Segment;
 use super::{Server, body, failed, problem};
 use crate::login::Admitted;
 use nodedb_control::node::Worker;
-use nodedb_control::node::activity::Origin;
 use nodedb_control::session::stream::changes::Change;
 use nodedb_control::session::stream::subscription::Subscription;
 use nodedb_control::session::{Session, stream};
@@ -39,12 +38,17 @@ const WAITING: usize = 1;
 /// The change streams, by name, and where their events are.
 pub(super) async fn list(
     State(server): State<Server>,
-    ConnectInfo(origin): ConnectInfo<Origin>,
+    Extension(login): Extension<Admitted>,
 ) -> Response {
-    let catalog = server
-        .node
-        .catalogs
-        .get(origin.database.unwrap_or(nodedb_types::DatabaseId::DEFAULT));
+    if let Err(failure) = super::authenticate::check_connect(&server.node, &login) {
+        return failed(&failure);
+    }
+    let catalog = server.node.catalogs.get(
+        login
+            .origin
+            .database
+            .unwrap_or(nodedb_types::DatabaseId::DEFAULT),
+    );
     let streams: Vec<_> = catalog
         .map_or_else(Vec::new, |catalog| stream::list(&catalog.load()))
         .into_iter()

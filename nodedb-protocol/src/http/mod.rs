@@ -12,6 +12,7 @@ mod authenticate;
 mod body;
 mod cancel;
 mod console;
+mod decoded;
 mod events;
 mod gzip;
 mod influx;
@@ -328,7 +329,8 @@ async fn query(
         Ok(body) => body,
         Err(failure) => return failed(&failure),
     };
-    let mut query = match Query::read(&headers, address.as_deref(), &body) {
+    let buffers = server.node.shared().buffers_of(&role);
+    let mut query = match Query::read(&headers, address.as_deref(), &body, &buffers) {
         Ok(query) => query,
         Err((status, failure)) => return problem(status, &failure),
     };
@@ -366,12 +368,7 @@ async fn query(
     };
     let (begun_tx, begun) = oneshot::channel::<Begun>();
     let (pieces_tx, pieces) = mpsc::channel::<Bytes>(PIECES);
-    let reply = Reply::new(
-        shape,
-        begun_tx,
-        pieces_tx,
-        &server.node.shared().buffers_of(&role),
-    );
+    let reply = Reply::new(shape, begun_tx, pieces_tx, &buffers);
     let submitted = match headers.get(transactions::HEADER) {
         Some(token) => server
             .transactions

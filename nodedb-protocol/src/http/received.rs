@@ -11,8 +11,9 @@ use nodedb_types::role::Role;
 use nodedb_types::{Failure, Result, SqlState};
 use serde::de::DeserializeOwned;
 
+use super::decoded::BodyMemory;
 use super::{BODY_BYTES_MAX, Server};
-use crate::buffers::Counted;
+use crate::buffers::{Buffers, Counted};
 use crate::shared::Listening;
 
 /// A whole body. Fails with 54000 if it is too long, 53200 without memory, and 08P01 if the client stops sending.
@@ -22,7 +23,8 @@ impl FromRequest<Server> for Received {
     type Rejection = Infallible;
 
     async fn from_request(request: Request, server: &Server) -> Result<Received, Infallible> {
-        Ok(Received(read(request, server, BODY_BYTES_MAX).await))
+        let buffers = buffers_of(&request, server);
+        Ok(Received(read(request, &buffers, BODY_BYTES_MAX).await))
     }
 }
 
@@ -36,11 +38,12 @@ pub(super) fn media_type(headers: &HeaderMap) -> String {
 }
 
 /// A JSON body of at most so many bytes. It must be declared as that, which the form of another site cannot do.
+/// The caller keeps the [`BodyMemory`] as long as it has values of the body.
 pub(super) async fn json<T: DeserializeOwned>(
     request: Request,
     server: &Server,
     bytes_max: usize,
-) -> Result<T, (StatusCode, Failure)> {
+) -> Result<(T, BodyMemory), (StatusCode, Failure)> {
     if media_type(request.headers()) != "application/json" {
         let failure = Failure::new(
             SqlState::ProtocolViolation,
@@ -48,8 +51,11 @@ pub(super) async fn json<T: DeserializeOwned>(
         );
         return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, failure));
     }
-    let body = read(request, server, bytes_max).await;
-    let body = body.map_err(|failure| (super::status_of(failure.code()), failure))?;
+    let refused = |failure: Failure| (super::status_of(failure.code()), failure);
+    let buffers = buffers_of(&request, server);
+    let body = read(request, &buffers, bytes_max).await.map_err(refused)?;
+    let mut memory = BodyMemory::new(&body, &buffers);
+    memory.count(&body).map_err(refused)?;
     let invalid = |why: &dyn std::fmt::Display| {
         let failure = Failure::new(
             SqlState::InvalidParameterValue,
@@ -61,21 +67,25 @@ pub(super) async fn json<T: DeserializeOwned>(
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err(invalid(&"a JSON object was expected"));
     }
-    serde_json::from_slice(&body).map_err(|error| invalid(&error))
+    let decoded = serde_json::from_slice(&body).map_err(|error| invalid(&error))?;
+    Ok((decoded, memory))
 }
 
 pub(super) fn incomplete() -> Failure {
     Failure::new(SqlState::ProtocolViolation, "incomplete request body")
 }
 
-async fn read(request: Request, server: &Server, bytes_max: usize) -> Result<Bytes> {
+fn buffers_of(request: &Request, server: &Server) -> Arc<Buffers> {
     let shared = server.node.shared();
-    let buffers = match request.extensions().get::<Arc<Role>>() {
+    match request.extensions().get::<Arc<Role>>() {
         Some(role) => shared.buffers_of(role),
         None => shared.buffers.clone(),
-    };
+    }
+}
+
+async fn read(request: Request, buffers: &Arc<Buffers>, bytes_max: usize) -> Result<Bytes> {
     let mut chunks = request.into_body().into_data_stream();
-    let (mut body, mut counted) = (Vec::new(), Counted::new(&buffers));
+    let (mut body, mut counted) = (Vec::new(), Counted::new(buffers));
     while let Some(chunk) = chunks.next().await {
         let chunk = chunk.map_err(|_| incomplete())?;
         if body.len() + chunk.len() > bytes_max {

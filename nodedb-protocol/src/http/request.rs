@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use axum::http::{HeaderMap, StatusCode, header};
+use bytes::Bytes;
 use nodedb_query::catalog::similar;
 use nodedb_sql::statement::setting::SettingStatement;
 use nodedb_types::limits::ROW_BYTES_MAX;
@@ -15,6 +16,8 @@ use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
 use super::cancel::Named;
+use super::decoded::BodyMemory;
+use crate::buffers::Buffers;
 use crate::client_schema::ClientSchema;
 use nodedb_bridge::trace::SpanContext;
 use nodedb_control::node::plans::Prepared;
@@ -48,13 +51,11 @@ pub struct Query {
     /// From the headers: its `Query-Id`, and the parent of its spans.
     pub named: Named,
     pub trace: Option<SpanContext>,
+    _memory: Option<BodyMemory>,
 }
 
 /// A refusal with its status.
 type Refused = (StatusCode, Failure);
-
-/// Most values in a JSON body.
-const JSON_VALUES_MAX: usize = 16 << 20;
 
 /// Members of the body.
 const MEMBERS: [&str; 7] = [
@@ -77,17 +78,17 @@ impl Query {
     pub fn read(
         headers: &HeaderMap,
         address: Option<&str>,
-        body: &[u8],
+        body: &Bytes,
+        buffers: &Arc<Buffers>,
     ) -> std::result::Result<Query, Refused> {
         check_address(address)?;
         check_headers(headers)?;
         let declared = header(headers, header::CONTENT_TYPE);
         let (kind, parameters) = declared.split_once(';').unwrap_or((declared, ""));
-        match kind.trim().to_ascii_lowercase().as_str() {
-            "application/json" => {
-                check_values(body).map_err(|failure| (StatusCode::PAYLOAD_TOO_LARGE, failure))?;
-                json(body).map_err(|failure| (StatusCode::BAD_REQUEST, failure))
-            }
+        let mut memory = BodyMemory::new(body, buffers);
+        let query = match kind.trim().to_ascii_lowercase().as_str() {
+            "application/json" => json(body, &mut memory)
+                .map_err(|failure| (super::status_of(failure.code()), failure)),
             "application/sql" | "text/sql" | "application/x-sql" => {
                 check_charset(parameters)?;
                 let sql = std::str::from_utf8(body).map_err(|_| {
@@ -114,7 +115,11 @@ impl Query {
                 .with_hint("Set Content-Type to application/json or application/sql.");
                 Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, failure))
             }
-        }
+        };
+        Ok(Query {
+            _memory: Some(memory),
+            ..query?
+        })
     }
 }
 
@@ -163,27 +168,6 @@ impl Text {
             }
         };
         Ok(Some((prepared, values)))
-    }
-}
-
-/// Fails with 54000 for a body with too many JSON values. Each takes tens of bytes in memory, however short it is.
-fn check_values(body: &[u8]) -> Result<()> {
-    let (mut values, mut is_quoted, mut is_escaped) = (0, false, false);
-    for byte in body.iter().take_while(|_| body.len() > 2 * JSON_VALUES_MAX) {
-        match byte {
-            _ if is_escaped => is_escaped = false,
-            b'\\' => is_escaped = true,
-            b'"' => is_quoted = !is_quoted,
-            b',' | b'[' if !is_quoted => values += 1,
-            _ => {}
-        }
-    }
-    match values <= JSON_VALUES_MAX {
-        true => Ok(()),
-        false => Err(Failure::new(
-            SqlState::ProgramLimitExceeded,
-            format!("the body has more than {JSON_VALUES_MAX} values"),
-        )),
     }
 }
 
@@ -251,19 +235,13 @@ fn check_alone(statement: &Statement) -> Result<()> {
 
 /// The members of a JSON object as they were sent, in order: of two with one name a map would keep
 /// the later, and nobody would hear of the other.
-struct Members(Vec<(String, Member)>);
+struct Members<'a>(Vec<(String, &'a RawValue)>);
 
-enum Member {
-    Json(Json),
-    Params(Box<RawValue>),
-    Statements(Vec<Members>),
-}
-
-impl<'de> Deserialize<'de> for Members {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> std::result::Result<Members, D::Error> {
+impl<'de> Deserialize<'de> for Members<'de> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> std::result::Result<Members<'de>, D::Error> {
         struct Reader;
         impl<'de> Visitor<'de> for Reader {
-            type Value = Members;
+            type Value = Members<'de>;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 f.write_str("an object")
@@ -272,15 +250,10 @@ impl<'de> Deserialize<'de> for Members {
             fn visit_map<A: MapAccess<'de>>(
                 self,
                 mut map: A,
-            ) -> std::result::Result<Members, A::Error> {
+            ) -> std::result::Result<Members<'de>, A::Error> {
                 let mut members = Vec::new();
-                while let Some(name) = map.next_key::<String>()? {
-                    let member = match name.as_str() {
-                        "statements" => Member::Statements(map.next_value()?),
-                        "params" => Member::Params(map.next_value()?),
-                        _ => Member::Json(map.next_value()?),
-                    };
-                    members.push((name, member));
+                while let Some(member) = map.next_entry()? {
+                    members.push(member);
                 }
                 Ok(Members(members))
             }
@@ -289,7 +262,7 @@ impl<'de> Deserialize<'de> for Members {
     }
 }
 
-impl Members {
+impl<'a> Members<'a> {
     /// Each at most once, and only these.
     fn check(&self, known: &[&str], of: &str) -> Result<()> {
         let Members(members) = self;
@@ -308,25 +281,44 @@ impl Members {
         Ok(())
     }
 
+    /// Removes a member, and returns its text.
+    fn take(&mut self, wanted: &str) -> Option<&'a [u8]> {
+        let at = self.0.iter().position(|(name, _)| name == wanted)?;
+        Some(self.0.swap_remove(at).1.get().as_bytes())
+    }
+
+    /// Removes a member, and decodes it.
+    fn value(&mut self, wanted: &str, memory: &mut BodyMemory) -> Result<Option<Json>> {
+        self.take(wanted)
+            .map(|text| decode(text, usize::MAX, memory))
+            .transpose()
+    }
+
     /// Takes `sql` and `params` out.
-    fn statement(&mut self) -> Result<Text> {
-        let Members(members) = self;
-        let mut take = |wanted: &str| {
-            let at = members.iter().position(|(name, _)| name == wanted)?;
-            Some(members.swap_remove(at).1)
-        };
-        let sql = match take("sql") {
-            Some(Member::Json(Json::String(sql))) => sql,
+    fn statement(&mut self, memory: &mut BodyMemory) -> Result<Text> {
+        let sql = match self.value("sql", memory)? {
+            Some(Json::String(sql)) => sql,
             Some(_) => return Err(invalid("\"sql\" must be a string".to_owned())),
             None => return Err(malformed("the body lacks \"sql\"".to_owned())),
         };
-        let params = match take("params") {
-            Some(Member::Params(list)) if list.get() != "null" => serde_json::from_str(list.get())
-                .map_err(|_| invalid("\"params\" must be an array".to_owned()))?,
-            _ => Vec::new(),
+        let params = match self.take("params") {
+            None | Some(b"null") => Vec::new(),
+            Some(list @ [b'[', ..]) => decode(list, 1, memory)?,
+            Some(_) => return Err(invalid("\"params\" must be an array".to_owned())),
         };
         Ok(Text { sql, params })
     }
+}
+
+/// Decodes a part of the body. `levels`: how many levels of it `T` decodes, and does not keep as text.
+fn decode<'a, T: Deserialize<'a>>(
+    json: &'a [u8],
+    levels: usize,
+    memory: &mut BodyMemory,
+) -> Result<T> {
+    memory.count_levels(json, levels)?;
+    serde_json::from_slice(json)
+        .map_err(|e| malformed(format!("the body is not a valid JSON query: {e}")))
 }
 
 fn invalid(message: String) -> Failure {
@@ -337,14 +329,11 @@ fn malformed(message: String) -> Failure {
     Failure::new(SqlState::ProtocolViolation, message).with_hint(HINT)
 }
 
-fn json(body: &[u8]) -> Result<Query> {
-    let mut members: Members = serde_json::from_slice(body)
-        .map_err(|e| malformed(format!("the body is not a valid JSON query: {e}")))?;
+fn json(body: &[u8], memory: &mut BodyMemory) -> Result<Query> {
+    let mut members: Members<'_> = decode(body, 1, memory)?;
     members.check(&MEMBERS, "a query")?;
-    let Members(all) = &mut members;
     let mut query = Query::default();
-    if let Some(at) = all.iter().position(|(name, _)| name == "timeout_ms")
-        && let (_, Member::Json(value)) = all.swap_remove(at)
+    if let Some(value) = members.value("timeout_ms", memory)?
         && value != Json::Null
     {
         query.timeout_ms = value.as_u64().filter(|ms| *ms > 0);
@@ -353,8 +342,7 @@ fn json(body: &[u8]) -> Result<Query> {
             return Err(invalid(format!("\"timeout_ms\" must be {wanted}")));
         }
     }
-    if let Some(at) = all.iter().position(|(name, _)| name == "schema")
-        && let (_, Member::Json(value)) = all.swap_remove(at)
+    if let Some(value) = members.value("schema", memory)?
         && value != Json::Null
     {
         query.schema = Some(ClientSchema::from_json(value)?);
@@ -363,31 +351,29 @@ fn json(body: &[u8]) -> Result<Query> {
         ("int8_as_string", &mut query.int8_as_string),
         ("read_only", &mut query.is_read_only),
     ] {
-        if let Some(at) = all.iter().position(|(name, _)| name == flag) {
-            let (_, Member::Json(Json::Bool(is_wanted))) = all.swap_remove(at) else {
+        if let Some(value) = members.value(flag, memory)? {
+            let Json::Bool(is_wanted) = value else {
                 return Err(invalid(format!("\"{flag}\" must be true or false")));
             };
             *is_set = is_wanted;
         }
     }
-    let Some(at) = all.iter().position(|(name, _)| name == "statements") else {
-        query.statements.push(members.statement()?);
+    let Some(statements) = members.take("statements") else {
+        query.statements.push(members.statement(memory)?);
         return Ok(query);
     };
-    if all.len() > 1 {
+    if !members.0.is_empty() {
         let message = "\"statements\" cannot be combined with \"sql\" or \"params\"";
         return Err(invalid(message.to_owned()));
     }
-    let (_, Member::Statements(statements)) = all.swap_remove(at) else {
-        return Err(Failure::internal("a list that is none"));
-    };
+    let statements: Vec<Members<'_>> = decode(statements, 2, memory)?;
     if statements.is_empty() {
         return Err(invalid("\"statements\" is empty".to_owned()));
     }
     query.is_list = true;
     for mut statement in statements {
         statement.check(&STATEMENT_MEMBERS, "a statement")?;
-        query.statements.push(statement.statement()?);
+        query.statements.push(statement.statement(memory)?);
     }
     Ok(query)
 }
@@ -401,7 +387,8 @@ mod tests {
         if let Ok(kind) = kind.parse() {
             headers.insert(header::CONTENT_TYPE, kind);
         }
-        Query::read(&headers, None, body.as_bytes()).map_err(|(status, _)| status)
+        Query::read(&headers, None, &body.to_owned().into(), &Buffers::new(0))
+            .map_err(|(status, _)| status)
     }
 
     #[test]

@@ -229,11 +229,11 @@ pub(super) async fn log_in(
     let read = received::json(request, &server, login::MESSAGE_BYTES_MAX);
     // reason: a client that is not known yet must not hold a connection.
     let (role, token) = match tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, read).await {
-        Ok(Ok(Credentials::Password { user, password })) => {
+        Ok(Ok((Credentials::Password { user, password }, _))) => {
             let role = login::with_password(node, &user, &password, origin, certified.as_deref());
             (role.await, None)
         }
-        Ok(Ok(Credentials::Token { token })) => {
+        Ok(Ok((Credentials::Token { token }, _))) => {
             let role = login::with_token(node, &token, origin).await;
             (role, Some(access_token::hash(&token)))
         }

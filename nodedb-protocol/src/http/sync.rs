@@ -76,10 +76,11 @@ async fn answer<T: DeserializeOwned + Send + 'static>(
             "a push or a pull within a transaction",
         ));
     }
-    let body: Box<RawValue> = match received::json(request, &server, BODY_BYTES_MAX).await {
-        Ok(body) => body,
-        Err((status, failure)) => return problem(status, &failure),
-    };
+    let (body, _memory): (Box<RawValue>, _) =
+        match received::json(request, &server, BODY_BYTES_MAX).await {
+            Ok(body) => body,
+            Err((status, failure)) => return problem(status, &failure),
+        };
     let body: T = match message(&body) {
         Ok(body) => body,
         Err(failure) => return failed(&failure),

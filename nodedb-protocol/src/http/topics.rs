@@ -14,9 +14,12 @@ use nodedb_types::role::Role;
 use nodedb_types::{Failure, Result, SqlState};
 use serde_json::{Value as Json, json};
 
+use super::decoded::BodyMemory;
 use super::received::Received;
 use super::routes::Segment;
-use super::{Server, failed, problem};
+use super::{Server, problem};
+use crate::buffers::Counted;
+use crate::shared::Listening;
 
 const PUBLISH: &str = "SELECT pg_catalog.count(pg_catalog.ndb_publish($1, m ->> 'key', m -> 'value') IS NULL) AS published \
                        FROM pg_catalog.jsonb_array_elements($2::text::jsonb) AS m";
@@ -85,22 +88,17 @@ pub(super) async fn request(
         );
         return problem(StatusCode::UNSUPPORTED_MEDIA_TYPE, &failure);
     }
-    match body.and_then(|body| as_query(uri.path(), &name, &body)) {
-        Ok(query) => {
-            let (address, body) = (
-                RawQuery(uri.query().map(str::to_owned)),
-                query.to_string().into_bytes(),
-            );
-            super::query(
-                server,
-                origin,
-                role,
-                address,
-                headers,
-                Received(Ok(body.into())),
-            )
-            .await
-        }
-        Err(failure) => failed(&failure),
-    }
+    let buffers = server.node.shared().buffers_of(&role);
+    let query = body.and_then(|body| {
+        let mut memory = BodyMemory::new(&body, &buffers);
+        memory.count(&body)?;
+        Ok(as_query(uri.path(), &name, &body)?.to_string())
+    });
+    let body = query.and_then(|query| {
+        let mut counted = Counted::new(&buffers);
+        counted.resize(query.len())?;
+        Ok(counted.attach(query.into_bytes()))
+    });
+    let address = RawQuery(uri.query().map(str::to_owned));
+    super::query(server, origin, role, address, headers, Received(body)).await
 }

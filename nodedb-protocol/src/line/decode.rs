@@ -18,6 +18,8 @@
 
 use std::borrow::Cow;
 
+use nodedb_types::limits::COLUMNS_MAX;
+
 /// The value of a field.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Field<'a> {
@@ -36,6 +38,18 @@ pub struct Point<'a> {
     pub fields: Vec<(Cow<'a, str>, Field<'a>)>,
     /// In the unit of the request.
     pub time: Option<i64>,
+}
+
+impl Point<'_> {
+    /// The number of its tags and fields.
+    fn width(&self) -> usize {
+        self.tags.len() + self.fields.len()
+    }
+
+    /// The work for this point, in lines of ordinary width. Each of its names is compared with many others.
+    pub fn cost(&self) -> u64 {
+        1 + (self.width() as u64 / 16).pow(2)
+    }
 }
 
 /// Why a line cannot be read.
@@ -204,6 +218,15 @@ impl<'a> Lines<'a> {
         }
     }
 
+    fn check_width(&self, point: &Point<'_>) -> Result<()> {
+        if point.width() > COLUMNS_MAX {
+            return self.wrong(format!(
+                "the line has more than {COLUMNS_MAX} tags and fields"
+            ));
+        }
+        Ok(())
+    }
+
     fn point(&mut self, point: &mut Point<'a>) -> Result<()> {
         point.measurement = self.name(&OF_MEASUREMENT, b", ");
         if point.measurement.is_empty() {
@@ -218,6 +241,7 @@ impl<'a> Lines<'a> {
                 return self.wrong(format!("the tag \"{name}\" is given twice"));
             }
             point.tags.push((name, value));
+            self.check_width(point)?;
         }
         if self.peek() != Some(b' ') {
             return self.wrong(format!("expected a tag or a field, {}", self.found()));
@@ -226,6 +250,7 @@ impl<'a> Lines<'a> {
         loop {
             let field = self.field()?;
             point.fields.push(field);
+            self.check_width(point)?;
             match self.peek() {
                 Some(b',') => self.at += 1,
                 Some(b' ') => break,

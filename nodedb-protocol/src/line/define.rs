@@ -1,10 +1,12 @@
 //! Creates the tables and columns that points need.
 
+use std::collections::{HashMap, HashSet};
+
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::name::RelationName;
 use nodedb_types::schema::POINT_ID;
-use nodedb_types::{DataType, Result, SqlState};
+use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use super::decode::{Field, Lines, Point};
 use super::{Target, Unmade};
@@ -12,6 +14,8 @@ use nodedb_control::session::Session;
 
 /// Lines after which other sessions have their turn.
 const LINES_AT_A_TIME: u64 = 128;
+/// The columns that one text may add to all tables together.
+const NEW_COLUMNS_MAX: usize = 20_000;
 
 /// The column with the time in a table that is created here.
 const TIME: &str = "time";
@@ -33,35 +37,33 @@ fn type_of(field: &Field<'_>) -> DataType {
     }
 }
 
-/// Creates what the points of a text need and what does not exist. What cannot be created is noted with the reason.
-pub(super) async fn missing(
-    session: &mut Session,
-    target: &Target,
-    text: &str,
-    unmade: &mut Unmade,
-) -> Result<()> {
+/// The tables and columns that the points of a text need and that do not exist. Fails with 54000 if they are too many.
+async fn find_missing(session: &Session, target: &Target, text: &str) -> Result<Vec<Needed>> {
+    let catalog = session.catalog();
     let mut all: Vec<Needed> = Vec::new();
+    let mut positions: HashMap<String, usize> = HashMap::new();
+    let mut noted = HashSet::new();
     let (mut lines, mut point) = (Lines::new(text), Point::default());
-    let mut read = 0u64;
+    let mut read = 0;
     while let Some(decoded) = lines.next(&mut point) {
-        read += 1;
-        if read.is_multiple_of(LINES_AT_A_TIME) {
+        read += point.cost();
+        if read >= LINES_AT_A_TIME {
+            read = 0;
             tokio::task::yield_now().await;
         }
         if decoded.is_err() {
             continue;
         }
-        let known = all
-            .iter()
-            .position(|needed| needed.measurement == point.measurement);
-        let at = known.unwrap_or_else(|| {
-            all.push(Needed {
-                measurement: point.measurement.to_string(),
-                columns: Vec::new(),
+        let at = *positions
+            .entry(point.measurement.to_string())
+            .or_insert_with_key(|name| {
+                all.push(Needed {
+                    measurement: name.clone(),
+                    columns: Vec::new(),
+                });
+                all.len() - 1
             });
-            all.len() - 1
-        });
-        let columns = &mut all[at].columns;
+        let table = catalog.collection(&RelationName::new(&target.schema, &*point.measurement));
         let tags = point
             .tags
             .iter()
@@ -71,12 +73,29 @@ pub(super) async fn missing(
             .iter()
             .map(|(name, field)| (name, type_of(field)));
         for (name, data_type) in tags.chain(fields) {
-            if !columns.iter().any(|(known, _)| known == name) {
-                columns.push((name.to_string(), data_type));
+            if table.is_none_or(|table| table.target_column(name).is_none())
+                && noted.insert((at, name.clone()))
+            {
+                all[at].columns.push((name.to_string(), data_type));
             }
         }
+        if noted.len() > NEW_COLUMNS_MAX {
+            let message = format!("the points need more than {NEW_COLUMNS_MAX} new columns");
+            return Err(Failure::new(SqlState::ProgramLimitExceeded, message)
+                .with_hint("Send fewer lines at a time."));
+        }
     }
-    for needed in all {
+    Ok(all)
+}
+
+/// Creates what the points of a text need and what does not exist. What cannot be created is noted with the reason.
+pub(super) async fn missing(
+    session: &mut Session,
+    target: &Target,
+    text: &str,
+    unmade: &mut Unmade,
+) -> Result<()> {
+    for needed in find_missing(session, target, text).await? {
         let name = RelationName::new(&target.schema, &*needed.measurement);
         let table = session.catalog().collection(&name).cloned();
         let Some(table) = table else {
@@ -120,6 +139,8 @@ async fn run(
     unmade: &mut Unmade,
     what: (String, Option<String>),
 ) -> Result<()> {
+    // A statement that is refused may never wait.
+    tokio::task::yield_now().await;
     match session.run_built(statement, &[]).await {
         Err(failure) if failure.retry() => Ok(()),
         Err(failure) => match failure.code() {

@@ -152,7 +152,7 @@ pub(super) async fn write(
             break;
         };
         let line = lines.line();
-        read += 1;
+        read += point.cost();
         let put = match decoded {
             Ok(()) => {
                 let (writers, mode) = (&mut writers, request.mode);

@@ -48,6 +48,8 @@ use nodedb_sql::statement::transaction::Modes;
 
 /// Requests read ahead of the one that runs.
 const AHEAD_MAX: usize = 64;
+/// The memory of one item of a decoded request, without its text.
+const ITEM_BYTES: usize = 96;
 
 /// Bytes of a request that are read at a stretch.
 const READ_BYTES: usize = 64 << 10;
@@ -132,7 +134,14 @@ struct Cancelled {
 /// A request that waits for its turn.
 struct Queued {
     number: u32,
+    /// The failure of a request that has an invalid value, or is too large to be kept.
+    decoded: Result<Decoded>,
+}
+
+struct Decoded {
     request: Request,
+    /// Its values, names, rows and terms.
+    items: usize,
     /// What the client sends for a COPY.
     data: Option<mpsc::Receiver<copy::Piece>>,
     _counted: Counted,
@@ -210,24 +219,24 @@ impl Connection {
                         Err(_) => return Err(End::Broken(idle_in_transaction())),
                     },
                 };
-                let Some(queued) = next else {
+                let Some(Queued { number, decoded }) = next else {
                     break;
                 };
-                let (number, request) = (queued.number, (queued.request, queued.data));
                 idle.set(false);
                 cancelled.running.set(number);
                 cancelled.was_stopped.set(false);
                 let was_cancelled = cancelled.waiting.borrow_mut().remove(&number);
-                let outcome = match was_cancelled {
-                    true => {
-                        drop(request);
-                        Err(Failed::from(cancelled_by_client()))
+                let decoded = decoded.and_then(|decoded| {
+                    (!was_cancelled)
+                        .then_some(decoded)
+                        .ok_or_else(cancelled_by_client)
+                });
+                let outcome = match decoded {
+                    Ok(decoded) => {
+                        self.answer((number, &cancelled), decoded, &mut session, worker)
+                            .await?
                     }
-                    false => {
-                        let answer =
-                            self.answer((number, &cancelled), request, &mut session, worker);
-                        answer.await?
-                    }
+                    Err(failure) => Err(failure.into()),
                 };
                 if !session.notices().is_empty() {
                     Box::pin(self.send_notices(number, &session)).await?;
@@ -395,10 +404,16 @@ impl Connection {
     async fn answer(
         &mut self,
         (number, cancelled): (u32, &Cancelled),
-        (request, data): (Request, Option<mpsc::Receiver<copy::Piece>>),
+        decoded: Decoded,
         session: &mut Session,
         worker: &Rc<Worker>,
     ) -> Result<Result<Done, Failed>, End> {
+        let Decoded {
+            request,
+            items,
+            data,
+            _counted,
+        } = decoded;
         session.settings.requested_accuracy = match statement::accuracy(&request) {
             Ok(accuracy) => accuracy,
             Err(failure) => return Ok(Err(failure.into())),
@@ -432,7 +447,9 @@ impl Connection {
         if let Some(done) = controlled {
             return Ok(done.map(|()| Done::default()).map_err(Failed::from));
         }
-        let (prepared, values) = match (prepare(request, session, worker).await, fits) {
+        let mut tree = Counted::bounded(&self.buffers);
+        let statement = prepare(request, items, &mut tree, session, worker).await;
+        let (prepared, values) = match (statement, fits) {
             (Ok(statement), Ok(())) => statement,
             // A client whose schema no longer fits can still end its transaction.
             (Ok(control), _) if matches!(control.0.parsed.statement, Statement::Transaction(_)) => {
@@ -515,9 +532,11 @@ fn transaction_state(session: &Session) -> Done {
     }
 }
 
-/// The statement of a request, and the values of its parameters.
+/// The statement of a request, and the values of its parameters. `tree` counts the syntax tree that is built for it.
 async fn prepare(
     request: Request,
+    items: usize,
+    tree: &mut Counted,
     session: &Session,
     worker: &Rc<Worker>,
 ) -> Result<(Rc<Prepared>, Arc<[Value]>)> {
@@ -543,6 +562,11 @@ async fn prepare(
             )
         }
         (request, collection) => {
+            tree.resize(statement::tree_bytes(
+                &request,
+                items,
+                collection.as_deref(),
+            )?)?;
             let native = match (request, collection) {
                 (Request::Fetch(fetch), _) => {
                     Some(statement::fetch(*fetch, &|name| lookup(session, name))?)
@@ -621,7 +645,7 @@ async fn read_requests(
             Kind::Request => {
                 let decode = move || {
                     header.check(&payload)?;
-                    Request::decode(&payload)
+                    Request::decode_counting(&payload)
                 };
                 let request = match header.length < bulk::BYTES {
                     true => decode(),
@@ -629,17 +653,32 @@ async fn read_requests(
                         .await
                         .and_then(|request| request),
                 };
-                let request = request.map_err(End::Broken)?;
-                let data = matches!(request, Request::Copy { .. }).then(|| {
-                    let (sender, data) = mpsc::channel(copy::PIECES_MAX);
-                    copying = Some((header.request, sender));
-                    data
+                let request = match request {
+                    Err(failure) if failure.code() == SqlState::ProtocolViolation => {
+                        return Err(End::Broken(failure));
+                    }
+                    request => request,
+                };
+                if requests.capacity() < AHEAD_MAX {
+                    counted.divide_uncounted(AHEAD_MAX);
+                }
+                let decoded = request.and_then(|(request, items)| {
+                    counted.resize(header.length + items * ITEM_BYTES)?;
+                    let data = matches!(request, Request::Copy { .. }).then(|| {
+                        let (sender, data) = mpsc::channel(copy::PIECES_MAX);
+                        copying = Some((header.request, sender));
+                        data
+                    });
+                    Ok(Decoded {
+                        request,
+                        items,
+                        data,
+                        _counted: counted,
+                    })
                 });
                 let queued = Queued {
                     number: header.request,
-                    request,
-                    data,
-                    _counted: counted,
+                    decoded,
                 };
                 requests.send(queued).await.map_err(|_| End::Gone)?;
             }

@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock};
 
 use nodedb_bridge::op::text;
 use nodedb_bridge::schedule;
-use nodedb_types::limits::PARAMETERS_MAX;
+use nodedb_types::limits::{NATIVE_ITEMS_MAX, PARAMETERS_MAX, STATEMENT_TERMS_MAX};
 use nodedb_types::schema::Identity;
 use nodedb_types::wire::{Argument, Order, Request, Row, SetQuery, Term};
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value};
@@ -139,17 +139,36 @@ pub(super) fn native(request: Request, collection: &Collection) -> Result<Option
             }
         }
     };
-    if build.values.len() > PARAMETERS_MAX {
-        let message = format!("too many values in one request: the limit is {PARAMETERS_MAX}");
-        return Err(Failure::new(SqlState::ProgramLimitExceeded, message)
-            .with_hint("Send fewer rows at a time. A put counts all columns of the table."));
+    build.finish(statement).map(Some)
+}
+
+/// Estimates the bytes of the tree for a request with so many items. A put has an expression for each column of each row.
+pub(super) fn tree_bytes(
+    request: &Request,
+    items: usize,
+    table: Option<&Collection>,
+) -> Result<usize> {
+    let expressions = match (request, table) {
+        (Request::Put { rows, .. }, Some(table)) => rows.len() * table.columns.len(),
+        _ => items,
+    };
+    if expressions > NATIVE_ITEMS_MAX {
+        return Err(too_many_values());
     }
-    Ok(Some(build.finish(statement)))
+    Ok(expressions * (size_of::<Expr>() + 2 * size_of::<Value>()))
+}
+
+fn too_many_values() -> Failure {
+    let message = format!("too many values in one request: the limit is {PARAMETERS_MAX}");
+    Failure::new(SqlState::ProgramLimitExceeded, message)
+        .with_hint("Send fewer rows at a time. A put counts all columns of the table.")
 }
 
 #[derive(Default)]
 struct Builder {
     values: Vec<Value>,
+    /// The terms of all filters so far.
+    terms: usize,
     /// What the table is called in a statement that has several. Its columns are then qualified.
     alias: Option<String>,
 }
@@ -195,14 +214,17 @@ fn check_key(collection: &Collection) -> Result<()> {
 }
 
 impl Builder {
-    fn finish(self, statement: Statement) -> Native {
+    fn finish(self, statement: Statement) -> Result<Native> {
+        if self.values.len() > PARAMETERS_MAX {
+            return Err(too_many_values());
+        }
         // This text is never parsed. The NUL keeps it apart from the texts of clients.
         let shape = format!("\0{}", print::text(&statement));
-        Native {
+        Ok(Native {
             shape,
             statement,
             values: self.values,
-        }
+        })
     }
 
     fn column(&self, text: &str) -> Expr {
@@ -414,6 +436,11 @@ impl Builder {
     }
 
     fn term(&mut self, collection: &str, term: Term) -> Result<Expr> {
+        self.terms += 1;
+        if self.terms > STATEMENT_TERMS_MAX {
+            let message = format!("the filters have more than {STATEMENT_TERMS_MAX} terms");
+            return Err(Failure::new(SqlState::StatementTooComplex, message));
+        }
         Ok(match term {
             Term::Call { name, arguments } => self.call(collection, &name, arguments)?,
             Term::And(terms) => self.join(collection, terms, BinaryOperator::And)?,
@@ -425,18 +452,17 @@ impl Builder {
         })
     }
 
-    /// No terms: AND of nothing is true, OR of nothing is false.
-    fn join(&mut self, collection: &str, terms: Vec<Term>, op: BinaryOperator) -> Result<Expr> {
-        let empty = Literal::Boolean(op == BinaryOperator::And).with_empty_span();
-        let mut joined = None;
-        for term in terms {
-            let term = Expr::Nested(Box::new(self.term(collection, term)?));
-            joined = Some(match joined {
-                None => term,
-                Some(before) => binary(before, op.clone(), term),
-            });
+    /// Joins terms as a balanced tree, so that recursion over it stays shallow. AND of no terms is true, and OR is false.
+    fn join(&mut self, collection: &str, mut terms: Vec<Term>, op: BinaryOperator) -> Result<Expr> {
+        if terms.len() > 1 {
+            let right = terms.split_off(terms.len() / 2);
+            let left = self.join(collection, terms, op.clone())?;
+            return Ok(binary(left, op.clone(), self.join(collection, right, op)?));
         }
-        Ok(joined.unwrap_or(Expr::Value(empty)))
+        Ok(match terms.pop() {
+            Some(term) => Expr::Nested(Box::new(self.term(collection, term)?)),
+            None => Expr::Value(Literal::Boolean(op == BinaryOperator::And).with_empty_span()),
+        })
     }
 
     fn call(&mut self, collection: &str, called: &str, arguments: Vec<Argument>) -> Result<Expr> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use nodedb_bridge::key_operation::{KeyOperation, KeyRow, KeyRows, ListedRow, Stop};
 use nodedb_types::limits::ROW_BYTES_MAX;
-use nodedb_types::{Failure, SqlState};
+use nodedb_types::{Failure, SqlState, budget};
 use smallvec::{SmallVec, smallvec};
 
 use super::keys::{Answer, Halt, ITEMS, Keys, Kind, SCORES, is_shortened, place, wrong_type};
@@ -347,7 +347,9 @@ fn on_items(keys: &mut Keys<'_>, call: &Call, kind: Kind, run: items::Function) 
         };
     };
     let items = keys.items(name, &entry)?;
-    let (reply, gone) = run(&items, call)?;
+    // Long work on few items, such as a costly pattern, leaves the core as many items do.
+    let attempted = budget::attempt(|| Ok(run(&items, call))).ok_or(Halt::Large)?;
+    let (reply, gone) = attempted??;
     if !gone.is_empty() {
         let table = if kind == Kind::Sorted { SCORES } else { ITEMS };
         let names = gone.iter().map(|at| &*items[*at].name);

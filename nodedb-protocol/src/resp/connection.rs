@@ -1,22 +1,24 @@
 //! The state of one client: authentication, and the commands about the connection and the server.
 
+mod multi;
+
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use nodedb_types::role::OWNER;
-use nodedb_types::{Failure, SqlState};
+use nodedb_types::{Failure, SqlState, budget};
 
 use super::blocking::{self, Blocked};
 use super::command::{LARGE, Unit, fits, named};
 use super::database::{DATABASES, Databases, Group, Watched, error_of};
 use super::keys::Entry;
+use super::memory::{Held, Memory, detached, footprint};
 use super::pubsub::{self, Delivery, Subscriber};
 use super::query::Query;
 use super::reply::{OK, Reply, Version};
 use super::request::Words;
 use super::server::{self, REDIS_VERSION, unknown_part};
-use super::together::{TRIES_MAX, is_in_the_way};
 use super::words::{Call, Seeds, exact_integer, is};
 use super::{large, multi_key, parts, scan, together};
 use crate::admission::Admission;
@@ -26,10 +28,9 @@ use nodedb_control::node::Worker;
 use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
 use nodedb_control::write::batch::Outcome;
-use nodedb_sql::statement::transaction::Modes;
 
-/// Commands that a `MULTI` may queue.
-const QUEUED_MAX: usize = 100_000;
+/// The longest name that a client may give itself.
+const NAME_BYTES_MAX: usize = 4096;
 
 pub struct Client {
     pub(super) worker: Rc<Worker>,
@@ -56,6 +57,7 @@ pub struct Client {
     pub(super) unsent: Vec<Delivery>,
     /// Set while a command waits for a key.
     pub(super) blocked: Option<Box<Blocked>>,
+    memory: Memory,
 }
 
 fn wrong_number(name: &[u8]) -> Reply {
@@ -109,6 +111,7 @@ impl Client {
         admission: Admission,
     ) -> Client {
         let mut client = Client {
+            memory: Memory::new(&worker.node.shared().buffers),
             worker,
             origin,
             certified,
@@ -136,6 +139,7 @@ impl Client {
             && client.admission.log_in(&client.worker.node, &role).is_ok()
         {
             client.session = Session::new(&client.worker, origin, &role, [], Vec::new()).ok();
+            client.memory = Memory::new(&client.worker.node.shared().buffers_of(&role));
         }
         client
     }
@@ -154,6 +158,53 @@ impl Client {
 
     pub fn version(&self) -> Version {
         self.version
+    }
+
+    /// Counts the bytes that it holds of one kind. Fails with 53200, and the connection then ends.
+    fn hold(&mut self, kind: Held, bytes: usize) -> Result<(), Failure> {
+        self.memory.set(kind, bytes).inspect_err(|_| self.close())
+    }
+
+    /// Counts more bytes of one kind. Fails like [`Client::hold`].
+    pub(super) fn hold_more(&mut self, kind: Held, bytes: usize) -> Result<(), Failure> {
+        self.hold(kind, self.memory.get(kind) + bytes)
+    }
+
+    /// Counts the replies after a command has ended. Returns false if the connection ends.
+    fn hold_replies(&mut self, out: &mut Vec<u8>) -> bool {
+        let is_over = self.queued.is_none() && self.watched.is_empty();
+        let transaction = if is_over {
+            0
+        } else {
+            self.memory.get(Held::Transaction)
+        };
+        let all = [
+            (Held::Parts, 0),
+            (Held::Transaction, transaction),
+            (Held::Replies, out.len()),
+        ];
+        if !self.is_closing
+            && let Err(failure) = all
+                .into_iter()
+                .try_for_each(|(kind, bytes)| self.hold(kind, bytes))
+        {
+            *out = error_of(&failure).encoded(self.version).into();
+        }
+        !self.is_closing
+    }
+
+    /// Runs a computation within the limits of a statement. One that turns out to be long is repeated on another thread.
+    pub(super) async fn compute<T: Send + 'static>(
+        &mut self,
+        work: impl Fn() -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        if let Some(done) = budget::attempt(&work) {
+            return done;
+        }
+        let session = self.session()?;
+        let (done, _memory) = session.prepare_aside(work).await?;
+        session.forget_preparing();
+        Ok(done)
     }
 
     /// Waits until somebody ends the session.
@@ -252,6 +303,14 @@ impl Client {
         Ok(out)
     }
 
+    /// Runs a command on keys whose reply becomes a part of a larger one, and counts that part.
+    pub(super) async fn part(&mut self, words: Vec<Bytes>) -> Result<Vec<u8>, Failure> {
+        let before = self.memory.get(Held::Parts);
+        let reply = self.alone(words).await?;
+        self.hold(Held::Parts, before + reply.len())?;
+        Ok(reply)
+    }
+
     async fn run_units(&mut self, units: &[Unit]) -> Result<Vec<Vec<Box<[u8]>>>, Failure> {
         let Some(session) = self.session.as_mut() else {
             return Err(Failure::internal("a client without a session"));
@@ -292,6 +351,20 @@ impl Client {
 
     /// Answers requests in their order, until one of them blocks.
     pub async fn answer_all(&mut self, requests: Vec<Words>, out: &mut Vec<u8>) {
+        let bytes = requests.iter().map(|words| footprint(words)).sum();
+        match self.hold(Held::Requests, bytes) {
+            Ok(()) => self.answer_each(requests, out).await,
+            Err(failure) => error_of(&failure).encode(self.version, out),
+        }
+        // The caller counts the replies from here on. A failure ends the connection.
+        let _ = self.hold(Held::Replies, 0);
+        let _ = self.hold(
+            Held::Requests,
+            if self.blocked.is_some() { bytes } else { 0 },
+        );
+    }
+
+    async fn answer_each(&mut self, requests: Vec<Words>, out: &mut Vec<u8>) {
         let mut group = Group::default();
         group.units.reserve(requests.len());
         let mut requests = requests.into_iter();
@@ -303,12 +376,15 @@ impl Client {
             };
             if unit.as_ref().is_none_or(|unit| !group.takes(unit)) {
                 self.run(std::mem::take(&mut group), out).await;
+                if !self.hold_replies(out) {
+                    return;
+                }
             }
             match unit {
                 Some(unit) => group.push(unit),
                 None => Box::pin(self.answer(words.to_vec(), out)).await,
             }
-            if self.is_closing {
+            if group.units.is_empty() && !self.hold_replies(out) {
                 return;
             }
             if let Some(blocked) = &mut self.blocked {
@@ -317,6 +393,7 @@ impl Client {
             }
         }
         self.run(group, out).await;
+        self.hold_replies(out);
     }
 
     async fn run(&mut self, group: Group, out: &mut Vec<u8>) {
@@ -356,12 +433,18 @@ impl Client {
                         }
                         false => unit.reply(answers, out),
                     }
+                    if !self.hold_replies(out) {
+                        return;
+                    }
                 }
             }
             // One of them is too large for all: each has its own answer.
             Err(failure) if units.len() > 1 && failure.code() == SqlState::ProgramLimitExceeded => {
                 for unit in units {
                     Box::pin(self.run_rest(std::slice::from_ref(unit), Vec::new(), out)).await;
+                    if !self.hold_replies(out) {
+                        return;
+                    }
                 }
             }
             // It writes more than a core does in one step.
@@ -400,6 +483,9 @@ impl Client {
                 Err(failure) => Err(failure),
             };
             shown(reply).encode(self.version, out);
+            if !self.hold_replies(out) {
+                return;
+            }
         }
     }
 
@@ -427,16 +513,8 @@ impl Client {
             return;
         }
         let ends = ["exec", "discard", "multi", "watch", "quit", "reset"];
-        let reply = match &mut self.queued {
-            Some(queued) if !ends.iter().any(|end| is(&name, end)) => {
-                if queued.len() < QUEUED_MAX {
-                    queued.push(words);
-                    Reply::Status("QUEUED")
-                } else {
-                    self.has_refused = true;
-                    Reply::error("ERR too many commands in a transaction")
-                }
-            }
+        let reply = match &self.queued {
+            Some(_) if !ends.iter().any(|end| is(&name, end)) => shown(self.queue(&words)),
             _ if is(&name, "exec") => self.execute().await,
             _ => {
                 let reply = shown(Box::pin(self.other(&words)).await);
@@ -531,7 +609,10 @@ impl Client {
             }
             b"client" => self.client(words),
             b"command" => server::commands(words),
-            b"config" => server::config(words),
+            b"config" => {
+                let words = words.to_vec();
+                self.compute(move || Ok(server::config(&words))).await?
+            }
             b"info" => server::info(self, words).await?,
             _ if is_in(blocking::COMMANDS) => blocking::answer(self, &name, words).await?,
             _ if is_in(pubsub::COMMANDS) => pubsub::answer(self, &name, words).await?,
@@ -568,6 +649,7 @@ impl Client {
         let session = Session::new(&self.worker, self.origin, &role, [], Vec::new());
         self.session = Some(session.map_err(|failure| error_of(&failure))?);
         self.databases = Databases::default();
+        self.memory.move_to(&node.shared().buffers_of(&role));
         Ok(())
     }
 
@@ -591,7 +673,10 @@ impl Client {
                     at += 3;
                 }
                 (word, Some(given), _) if is(word, "setname") => {
-                    name = Some(given.clone());
+                    if let Some(refusal) = refuse_name(given) {
+                        return refusal;
+                    }
+                    name = Some(detached(given));
                     at += 2;
                 }
                 (word, ..) => {
@@ -632,15 +717,10 @@ impl Client {
             (b"id", 2) => Reply::Integer(i64::from(id)),
             (b"getname", 2) if self.name.is_empty() => Reply::Null,
             (b"getname", 2) => Reply::Bulk(self.name.to_vec()),
-            (b"setname", 3) if words[2].iter().any(|byte| !byte.is_ascii_graphic()) => {
-                Reply::error(
-                    "ERR Client names cannot contain spaces, newlines or special characters.",
-                )
-            }
-            (b"setname", 3) => {
-                self.name = words[2].clone();
+            (b"setname", 3) => refuse_name(&words[2]).unwrap_or_else(|| {
+                self.name = detached(&words[2]);
                 OK
-            }
+            }),
             (b"setinfo", 4) | (b"no-evict" | b"no-touch", 3) => OK,
             (b"info" | b"list", 2) => Reply::text(format!(
                 "id={id} addr={} name={} db={} resp={}\n",
@@ -651,163 +731,6 @@ impl Client {
             )),
             _ => unknown_part(words),
         }
-    }
-
-    async fn watch(&mut self, keys: &[Bytes]) -> Reply {
-        let Some(session) = self.session.as_mut() else {
-            return Reply::Null;
-        };
-        for key in keys {
-            let databases = &mut self.databases;
-            match databases
-                .watch(session, self.database, key, &self.shown)
-                .await
-            {
-                Ok(watched) => self.watched.push(watched),
-                Err(failure) => return error_of(&failure),
-            }
-        }
-        OK
-    }
-
-    /// Runs what was queued since `MULTI`, and then notifies subscribers and blocked clients.
-    async fn execute(&mut self) -> Reply {
-        let Some(queued) = self.queued.take() else {
-            return Reply::error("ERR EXEC without MULTI");
-        };
-        let mut database = self.database;
-        let reply = self.execute_queued(&queued).await;
-        let unsent = std::mem::take(&mut self.unsent);
-        if matches!(reply, Reply::Array(_)) {
-            self.worker.node.shared().broker.deliver(unsent);
-            for words in &queued {
-                database = selected(words).unwrap_or(database);
-                self.signal(database, [&words[..]]);
-            }
-        }
-        reply
-    }
-
-    /// Runs queued commands: on one core in one step where that is possible.
-    async fn execute_queued(&mut self, queued: &[Vec<Bytes>]) -> Reply {
-        let watched = std::mem::take(&mut self.watched);
-        if std::mem::take(&mut self.has_refused) {
-            return Reply::error("EXECABORT Transaction discarded because of previous errors.");
-        }
-        if watched.iter().any(Watched::was_created) {
-            return Reply::NullArray;
-        }
-        if queued.is_empty() && watched.is_empty() {
-            return Reply::Array(Vec::new());
-        }
-        let units = queued.iter().map(|words| self.unit(&words[..], true));
-        let units: Option<Vec<Unit>> = units.collect();
-        let is_here = |watched: &Watched| watched.database == self.database;
-        if let (Some(units), true) = (units, watched.iter().all(is_here)) {
-            let Some(session) = self.session.as_mut() else {
-                return Reply::Null;
-            };
-            let run = self.databases.run_unless_changed(
-                session,
-                self.database,
-                &watched,
-                units,
-                &self.shown,
-            );
-            match run.await {
-                Ok(None) => return Reply::NullArray,
-                Ok(Some((units, answers))) => {
-                    let each = units.iter().zip(answers).map(|(unit, answers)| {
-                        let mut out = Vec::new();
-                        unit.reply(answers, &mut out);
-                        Reply::Raw(out.into())
-                    });
-                    return Reply::Array(each.collect());
-                }
-                // They are too much for one step: each is a statement of a transaction then.
-                Err(failure) if failure.code() == SqlState::ProgramLimitExceeded => {}
-                Err(failure) => return error_of(&failure),
-            }
-        }
-        let database = self.database;
-        for _ in 0..TRIES_MAX {
-            self.database = database;
-            self.unsent.clear();
-            match self.execute_within(queued, &watched).await {
-                Err(failure) if is_in_the_way(&failure) => {}
-                Err(failure) => return error_of(&failure),
-                Ok(reply) => return reply,
-            }
-        }
-        Reply::error("ERR the transaction was tried too often")
-    }
-
-    /// Runs queued commands as a transaction of the session.
-    async fn execute_within(
-        &mut self,
-        queued: &[Vec<Bytes>],
-        watched: &[Watched],
-    ) -> Result<Reply, Failure> {
-        let Some(session) = self.session.as_mut() else {
-            return Ok(Reply::Null);
-        };
-        // Tables cannot be made within the transaction.
-        let selected = queued.iter().filter_map(|words| {
-            let uses_channels = is(&words[0], "publish") || is(&words[0], "pubsub");
-            selected(words).or(uses_channels.then_some(0))
-        });
-        let used = watched.iter().map(|watched| watched.database);
-        let used = used.chain([self.database]).chain(selected);
-        for database in used.collect::<Vec<_>>() {
-            self.databases.make(session, database).await?;
-        }
-        session.begin_block(Modes::default())?;
-        let replies = self.each_within(queued, watched).await;
-        let Some(session) = self.session.as_mut() else {
-            return Ok(Reply::Null);
-        };
-        match replies {
-            Ok(Some(replies)) => {
-                session.commit_block().await?;
-                Ok(Reply::Array(replies))
-            }
-            Ok(None) => {
-                session.roll_back_block().await;
-                Ok(Reply::NullArray)
-            }
-            Err(failure) => {
-                session.roll_back_block().await;
-                Err(failure)
-            }
-        }
-    }
-
-    async fn each_within(
-        &mut self,
-        queued: &[Vec<Bytes>],
-        watched: &[Watched],
-    ) -> Result<Option<Vec<Reply>>, Failure> {
-        for one in watched {
-            let Some(session) = self.session.as_mut() else {
-                return Ok(None);
-            };
-            let one = std::slice::from_ref(one);
-            let database = one[0].database;
-            let check =
-                self.databases
-                    .run_unless_changed(session, database, one, Vec::new(), &self.shown);
-            if check.await?.is_none() {
-                return Ok(None);
-            }
-        }
-        let mut replies = Vec::with_capacity(queued.len());
-        for words in queued {
-            replies.push(match self.unit(&words[..], false).is_some() {
-                true => Reply::Raw(self.alone(words.clone()).await?.into()),
-                false => Box::pin(self.other(words)).await?,
-            });
-        }
-        Ok(Some(replies))
     }
 
     /// The session, and whether the present database has tables.
@@ -848,17 +771,19 @@ impl Client {
     }
 }
 
-fn shown(reply: Result<Reply, Failure>) -> Reply {
-    reply.unwrap_or_else(|failure| error_of(&failure))
+/// The error for a name that a client may not give itself.
+fn refuse_name(name: &[u8]) -> Option<Reply> {
+    if name.len() > NAME_BYTES_MAX {
+        return Some(Reply::error(format!(
+            "ERR Client names cannot be longer than {NAME_BYTES_MAX} bytes."
+        )));
+    }
+    let text = "ERR Client names cannot contain spaces, newlines or special characters.";
+    (!name.iter().all(u8::is_ascii_graphic)).then(|| Reply::error(text))
 }
 
-/// The database that a valid `SELECT` names.
-fn selected(words: &[Bytes]) -> Option<usize> {
-    let [name, number] = words else {
-        return None;
-    };
-    let database = usize::try_from(exact_integer(number)?).ok()?;
-    (is(name, "select") && database < DATABASES).then_some(database)
+fn shown(reply: Result<Reply, Failure>) -> Reply {
+    reply.unwrap_or_else(|failure| error_of(&failure))
 }
 
 fn bytes_of(words: &[Bytes]) -> usize {

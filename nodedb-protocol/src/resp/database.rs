@@ -128,6 +128,7 @@ pub fn error_of(failure: &Failure) -> Reply {
         SqlState::InsufficientPrivilege => "NOPERM",
         SqlState::ReadOnly => "READONLY",
         SqlState::DiskFull => "MISCONF",
+        SqlState::OutOfMemory => "OOM",
         _ => "ERR",
     };
     Reply::error(format!("{code} {}", failure.message()))

@@ -2,6 +2,8 @@
 //!
 //! Each is a function of the items, ordered by name or score. It returns the reply and the items to delete.
 
+use nodedb_types::budget;
+
 use super::keys::{Answer, fail};
 use super::reply::Reply;
 use super::words::{Call, exact_integer, float, is, matches, range, syntax};
@@ -104,7 +106,7 @@ pub fn random(items: &[Item], call: &Call) -> Answer<Done> {
         let one = Random(call.seed).places(1, items.len()).pop();
         return kept(one.map_or(Reply::Null, |at| name(&items[at])));
     };
-    let chosen = places.into_iter().map(|at| &items[at]);
+    let chosen = budget::ticking(places).map(|at| &items[at]);
     let Some(are_scores) = shows else {
         return kept(Reply::Array(chosen.map(name).collect()));
     };

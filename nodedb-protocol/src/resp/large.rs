@@ -3,6 +3,7 @@
 //! Such a command runs as a transaction. Lists are processed in parts, one key operation each. Other types use queries.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use arrow::array::{Array, AsArray};
 use arrow::datatypes::Float64Type;
@@ -57,7 +58,7 @@ async fn within(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
         // Nobody changes it from now on.
         client.lock(&words[1]).await?;
     }
-    let done = |items: &[Item], call: &Call| match run(items, call) {
+    let done = move |items: &[Item], call: &Call| match run(items, call) {
         Ok(done) => Ok(Ok(done)),
         Err(Halt::Error(error)) => Ok(Err(error)),
         Err(_) => Err(Failure::internal("a function of items has read rows")),
@@ -76,7 +77,9 @@ async fn within(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
         Found::Members(members, call) => (members, call),
         Found::All => (all(client, kind, &words[1]).await?, call),
     };
-    let (reply, gone) = match done(&items, &call)? {
+    let items = Arc::new(items);
+    let own = items.clone();
+    let (reply, gone) = match client.compute(move || done(&own, &call)).await? {
         Ok(done) => done,
         Err(error) => return Ok(error),
     };
@@ -147,8 +150,8 @@ async fn of_list(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
         }
         b"ltrim" => {
             let kept = range(first, second, length as usize);
-            pop(client, &LEFT, key, kept.start as i64).await?;
-            pop(client, &RIGHT, key, length - kept.end as i64).await?;
+            discard(client, &LEFT, key, kept.start as i64).await?;
+            discard(client, &RIGHT, key, length - kept.end as i64).await?;
             Ok(OK)
         }
         name => {
@@ -182,20 +185,34 @@ async fn read(client: &mut Client, key: &Bytes, places: Range<usize>) -> Result<
         let last = (from + ITEMS_MAX).min(places.end) - 1;
         let place = |at: usize| Bytes::from(at.to_string());
         let words = vec!["lrange".into(), key.clone(), place(from), place(last)];
-        parts.push(client.alone(words).await?);
+        parts.push(client.part(words).await?);
     }
     Ok(parts)
 }
 
-/// The same for elements that go.
+/// The commands that pop `count` elements, a part at a time. `name` is `LPOP` or `RPOP`.
+fn pops(name: &Bytes, key: &Bytes, count: i64) -> impl Iterator<Item = Vec<Bytes>> {
+    (0..count).step_by(ITEMS_MAX).map(move |from| {
+        let part = (count - from).min(ITEMS_MAX as i64).to_string();
+        vec![name.clone(), key.clone(), part.into()]
+    })
+}
+
+/// Pops elements, and returns them as encoded arrays.
 async fn pop(client: &mut Client, name: &Bytes, key: &Bytes, count: i64) -> Result<Vec<Vec<u8>>> {
     let mut parts = Vec::new();
-    for from in (0..count).step_by(ITEMS_MAX) {
-        let part = (count - from).min(ITEMS_MAX as i64).to_string();
-        let words = vec![name.clone(), key.clone(), part.into()];
-        parts.push(client.alone(words).await?);
+    for words in pops(name, key, count) {
+        parts.push(client.part(words).await?);
     }
     Ok(parts)
+}
+
+/// Pops elements without keeping them.
+async fn discard(client: &mut Client, name: &Bytes, key: &Bytes, count: i64) -> Result<()> {
+    for words in pops(name, key, count) {
+        client.alone(words).await?;
+    }
+    Ok(())
 }
 
 /// Makes a list of `old` one of `new`, which differs by some elements.
@@ -216,5 +233,5 @@ async fn rewrite(client: &mut Client, key: &Bytes, old: &[Bytes], new: &[Bytes])
         client.all(commands).await?;
     }
     let gone = old.len().saturating_sub(new.len());
-    pop(client, &RIGHT, key, gone as i64).await.map(drop)
+    discard(client, &RIGHT, key, gone as i64).await
 }

@@ -19,6 +19,7 @@
 //! | `parts` | commands with many words |
 //! | `multi_key`, `together` | commands on several keys that depend on one another |
 //! | [`database`] | running them: tables, groups, `MULTI` |
+//! | `memory` | counting what a client holds |
 //! | `query` | the SQL statements behind large commands |
 //! | [`collect`] | background deletion of expired keys and orphaned items |
 //! | [`connection`], `server` | commands about the connection and the server |
@@ -35,6 +36,7 @@ mod keys;
 mod large;
 mod large_streams;
 mod lists;
+mod memory;
 pub mod multi_key;
 mod parts;
 pub mod pubsub;
@@ -63,7 +65,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use self::connection::Client;
 use self::reply::Reply;
 use self::request::{KNOWN, Parser, REQUEST_BYTES_MAX, UNKNOWN};
-use crate::buffers::{Buffers, Counted};
+use crate::buffers::{Buffers, Counted, UNCOUNTED_BYTES_MAX};
 use crate::login;
 use crate::relay;
 use crate::shared::Listening;
@@ -119,13 +121,20 @@ async fn run(stream: &mut Stream, mut client: Client, idle: &Cell<bool>, buffers
     let (mut counted, mut buffers) = (Counted::new(buffers), buffers.clone());
     let begun = tokio::time::Instant::now();
     let mut is_opening = true;
+    let mut peak_bytes = 0;
     loop {
         if let Some(session) = client.session.as_ref().filter(|_| is_opening) {
             buffers = buffers.of(session.claimant());
             (counted, is_opening) = (Counted::new(&buffers), false);
         }
         let limits = if client.is_known() { KNOWN } else { UNKNOWN };
+        peak_bytes = peak_bytes.max(buffer.len());
         let (requests, mut broken) = parsed(&mut parser, &mut buffer, limits, client.is_known());
+        if peak_bytes > UNCOUNTED_BYTES_MAX && buffer.len() < peak_bytes / 2 {
+            // The rest would keep the allocation of a large request alive.
+            buffer = BytesMut::from(&buffer[..]);
+            peak_bytes = 0;
+        }
         if let Err(failure) = counted.resize(buffer.len()) {
             broken = Some(failure.message().to_owned());
         }

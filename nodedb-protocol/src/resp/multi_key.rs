@@ -103,7 +103,7 @@ fn item(reply: &Bytes, at: &mut usize) -> Option<Bytes> {
 
 async fn ask(client: &mut Client, words: &[&Bytes]) -> Result<Answer> {
     let words = words.iter().copied().cloned().collect();
-    client.alone(words).await.map(Answer::read)
+    client.part(words).await.map(Answer::read)
 }
 
 /// The same with the name of a command that is known here.

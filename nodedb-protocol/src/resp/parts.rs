@@ -78,7 +78,7 @@ async fn within(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     while from < words.len() {
         let to = end(words, from, size);
         let part = words[..first].iter().chain(&words[from..to]);
-        let answer = client.alone(part.cloned().collect()).await?;
+        let answer = client.part(part.cloned().collect()).await?;
         if answer.first() == Some(&b'-') {
             return refused(answer, !answers.is_empty());
         }

@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use arrow::array::{Array, AsArray, RecordBatch, StringArray};
 use arrow::datatypes::Int64Type;
 use bytes::Bytes;
+use nodedb_bridge::share::Claimant;
 use nodedb_types::{Failure, Result, Value};
 
 use super::connection::Client;
@@ -15,44 +16,65 @@ use super::reply::{OK, Reply};
 use super::words::{exact_integer, is, matches};
 use crate::shared::Listening;
 
-/// Scans that may be under way. Beyond that the oldest are forgotten.
-const CURSORS_MAX: usize = 10_000;
+/// Scans that may be under way. Beyond that the role with the most loses its oldest.
+const CURSORS_MAX: u64 = 10_000;
 /// Keys that one `SCAN` looks at, unless it says how many.
 const COUNT: i64 = 10;
 const COUNT_MAX: i64 = 10_000;
 
-/// Where scans go on. A cursor is a number that any connection may bring.
+/// Where scans go on. A cursor stands for a key, so only the connections of the role that got it can use it.
 #[derive(Default)]
 pub struct Cursors(Mutex<Positions>);
 
 #[derive(Default)]
 struct Positions {
     last: u64,
-    by_cursor: HashMap<u64, Bytes>,
-    oldest_first: VecDeque<u64>,
+    /// The cursors of each role with their keys, oldest first.
+    by_role: HashMap<Claimant, VecDeque<(u64, Bytes)>>,
 }
 
 impl Cursors {
-    fn remember(&self, place: Bytes) -> u64 {
-        let Cursors(places) = self;
-        let mut places = places.lock().unwrap_or_else(PoisonError::into_inner);
-        if places.oldest_first.len() >= CURSORS_MAX
-            && let Some(oldest) = places.oldest_first.pop_front()
+    fn remember(&self, role: Claimant, key: &[u8]) -> u64 {
+        let mut positions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Positions { last, by_role } = &mut *positions;
+        *last += 1;
+        if *last > CURSORS_MAX
+            && let Some(most) = by_role.values_mut().max_by_key(|own| own.len())
         {
-            places.by_cursor.remove(&oldest);
+            most.pop_front();
+            by_role.retain(|_, own| !own.is_empty());
         }
-        places.last += 1;
-        let cursor = places.last;
-        places.by_cursor.insert(cursor, place);
-        places.oldest_first.push_back(cursor);
-        cursor
+        by_role
+            .entry(role)
+            .or_default()
+            .push_back((*last, Bytes::copy_from_slice(key)));
+        *last
     }
 
-    fn find(&self, cursor: u64) -> Option<Bytes> {
-        let Cursors(places) = self;
-        let places = places.lock().unwrap_or_else(PoisonError::into_inner);
-        places.by_cursor.get(&cursor).cloned()
+    fn find(&self, role: Claimant, cursor: u64) -> Option<Bytes> {
+        let positions = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = positions.by_role.get(&role)?;
+        let at = own
+            .binary_search_by_key(&cursor, |(cursor, _)| *cursor)
+            .ok()?;
+        Some(own[at].1.clone())
     }
+}
+
+/// The keys that fit a pattern, as replies.
+async fn matching(
+    client: &mut Client,
+    keys: Vec<Vec<u8>>,
+    pattern: Option<Bytes>,
+) -> Result<Vec<Reply>> {
+    let Some(pattern) = pattern else {
+        return Ok(keys.into_iter().map(Reply::Bulk).collect());
+    };
+    let select = move || {
+        let fitting = keys.iter().filter(|key| matches(&pattern, key));
+        Ok(fitting.cloned().map(Reply::Bulk).collect())
+    };
+    client.compute(select).await
 }
 
 /// Answers a command on all keys.
@@ -60,8 +82,9 @@ pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result
     match name {
         b"keys" => {
             let keys = all_keys(client).await?;
-            let kept = keys.into_iter().filter(|key| matches(&words[1], key));
-            Ok(Reply::Array(kept.map(Reply::Bulk).collect()))
+            matching(client, keys, Some(words[1].clone()))
+                .await
+                .map(Reply::Array)
         }
         b"dbsize" => {
             let (keys, _) = counts(client, client.database).await?;
@@ -179,10 +202,11 @@ async fn scan(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
             _ => return Ok(Reply::error("ERR syntax error")),
         }
     }
+    let role = client.session()?.claimant();
     let cursors = &client.worker.node.shared().scans;
     let from = match cursor {
         0 => None,
-        cursor => match cursors.find(cursor) {
+        cursor => match cursors.find(role, cursor) {
             Some(place) => Some(place),
             None => {
                 return Ok(Reply::error(
@@ -216,20 +240,17 @@ async fn scan(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
             .collect::<Vec<_>>()
     });
     let next = match keys.last() {
-        Some(last) if keys.len() as i64 == count => client
-            .worker
-            .node
-            .shared()
-            .scans
-            .remember(Bytes::copy_from_slice(last)),
+        Some(last) if keys.len() as i64 == count => {
+            client.worker.node.shared().scans.remember(role, last)
+        }
         _ => 0,
     };
-    let kept = keys.iter().zip(kinds).filter(|(key, of)| {
-        pattern.as_ref().is_none_or(|pattern| matches(pattern, key))
-            && kind.as_ref().is_none_or(|kind| kind == of)
-    });
-    let kept = kept.map(|(key, _)| Reply::Bulk(key.clone())).collect();
-    Ok(scanned(next, kept))
+    let kept = keys
+        .into_iter()
+        .zip(kinds)
+        .filter(|(_, of)| kind.as_ref().is_none_or(|kind| kind == of));
+    let kept = kept.map(|(key, _)| key).collect();
+    Ok(scanned(next, matching(client, kept, pattern).await?))
 }
 
 pub fn scanned(cursor: u64, found: Vec<Reply>) -> Reply {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use nodedb_bridge::clock::Clock;
+use nodedb_types::budget;
 
 use super::keys::{Answer, fail};
 use super::reply::Version;
@@ -146,6 +147,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     // Where to go on after a star that takes one more byte.
     let mut star = None;
     loop {
+        budget::tick();
         if p < pattern.len() && pattern[p] == b'*' {
             star = Some((p + 1, t));
             p += 1;
@@ -202,6 +204,7 @@ fn one(pattern: &[u8], at: usize, byte: u8) -> Option<usize> {
                     },
                 }
             }
+            budget::scan(next - at);
             (fits != is_negated).then_some(next)
         }
         b'\\' if at + 1 < pattern.len() => (pattern[at + 1] == byte).then_some(at + 2),

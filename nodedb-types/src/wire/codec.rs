@@ -5,7 +5,9 @@
 use super::violation;
 use crate::datatype::LogicalType;
 use crate::datetime::Interval;
+use crate::datetime::{DATE_MAX, DATE_MIN, check_timestamp, is_finite, is_finite_date};
 use crate::failure::Object;
+use crate::limits::NATIVE_ITEMS_MAX;
 use crate::notice::{Level, Notice};
 use crate::numeric::Numeric;
 use crate::value::{Array, ArrayView, Element};
@@ -171,22 +173,62 @@ impl Writer {
     }
 }
 
+/// Fails for a value that its Rust type can hold and its SQL type cannot. A dump with such a value would not load.
+fn in_range(value: Value) -> Result<Value> {
+    match value {
+        Value::Text(ref text) => crate::text::check_text(text)?,
+        Value::Date(days) if is_finite_date(days) && !(DATE_MIN..=DATE_MAX).contains(&days) => {
+            return Err(Failure::new(
+                SqlState::DatetimeFieldOverflow,
+                "date out of range",
+            ));
+        }
+        Value::Timestamp(micros) | Value::TimestampTz(micros) if is_finite(micros) => {
+            check_timestamp(micros)?;
+        }
+        _ => {}
+    }
+    Ok(value)
+}
+
 /// Takes fields from a payload.
-pub struct Reader<'a>(&'a [u8]);
+pub struct Reader<'a> {
+    rest: &'a [u8],
+    items: usize,
+}
 
 impl<'a> Reader<'a> {
     pub fn new(payload: &'a [u8]) -> Reader<'a> {
-        Reader(payload)
+        Reader {
+            rest: payload,
+            items: 0,
+        }
+    }
+
+    /// The number of list items and terms that were read.
+    pub(super) fn items(&self) -> usize {
+        self.items
+    }
+
+    /// Counts one item that is about to be read. Fails with 54000 beyond [`NATIVE_ITEMS_MAX`].
+    pub(super) fn count_item(&mut self) -> Result<()> {
+        self.items += 1;
+        if self.items > NATIVE_ITEMS_MAX {
+            let message = format!("too many items in one request: the limit is {NATIVE_ITEMS_MAX}");
+            return Err(Failure::new(SqlState::ProgramLimitExceeded, message)
+                .with_hint("Send fewer rows at a time."));
+        }
+        Ok(())
     }
 
     /// Whether every byte was taken.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.rest.is_empty()
     }
 
     /// Fails unless every byte was taken.
     pub fn finish(self) -> Result<()> {
-        if self.0.is_empty() {
+        if self.rest.is_empty() {
             Ok(())
         } else {
             Err(violation("bytes are left over in a message"))
@@ -194,11 +236,11 @@ impl<'a> Reader<'a> {
     }
 
     fn take(&mut self, n: usize) -> Result<&'a [u8]> {
-        if n > self.0.len() {
+        if n > self.rest.len() {
             return Err(violation("a message ends too early"));
         }
-        let (head, rest) = self.0.split_at(n);
-        self.0 = rest;
+        let (head, rest) = self.rest.split_at(n);
+        self.rest = rest;
         Ok(head)
     }
 
@@ -264,16 +306,17 @@ impl<'a> Reader<'a> {
             if (at as usize).is_multiple_of(yield_point::ITEMS) {
                 yield_point::yield_point();
             }
-            if self.0.is_empty() {
+            if self.rest.is_empty() {
                 return Err(violation("a message ends too early"));
             }
+            self.count_item()?;
             items.push(read(self)?);
         }
         Ok(items)
     }
 
     pub fn value(&mut self) -> Result<Value> {
-        Ok(match self.u8()? {
+        in_range(match self.u8()? {
             0 => Value::Null,
             1 => Value::Bool(self.bool()?),
             2 => Value::Int2(i16::from_le_bytes(self.array()?)),
@@ -333,7 +376,6 @@ impl<'a> Reader<'a> {
             .map_err(|_| violation("a malformed array"))?
             .to_owned();
         let checked = |item: Value| match item {
-            Value::Text(ref text) => crate::text::check_text(text).map(|()| item),
             Value::Logical(v) => v.logical_type().receive(&v.send()),
             Value::Jsonb(text) => crate::json::canonical(&text).map(Value::Jsonb),
             Value::Vector(_) | Value::Geometry(_) | Value::Geography(_) => {
@@ -341,7 +383,7 @@ impl<'a> Reader<'a> {
                 crate::text::format(&item, &mut text);
                 crate::text::parse(&text, &element.into())
             }
-            other => Ok(other),
+            other => in_range(other),
         };
         array.map(element, |item| checked(item)?.coerce(&element.into()))
     }
@@ -366,7 +408,7 @@ impl<'a> Reader<'a> {
         }
         let (table, column) = (self.option(Reader::text)?, self.option(Reader::text)?);
         let constraint = self.option(Reader::text)?;
-        if !self.0.is_empty() {
+        if !self.rest.is_empty() {
             failure = failure.with_context(self.text()?);
         }
         Ok(failure.with_object(Object {

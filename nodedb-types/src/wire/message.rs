@@ -270,6 +270,7 @@ fn write_term(w: &mut Writer, term: &Term) {
 }
 
 fn read_term(r: &mut Reader<'_>, depth: usize) -> Result<Term> {
+    r.count_item()?;
     if depth > DEPTH_MAX {
         return Err(Failure::new(
             SqlState::StatementTooComplex,
@@ -433,6 +434,11 @@ impl Request {
 
     /// Fails with 08P01, or with the SQLSTATE of a value that is out of range.
     pub fn decode(payload: &[u8]) -> Result<Request> {
+        Request::decode_counting(payload).map(|(request, _)| request)
+    }
+
+    /// Decodes a request, and counts its values, names, rows and terms. Fails like [`Request::decode`].
+    pub fn decode_counting(payload: &[u8]) -> Result<(Request, usize)> {
         let mut r = Reader::new(payload);
         let request = match r.u8()? {
             0 => Request::Sql {
@@ -472,8 +478,9 @@ impl Request {
             14 => Request::DescribeSchema,
             _ => return Err(violation("a request of unknown kind")),
         };
+        let items = r.items();
         r.finish()?;
-        Ok(request)
+        Ok((request, items))
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::channel::oneshot;
+use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::LockWait;
 use nodedb_query::catalog::AdvisoryKey;
 use nodedb_types::DatabaseId;
@@ -27,20 +28,31 @@ pub struct Owner {
     txn: AtomicU64,
     /// Locks that it holds.
     held: AtomicUsize,
+    /// Each lock that it holds is charged here.
+    account: Arc<MemoryAccount>,
 }
 
+/// The memory of one lock that is held, with its entry in the table of locks.
+const LOCK_BYTES: usize = 256;
+
 impl Owner {
-    pub(crate) fn new(session: SessionId) -> Arc<Owner> {
+    pub(crate) fn new(session: SessionId, account: Arc<MemoryAccount>) -> Arc<Owner> {
         Arc::new(Owner {
             session,
             txn: AtomicU64::new(0),
             held: AtomicUsize::new(0),
+            account,
         })
     }
 
     /// The number of locks that it holds.
     pub(crate) fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
+    }
+
+    /// Fails with 53200 if its role has no memory for one more lock.
+    pub(crate) fn check_memory(&self) -> nodedb_types::Result<()> {
+        Charge::new(self.account.clone()).add(LOCK_BYTES)
     }
 
     /// Its node in the wait-for graph. Transaction ids count up from 0, so these count down.
@@ -237,6 +249,7 @@ pub struct Held {
 impl Held {
     fn new(node: Arc<Node>, owner: Arc<Owner>, key: Key, is_shared: bool) -> Held {
         owner.held.fetch_add(1, Ordering::Relaxed);
+        owner.account.force(LOCK_BYTES);
         Held {
             node,
             owner,
@@ -253,6 +266,7 @@ impl Held {
 impl Drop for Held {
     fn drop(&mut self) {
         self.owner.held.fetch_sub(1, Ordering::Relaxed);
+        self.owner.account.release(LOCK_BYTES);
         let (owner, is_shared) = (&self.owner, self.is_shared);
         let locks = &self.node.advisory;
         locks.with(self.key, |lock| lock.release(owner, is_shared));
@@ -329,7 +343,7 @@ mod tests {
 
     #[test]
     fn who_waits_comes_before_who_asks_later() {
-        let owner = |session| Owner::new(SessionId(session));
+        let owner = |session| Owner::new(SessionId(session), Arc::new(MemoryAccount::new(0)));
         let (a, b, c) = (owner(1), owner(2), owner(3));
         let names = |taken: Result<(), Vec<Arc<Owner>>>| -> Vec<u64> {
             let blockers = taken.err().unwrap_or_default();

@@ -261,7 +261,7 @@ impl Filler {
         model.check_usage(&session.who())?;
         let vectors = self
             .embedder
-            .embed(&session.worker, &model, &missing)
+            .embed(&session.worker, session.claimant(), &model, &missing)
             .await?;
         self.vectors.retain(|text, _| texts.contains(&&**text));
         self.vectors

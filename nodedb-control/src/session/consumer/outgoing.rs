@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use nodedb_bridge::port::FeedRequest;
+use nodedb_bridge::share::Claimant;
 use nodedb_types::limits::CONSUMER_BATCH_BYTES;
 use nodedb_types::{CollectionId, CommitTs, Result, StreamId};
 use tokio::sync::watch;
@@ -188,6 +189,10 @@ impl Reader {
             .collection_by_id(id)
             .ok_or_else(|| dropped(consumer.id))?;
         topic::may_read(&catalog, &catalog.authority(consumer.owner), table)?;
+        let owner = catalog.role_by_id(consumer.owner);
+        let claimant = owner.map_or(Claimant::Role(consumer.owner), |role| {
+            Claimant::of_role(&role)
+        });
         let ends = match self.topic.take() {
             Some(ends) => ends,
             None => {
@@ -211,7 +216,8 @@ impl Reader {
                 }
                 let (offset, room) = (self.at.offsets[at], to.events_max - to.batch.events.len());
                 let limit = (room as u64).min((end - offset) as u64);
-                let messages = topic::read(worker, table, at as u16, offset, limit).await?;
+                let messages =
+                    topic::read(worker, claimant, table, at as u16, offset, limit).await?;
                 if messages.is_empty() {
                     return Err(dropped(consumer.id));
                 }

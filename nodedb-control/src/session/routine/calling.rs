@@ -98,7 +98,9 @@ impl Session {
         if let Some(calls) = sequences.filter(|_| bound.notifies()) {
             let command = open.command(self.settings.patience());
             open.outbox
-                .notify(command.within.command, calls.notifications.take())?;
+                .notify(command.within.command, calls.notifications.take(), || {
+                    self.account()
+                })?;
         }
         Ok(done)
     }
@@ -115,7 +117,7 @@ impl Session {
         environment.sequences = sequences.map(|calls| calls.clone() as _);
         if let Some(calls) = sequences.filter(|_| bound.notifies()) {
             calls.notifications.take();
-            calls.notifications.open();
+            calls.notifications.open(self.account());
         }
         let planner = Planner::new(&worker, bound, parameters, &limits, sequences);
         let requests = caller.open_channel();

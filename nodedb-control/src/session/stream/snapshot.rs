@@ -63,7 +63,9 @@ impl TableScan {
             output: Output::Rows(columns.chain([OutputColumn::Key]).collect()),
             ..SetQuery::count(table.id, Vec::new(), SetExpr::All)
         });
-        let statement = self.worker.system_statement(self.snapshot.snapshot());
+        let statement = self
+            .worker
+            .statement_for(self.delegate.account.claimant(), self.snapshot.snapshot());
         self.worker
             .dispatcher
             .broadcast(&statement, |_| Op::Query(query.clone()))

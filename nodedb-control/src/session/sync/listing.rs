@@ -73,7 +73,7 @@ fn is_shown(listing: &Listing<'_>, table: &Collection, conflict: &Conflict) -> b
 
 pub(in crate::session) async fn conflicts(listing: &Listing<'_>) -> Result<Rows> {
     let (worker, catalog) = (listing.worker, &listing.catalog);
-    let (mut rows, mut memory) = (Vec::new(), Charge::new(worker.node.account()));
+    let (mut rows, mut memory) = (Vec::new(), Charge::new(listing.statement.account.clone()));
     for table in catalog
         .all_collections()
         .filter(|table| table.properties.takes_part_in_sync())

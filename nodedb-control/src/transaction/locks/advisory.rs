@@ -6,6 +6,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use nodedb_bridge::share::Claimant;
 use nodedb_query::catalog::{AdvisoryKey, AdvisoryLock, AdvisoryLocks};
 use nodedb_types::DatabaseId;
 use nodedb_types::limits::ADVISORY_LOCKS_PER_SESSION_MAX;
@@ -27,11 +28,16 @@ pub struct SessionLocks {
 }
 
 impl SessionLocks {
-    pub fn new(node: Arc<Node>, database: DatabaseId, session: SessionId) -> Arc<SessionLocks> {
+    pub fn new(
+        node: Arc<Node>,
+        database: DatabaseId,
+        session: SessionId,
+        claimant: Claimant,
+    ) -> Arc<SessionLocks> {
         Arc::new(SessionLocks {
             database,
+            owner: Owner::new(session, node.account_in(&node.kept.share_of(claimant))),
             node,
-            owner: Owner::new(session),
             held: Mutex::default(),
         })
     }
@@ -154,6 +160,7 @@ impl AdvisoryLocks for StatementLocks {
                 format!("a session holds at most {ADVISORY_LOCKS_PER_SESSION_MAX} advisory locks");
             return Err(Failure::new(SqlState::OutOfMemory, message));
         }
+        owner.check_memory()?;
         if let Some(held) = try_lock(node, owner, key, is_shared) {
             done.taken.push((held, is_of_transaction));
             return Ok(true);

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nodedb_bridge::key_operation::{KeyOperation, KeyRow, KeyRows, ListedRow, Stop};
-use nodedb_types::Result;
 use nodedb_types::row::stub::is_stub;
+use nodedb_types::{Result, budget};
 
 use super::rows::{RowKey, written_now};
 use crate::large::LargeBytes;
@@ -123,6 +123,7 @@ impl KeyRows for Detached {
 
     fn get(&mut self, table: usize, key: &[u8]) -> Result<Option<KeyRow>, Stop> {
         let place = self.known(table, key)?;
+        budget::tick();
         Ok(match self.outputs.written.get(&place) {
             Some(row) => row.as_deref().map(|row| written_now(row.into())),
             None => self.rows[&place].clone(),

@@ -17,6 +17,7 @@ use nodedb_bridge::account::Charge;
 use nodedb_bridge::key_operation::{
     KeyRow, KeyRows, ListedRow, PlacedOperation, Run, Stop, needs_transaction,
 };
+use nodedb_types::limits::SCOPE_FREE_BYTES;
 use nodedb_types::row::stub::is_stub;
 use nodedb_types::{CollectionId, CommitTs, Failure, Result, ShardId};
 use smallvec::SmallVec;
@@ -79,6 +80,28 @@ struct CachedRow<H> {
     written: Option<Option<Arc<[u8]>>>,
 }
 
+/// Bytes that are charged to a statement in steps, so that small requests do not touch its account.
+#[derive(Default)]
+struct Tally {
+    uncharged: usize,
+    charge: Option<Charge>,
+}
+
+impl Tally {
+    const STEP_BYTES: usize = 64 << 10;
+
+    fn add(&mut self, task: Task<'_>, bytes: usize) -> Result<()> {
+        self.uncharged += bytes;
+        if self.uncharged < Tally::STEP_BYTES {
+            return Ok(());
+        }
+        let new = || Charge::new(task.statement.account.clone());
+        self.charge
+            .get_or_insert_with(new)
+            .add(std::mem::take(&mut self.uncharged))
+    }
+}
+
 /// What a key operation sees. The key operations of a request use it one after the other.
 struct RowCache<'a, S: Source> {
     state: &'a State,
@@ -94,10 +117,12 @@ struct RowCache<'a, S: Source> {
     lists: Vec<(RowKey, Arc<[ListedRow]>)>,
     unread: Vec<RowKey>,
     unlisted: Option<RowKey>,
-    /// The operation has tried to write a large row.
-    puts_large: bool,
-    /// The memory of the answers of detached operations.
-    answers: Option<Charge>,
+    /// The operation has tried to write a large row, or to get more bytes than fit a turn.
+    is_large: bool,
+    /// The bytes of the rows that the present run of the operation has got. A row counts each time.
+    got_bytes: usize,
+    /// The memory of the rows in `rows`.
+    memory: Tally,
 }
 
 /// Runs the key operations of a request in their order, and returns their answers.
@@ -119,16 +144,20 @@ pub async fn run_all(
         lists: Vec::new(),
         unread: Vec::new(),
         unlisted: None,
-        puts_large: false,
-        answers: None,
+        is_large: false,
+        got_bytes: 0,
+        memory: Tally::default(),
     };
+    let mut memory = Tally::default();
     let mut answers = Vec::with_capacity(run.operations.len());
     for operations in run.operations.chunks(PREFETCHED_MAX) {
         if operations.len() > 1 {
             prefetch_first_rows(state, run, operations);
         }
         for placed in operations {
-            answers.push(seen.run(placed).await?);
+            let answer = seen.run(placed).await?;
+            memory.add(task, answer.len())?;
+            answers.push(answer);
         }
     }
     Ok(answers)
@@ -152,6 +181,7 @@ impl<S: Source> RowCache<'_, S> {
         self.shard = placed.shard;
         let mut is_detached = placed.operation.is_large();
         let answer = loop {
+            self.got_bytes = 0;
             let result = match is_detached {
                 true => Box::pin(self.run_detached(placed)).await?,
                 false => placed.operation.run(self),
@@ -170,6 +200,7 @@ impl<S: Source> RowCache<'_, S> {
         };
         self.positions.clear();
         self.lists.clear();
+        self.memory = Tally::default();
         for known in self.rows.drain(..) {
             if let Some(row) = known.written {
                 self.source.write(known.handle, row).await?;
@@ -186,7 +217,7 @@ impl<S: Source> RowCache<'_, S> {
             .lists
             .iter()
             .flat_map(|(_, rows)| rows.iter().map(|(_, row)| row));
-        std::mem::take(&mut self.puts_large) || found.chain(listed).any(|row| is_stub(&row.row))
+        std::mem::take(&mut self.is_large) || found.chain(listed).any(|row| is_stub(&row.row))
     }
 
     /// The rows that were read so far, with their out-of-line values.
@@ -225,11 +256,6 @@ impl<S: Source> RowCache<'_, S> {
             .offload(move || Ok(detached::run(&*operation, inputs)))
             .await??;
         (self.unread, self.unlisted) = (outputs.unread, outputs.unlisted);
-        let account = &task.statement.account;
-        let answers = self
-            .answers
-            .get_or_insert_with(|| Charge::new(account.clone()));
-        answers.add(result.as_ref().map_or(0, |answer| answer.len()))?;
         for ((at, key), row) in outputs.written {
             let row = match (row, self.source.transaction()) {
                 (Some(row), Some(transaction)) if !is_inline(&row) => {
@@ -290,6 +316,8 @@ impl<S: Source> RowCache<'_, S> {
 
     fn keep(&mut self, table: &Table, place: RowKey, (handle, row): Read<S>) -> Result<usize> {
         let row = judged(table, row, self.now_us)?;
+        self.memory
+            .add(self.task, row.as_ref().map_or(0, |own| own.row.len()))?;
         let position = self.rows.len();
         if position >= FEW {
             self.positions.insert(place.clone(), position);
@@ -339,6 +367,11 @@ impl<S: Source> KeyRows for RowCache<'_, S> {
     fn get(&mut self, table: usize, key: &[u8]) -> Result<Option<KeyRow>, Stop> {
         let position = self.find(table, key)?.ok_or(Stop::Unread)?;
         let known = &self.rows[position];
+        self.got_bytes += known.row.as_ref().map_or(0, |own| own.row.len());
+        if self.got_bytes > SCOPE_FREE_BYTES {
+            self.is_large = true;
+            return Err(needs_transaction().into());
+        }
         Ok(match &known.written {
             Some(row) => row.clone().map(written_now),
             None => known.row.clone(),
@@ -359,7 +392,7 @@ impl<S: Source> KeyRows for RowCache<'_, S> {
     fn put(&mut self, table: usize, key: &[u8], row: Option<Vec<u8>>) -> Result<(), Stop> {
         let position = self.find(table, key)?.ok_or(Stop::Unread)?;
         if row.as_deref().is_some_and(|row| !is_inline(row)) {
-            self.puts_large = true;
+            self.is_large = true;
             return Err(needs_transaction().into());
         }
         self.rows[position].written = Some(row.map(Arc::from));

@@ -120,8 +120,9 @@ pub(super) async fn post(
     headers: HeaderMap,
     Received(body): Received,
 ) -> Response {
+    let buffers = server.node.shared().buffers_of(&login.role);
     let query = match body {
-        Ok(body) => Query::read(&headers, address.as_deref(), &body),
+        Ok(body) => Query::read(&headers, address.as_deref(), &body, &buffers),
         Err(failure) => return failed(&failure),
     };
     let mut query = match query {

@@ -87,10 +87,11 @@ pub(super) async fn post(
         Ok(writes) => writes,
         Err(failure) => return failed(&failure),
     };
-    let body: Box<RawValue> = match received::json(request, &server, MESSAGE_BYTES_MAX).await {
-        Ok(body) => body,
-        Err((status, failure)) => return problem(status, &failure),
-    };
+    let (body, _memory): (Box<RawValue>, _) =
+        match received::json(request, &server, MESSAGE_BYTES_MAX).await {
+            Ok(body) => body,
+            Err((status, failure)) => return problem(status, &failure),
+        };
     let message: Json = serde_json::from_str(body.get()).unwrap_or_default();
     let id = message.get("id");
     let is_valid = message["jsonrpc"] == "2.0"

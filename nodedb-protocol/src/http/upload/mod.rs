@@ -34,6 +34,7 @@ use serde_json::{Value as Json, json};
 use super::influx::parameters;
 use super::routes::Segment;
 use super::{Server, failed, hex, problem, received, trace};
+use crate::login::Admitted;
 use file::{File, Format, Preview};
 
 /// How long an upload is kept, and how long it may take to arrive.
@@ -199,11 +200,15 @@ fn described(address: &str) -> Result<(String, Format)> {
 
 pub(super) async fn create(
     State(server): State<Server>,
-    Extension(role): Extension<Arc<Role>>,
+    Extension(login): Extension<Admitted>,
     RawQuery(address): RawQuery,
     headers: HeaderMap,
     body: Body,
 ) -> Response {
+    if let Err(failure) = super::authenticate::check_connect(&server.node, &login) {
+        return failed(&failure);
+    }
+    let role = login.role;
     // These are what the form of another site can send, and what curl sends unless it is told otherwise.
     let kind = received::media_type(&headers);
     if [
@@ -346,10 +351,11 @@ pub(super) async fn import(
     headers: HeaderMap,
     request: Request,
 ) -> Response {
-    let wanted: load::Import = match received::json(request, &server, IMPORT_BYTES_MAX).await {
-        Ok(wanted) => wanted,
-        Err((status, failure)) => return problem(status, &failure),
-    };
+    let (wanted, _memory): (load::Import, _) =
+        match received::json(request, &server, IMPORT_BYTES_MAX).await {
+            Ok(wanted) => wanted,
+            Err((status, failure)) => return problem(status, &failure),
+        };
     if headers.contains_key(super::transactions::HEADER)
         || headers.contains_key(super::replies::HEADER)
     {

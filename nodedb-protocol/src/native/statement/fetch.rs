@@ -33,7 +33,7 @@ pub(in crate::native) fn fetch(request: Fetch, tables: Tables<'_>) -> Result<Nat
     let mut build = Builder::default();
     let root = tables(&request.root.query.collection)?;
     let query = build.level(request.root, &root, 0, tables)?;
-    Ok(build.finish(Statement::Query(query)))
+    build.finish(Statement::Query(query))
 }
 
 /// What the table of a level is called in the statement.

@@ -1,0 +1,88 @@
+//! Counts the memory of a JSON body before it is decoded (B2).
+//!
+//! A decoded value takes about a hundred bytes, however short its text is. So a body that fits its size limit can need
+//! far more memory than the node has.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use nodedb_types::Result;
+
+use crate::buffers::{Buffers, Counted};
+
+/// The memory of one value in an array or object, with the spare capacity of that container.
+const VALUE_BYTES: usize = 2 * size_of::<serde_json::Value>();
+/// The first allocation of an array or object has room for several values.
+const CONTAINER_BYTES: usize = 3 * VALUE_BYTES;
+
+/// Keeps a body, and the values that are decoded from it, counted in the share of a role.
+pub struct BodyMemory {
+    _body: Bytes,
+    values: Counted,
+    values_bytes: usize,
+}
+
+impl std::fmt::Debug for BodyMemory {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "BodyMemory({})", self.values_bytes)
+    }
+}
+
+impl BodyMemory {
+    pub fn new(body: &Bytes, buffers: &Arc<Buffers>) -> BodyMemory {
+        BodyMemory {
+            _body: body.clone(),
+            values: Counted::bounded(buffers),
+            values_bytes: 0,
+        }
+    }
+
+    /// Counts all values of a JSON text. Fails with 53200.
+    pub fn count(&mut self, json: &[u8]) -> Result<()> {
+        self.count_levels(json, usize::MAX)
+    }
+
+    /// Counts the values in the outer `levels` of a JSON text, whose inner levels stay text. Fails with 53200.
+    pub fn count_levels(&mut self, json: &[u8], levels: usize) -> Result<()> {
+        self.values_bytes += decoded_bytes(json, levels);
+        self.values.resize(self.values_bytes)
+    }
+}
+
+fn decoded_bytes(json: &[u8], levels: usize) -> usize {
+    let (mut bytes, mut level, mut at) = (0, 0, 0);
+    while at < json.len() {
+        match json[at] {
+            b'"' => at = closing_quote(json, at + 1),
+            b'[' | b'{' => {
+                level += 1;
+                bytes += if level <= levels { CONTAINER_BYTES } else { 0 };
+            }
+            b']' | b'}' => level = level.saturating_sub(1),
+            b',' if level <= levels => bytes += VALUE_BYTES,
+            _ => {}
+        }
+        at += 1;
+    }
+    bytes
+}
+
+/// The position of the quote that ends the string around `at`. It is beyond the text if there is none.
+fn closing_quote(json: &[u8], mut at: usize) -> usize {
+    while at < json.len() && json[at] != b'"' {
+        at += if json[at] == b'\\' { 2 } else { 1 };
+    }
+    at
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn strings_and_inner_levels_are_not_counted() {
+        let json = br#"["\",[\\", [1, 2]]"#;
+        assert_eq!(decoded_bytes(json, 1), CONTAINER_BYTES + VALUE_BYTES);
+        assert_eq!(decoded_bytes(json, 2), 2 * (CONTAINER_BYTES + VALUE_BYTES));
+    }
+}

@@ -1,0 +1,208 @@
+//! `WATCH`, `MULTI` and `EXEC`: commands that are queued, and then run as one transaction.
+
+use bytes::Bytes;
+use nodedb_sql::statement::transaction::Modes;
+use nodedb_types::{Failure, SqlState};
+
+use super::Client;
+use crate::resp::command::Unit;
+use crate::resp::database::{DATABASES, Watched, error_of};
+use crate::resp::memory::{Held, detached, footprint};
+use crate::resp::reply::{OK, Reply};
+use crate::resp::together::{TRIES_MAX, is_in_the_way};
+use crate::resp::words::{exact_integer, is};
+use crate::shared::Listening;
+
+/// Commands that a `MULTI` may queue.
+const QUEUED_MAX: usize = 100_000;
+
+impl Client {
+    /// Queues a command of a `MULTI`.
+    pub(super) fn queue(&mut self, words: &[Bytes]) -> Result<Reply, Failure> {
+        self.hold_more(Held::Transaction, footprint(words))?;
+        let queued = self.queued.get_or_insert_default();
+        if queued.len() == QUEUED_MAX {
+            self.has_refused = true;
+            return Ok(Reply::error("ERR too many commands in a transaction"));
+        }
+        queued.push(words.iter().map(detached).collect());
+        Ok(Reply::Status("QUEUED"))
+    }
+
+    pub(super) async fn watch(&mut self, keys: &[Bytes]) -> Reply {
+        if let Err(failure) = self.hold_more(Held::Transaction, 2 * footprint(keys)) {
+            return error_of(&failure);
+        }
+        let Some(session) = self.session.as_mut() else {
+            return Reply::Null;
+        };
+        for key in keys {
+            let databases = &mut self.databases;
+            match databases
+                .watch(session, self.database, &detached(key), &self.shown)
+                .await
+            {
+                Ok(watched) => self.watched.push(watched),
+                Err(failure) => return error_of(&failure),
+            }
+        }
+        OK
+    }
+
+    /// Runs what was queued since `MULTI`, and then notifies subscribers and blocked clients.
+    pub(super) async fn execute(&mut self) -> Reply {
+        let Some(queued) = self.queued.take() else {
+            return Reply::error("ERR EXEC without MULTI");
+        };
+        let mut database = self.database;
+        let reply = self.execute_queued(&queued).await;
+        let unsent = std::mem::take(&mut self.unsent);
+        if matches!(reply, Reply::Array(_)) {
+            self.worker.node.shared().broker.deliver(unsent);
+            for words in &queued {
+                database = selected(words).unwrap_or(database);
+                self.signal(database, [&words[..]]);
+            }
+        }
+        reply
+    }
+
+    /// Runs queued commands: on one core in one step where that is possible.
+    async fn execute_queued(&mut self, queued: &[Vec<Bytes>]) -> Reply {
+        let watched = std::mem::take(&mut self.watched);
+        if std::mem::take(&mut self.has_refused) {
+            return Reply::error("EXECABORT Transaction discarded because of previous errors.");
+        }
+        if watched.iter().any(Watched::was_created) {
+            return Reply::NullArray;
+        }
+        if queued.is_empty() && watched.is_empty() {
+            return Reply::Array(Vec::new());
+        }
+        let units = queued.iter().map(|words| self.unit(&words[..], true));
+        let units: Option<Vec<Unit>> = units.collect();
+        let is_here = |watched: &Watched| watched.database == self.database;
+        if let (Some(units), true) = (units, watched.iter().all(is_here)) {
+            let Some(session) = self.session.as_mut() else {
+                return Reply::Null;
+            };
+            let run = self.databases.run_unless_changed(
+                session,
+                self.database,
+                &watched,
+                units,
+                &self.shown,
+            );
+            match run.await {
+                Ok(None) => return Reply::NullArray,
+                Ok(Some((units, answers))) => {
+                    let each = units.iter().zip(answers).map(|(unit, answers)| {
+                        let mut out = Vec::new();
+                        unit.reply(answers, &mut out);
+                        Reply::Raw(out.into())
+                    });
+                    return Reply::Array(each.collect());
+                }
+                // They are too much for one step: each is a statement of a transaction then.
+                Err(failure) if failure.code() == SqlState::ProgramLimitExceeded => {}
+                Err(failure) => return error_of(&failure),
+            }
+        }
+        let database = self.database;
+        for _ in 0..TRIES_MAX {
+            self.database = database;
+            self.unsent.clear();
+            if let Err(failure) = self.hold(Held::Parts, 0) {
+                return error_of(&failure);
+            }
+            match self.execute_within(queued, &watched).await {
+                Err(failure) if is_in_the_way(&failure) => {}
+                Err(failure) => return error_of(&failure),
+                Ok(reply) => return reply,
+            }
+        }
+        Reply::error("ERR the transaction was tried too often")
+    }
+
+    /// Runs queued commands as a transaction of the session.
+    async fn execute_within(
+        &mut self,
+        queued: &[Vec<Bytes>],
+        watched: &[Watched],
+    ) -> Result<Reply, Failure> {
+        let Some(session) = self.session.as_mut() else {
+            return Ok(Reply::Null);
+        };
+        // Tables cannot be made within the transaction.
+        let selected = queued.iter().filter_map(|words| {
+            let uses_channels = is(&words[0], "publish") || is(&words[0], "pubsub");
+            selected(words).or(uses_channels.then_some(0))
+        });
+        let used = watched.iter().map(|watched| watched.database);
+        let used = used.chain([self.database]).chain(selected);
+        for database in used.collect::<Vec<_>>() {
+            self.databases.make(session, database).await?;
+        }
+        session.begin_block(Modes::default())?;
+        let replies = self.each_within(queued, watched).await;
+        let Some(session) = self.session.as_mut() else {
+            return Ok(Reply::Null);
+        };
+        match replies {
+            Ok(Some(replies)) => {
+                session.commit_block().await?;
+                Ok(Reply::Array(replies))
+            }
+            Ok(None) => {
+                session.roll_back_block().await;
+                Ok(Reply::NullArray)
+            }
+            Err(failure) => {
+                session.roll_back_block().await;
+                Err(failure)
+            }
+        }
+    }
+
+    async fn each_within(
+        &mut self,
+        queued: &[Vec<Bytes>],
+        watched: &[Watched],
+    ) -> Result<Option<Vec<Reply>>, Failure> {
+        for one in watched {
+            let Some(session) = self.session.as_mut() else {
+                return Ok(None);
+            };
+            let one = std::slice::from_ref(one);
+            let database = one[0].database;
+            let check =
+                self.databases
+                    .run_unless_changed(session, database, one, Vec::new(), &self.shown);
+            if check.await?.is_none() {
+                return Ok(None);
+            }
+        }
+        let mut replies = Vec::with_capacity(queued.len());
+        for words in queued {
+            replies.push(match self.unit(&words[..], false).is_some() {
+                true => Reply::Raw(self.part(words.clone()).await?.into()),
+                false => {
+                    let before = self.memory.get(Held::Parts);
+                    let reply = Box::pin(self.other(words)).await?.encoded(self.version);
+                    self.hold(Held::Parts, before + reply.len())?;
+                    Reply::Raw(reply)
+                }
+            });
+        }
+        Ok(Some(replies))
+    }
+}
+
+/// The database that a valid `SELECT` names.
+fn selected(words: &[Bytes]) -> Option<usize> {
+    let [name, number] = words else {
+        return None;
+    };
+    let database = usize::try_from(exact_integer(number)?).ok()?;
+    (is(name, "select") && database < DATABASES).then_some(database)
+}

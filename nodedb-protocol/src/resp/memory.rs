@@ -1,0 +1,66 @@
+//! Counts what a Redis client holds on the server, in the share of its role (B2).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use nodedb_types::Result;
+
+use crate::buffers::{Buffers, Counted};
+
+/// The memory for one word of a request besides its bytes. Each word can become a key operation.
+const WORD_BYTES: usize = 128;
+
+/// One kind of what a client holds.
+#[derive(Clone, Copy)]
+pub enum Held {
+    /// Requests that are being answered, or that wait behind a blocked one.
+    Requests,
+    /// Watched keys, and the commands since `MULTI`.
+    Transaction,
+    /// The parts of a reply that is not complete.
+    Parts,
+    /// Complete replies that wait for those of later requests.
+    Replies,
+}
+
+/// The memory of one client. All kinds count as one buffer.
+pub struct Memory {
+    counted: Counted,
+    bytes: [usize; 4],
+}
+
+impl Memory {
+    pub fn new(buffers: &Arc<Buffers>) -> Memory {
+        Memory {
+            counted: Counted::bounded(buffers),
+            bytes: [0; 4],
+        }
+    }
+
+    /// Sets the bytes of one kind. Fails with 53200. Nothing is counted then, so the caller must end the connection.
+    pub fn set(&mut self, kind: Held, bytes: usize) -> Result<()> {
+        if std::mem::replace(&mut self.bytes[kind as usize], bytes) == bytes {
+            return Ok(());
+        }
+        self.counted.resize(self.bytes.iter().sum())
+    }
+
+    /// Moves the memory to the share of another role. It is counted there from its next change on.
+    pub fn move_to(&mut self, buffers: &Arc<Buffers>) {
+        self.counted = Counted::bounded(buffers);
+    }
+
+    pub fn get(&self, kind: Held) -> usize {
+        self.bytes[kind as usize]
+    }
+}
+
+/// The memory that the words of a request take.
+pub fn footprint(words: &[Bytes]) -> usize {
+    words.iter().map(|word| word.len() + WORD_BYTES).sum()
+}
+
+/// Copies a word that outlives its request. The word itself would keep the whole input buffer alive.
+pub fn detached(word: &Bytes) -> Bytes {
+    Bytes::copy_from_slice(word)
+}
