@@ -7,6 +7,9 @@ meet in a few objects on purpose: the table `t`, its columns `a`, `v` and `m`, t
 from dataclasses import dataclass
 
 TRIGGER_FUNCTION = "FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'"
+# Nothing listens at this address, and no pair makes an event or a text that would be sent there.
+URL = "'http://127.0.0.1:9/'"
+ENDPOINT = f"URL {URL} SECRET 'whsec_{'QUFB' * 8}'"
 
 # Name: (what it needs, its statements). Every pair has the first one. An object stands after those that it needs.
 OBJECTS = {
@@ -36,6 +39,10 @@ OBJECTS = {
     "partitioned": ("", "CREATE TABLE whole (LIKE t) PARTITION BY RANGE (id)"),
     "partition": ("partitioned", "CREATE TABLE part PARTITION OF whole FOR VALUES FROM (100000) TO (200000)"),
     "schema": ("", "CREATE SCHEMA @_other"),
+    "webhook": ("topic", f"GRANT USAGE ON SCHEMA @ TO PUBLIC; GRANT SELECT ON tp TO PUBLIC; CREATE WEBHOOK @_h ON TOPIC tp {ENDPOINT}"),
+    "model": ("", f"CREATE MODEL @_m WITH (url = {URL}, dimensions = 2)"),
+    "extension": ("", "CREATE EXTENSION fuzzystrmatch SCHEMA @"),
+    "database": ("", "CREATE DATABASE @_db"),
 }
 
 
@@ -57,7 +64,7 @@ class Kind:
 
 
 def is_alone(sql):
-    return "CHANGE STREAM" in sql
+    return "CHANGE STREAM" in sql or sql.startswith(("CREATE DATABASE", "DROP DATABASE"))
 
 
 def rows(count, width):
@@ -175,6 +182,17 @@ KINDS = [
     Kind("rename schema", "ALTER SCHEMA @ RENAME TO @_renamed"),
     Kind("drop schema", "DROP SCHEMA @ CASCADE"),
     Kind("drop other schema", "DROP SCHEMA @_other", "schema"),
+    Kind("rename role", "ALTER ROLE @_r RENAME TO @_r2", "role"),
+    Kind("create webhook", f"CREATE WEBHOOK @_h2 ON TOPIC tp {ENDPOINT}", "topic"),
+    Kind("change webhook", "ALTER WEBHOOK @_h OWNER TO @_r", "webhook role"),
+    Kind("add embedding", "ALTER TABLE t ADD words text, ADD meaning vector(2) EMBED (words) USING @_m", "model"),
+    Kind("change model", "ALTER MODEL @_m SET (dimensions = 3); ALTER MODEL @_m RENAME TO @_m2", "model"),
+    Kind("drop model", "DROP MODEL @_m CASCADE", "model"),
+    Kind("use extension", "CREATE INDEX j ON t (soundex(v))", "extension"),
+    Kind("drop extension", "DROP EXTENSION fuzzystrmatch CASCADE", "extension"),
+    Kind("create database", "CREATE DATABASE @_db2 OWNER @_r TEMPLATE @_db", "database role"),
+    Kind("change database", "ALTER DATABASE @_db OWNER TO @_r; ALTER DATABASE @_db RENAME TO @_db2", "database role"),
+    Kind("drop database", "DROP DATABASE @_db", "database"),
 ]
 
 

@@ -21,6 +21,7 @@ EXCUSED_CLASSES = ("40", "42", "2B", "55")
 # A change that neither ends nor shows a wait for a lock within this time counts as waiting.
 WAIT_S = 2
 HANG_S = 120
+SETTINGS = ("--memory", "1GB", "--outbound-allow", "127.0.0.1")
 
 # An async trigger runs the statement of a job. It then waits for an advisory lock, so its transaction stays open.
 JOBS = """CREATE TABLE jobs (path text, statement text);
@@ -123,6 +124,11 @@ class Database:
             must(self.watcher, sql.replace("@", pair.schema))
         return [(Job if kind.is_job else Change)(client, kind, pair.schema) for client, kind in zip(self.clients, pair.kinds)]
 
+    def finish(self, pair):
+        """A database has each extension only once, so a pair drops its extension for the next pair."""
+        if any("extension" in kind.needs for kind in pair.kinds):
+            must(self.watcher, "DROP EXTENSION IF EXISTS fuzzystrmatch CASCADE")
+
     def race(self, pair):
         """Returns the order in which the changes have ended."""
         first, second = self.prepare(pair)
@@ -143,6 +149,7 @@ class Database:
             first.end(self.watcher, pair.first_commits)
             second.end(self.watcher)
         pair.outcomes = [first.outcome, second.outcome]
+        self.finish(pair)
         return [1, 0] if overtakes else [0, 1]
 
     def run_serially(self, pair, order):
@@ -156,6 +163,7 @@ class Database:
                 # A schema that is gone can be noticed at the name of any object in it.
                 if change.outcome.code != raced.code and not (raced.code == "3F000" and change.outcome.code == "42P01"):
                     differences.append(f"{change.kind.name}: {raced} in the race, {change.outcome} alone")
+        self.finish(pair)
         return differences
 
 
@@ -197,6 +205,8 @@ def state_of(node, database="nodedb"):
             lines.append(f"BROKEN {name}: {checked.rows or checked}")
         if answer.code:
             lines.append(f"BROKEN {name}: {answer}")
+    for name, owner in must(connection, "SELECT datname, pg_get_userbyid(datdba) FROM pg_database WHERE datname LIKE 'pair%'"):
+        state[SCHEMA.match(name)[0]].append(f"database {name} of {owner}")
     connection.close()
     return {schema: sorted(lines) for schema, lines in state.items()}
 
@@ -208,7 +218,7 @@ def difference(left, right):
 
 def unexplained(ndb, orders, state):
     """Runs pairs in the given orders on a new server. Returns what differs, for each pair with a difference."""
-    with Node(ndb) as node:
+    with Node(ndb, settings=SETTINGS) as node:
         database = Database(node)
         found = {pair: database.run_serially(pair, order) for pair, order in orders.items()}
         serial = state_of(node)
@@ -222,7 +232,7 @@ def without_stored_rows(lines):
 
 def check_batch(ndb, pairs):
     """Returns (pair, text) for each finding. Raises Stopped for one that cannot be assigned to a pair."""
-    with Node(ndb) as node:
+    with Node(ndb, settings=SETTINGS) as node:
         database = Database(node)
         orders = {pair: database.race(pair) for pair in pairs}
         found = [(pair, "an internal error") for pair in pairs if any(outcome.is_internal for outcome in pair.outcomes)]
