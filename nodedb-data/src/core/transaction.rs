@@ -162,6 +162,7 @@ impl OwnTable {
     pub fn give_back(&self, undone: Undone, owner: &Rc<IntentOwner>) {
         let mut intents = self.table.intents.borrow_mut();
         match undone {
+            Undone::Nothing => {}
             Undone::Released(key) => intents.remove(&key, owner),
             Undone::Held(key, intent_row) => {
                 // A new row's id is free again.

@@ -126,11 +126,35 @@ pub struct OwnRows {
     /// The changed rows. A view has the set as it was when its statement began.
     changed: Rc<RowSet>,
     /// What each statement has locked or written, in this order.
-    steps: Chunks<(CommandNumber, Arc<[u8]>)>,
+    steps: Chunks<Step>,
+    /// During an undo: the steps of earlier statements that it has passed and must put back, the newest first.
+    passed: Chunks<Step>,
+}
+
+/// The lock or the write of one row. Steps are not in the order of their statements: loaded rows get theirs only when they
+/// are read, and a statement can write after its triggers.
+struct Step {
+    command: CommandNumber,
+    /// The highest `command` of this step and all before it.
+    command_max: CommandNumber,
+    key: Arc<[u8]>,
+}
+
+fn push_step(steps: &mut Chunks<Step>, command: CommandNumber, key: Arc<[u8]>) {
+    let command_max = steps
+        .back()
+        .map_or(command, |last| last.command_max.max(command));
+    steps.push(Step {
+        command,
+        command_max,
+        key,
+    });
 }
 
 /// What is to become of a write intent after a step was taken back.
 pub enum Undone {
+    /// The step is of an earlier statement, and stays.
+    Nothing,
     /// The row is not held any more.
     Released(Arc<[u8]>),
     /// It is held, with this content.
@@ -147,7 +171,7 @@ impl OwnRows {
         if self.by_key.get(&**key).is_some() {
             return;
         }
-        self.steps.push((command, key.clone()));
+        push_step(&mut self.steps, command, key.clone());
         let row = OwnRow {
             surrogate: base.as_ref().map(|base| base.surrogate),
             base,
@@ -190,7 +214,7 @@ impl OwnRows {
             }
             _ => {
                 if row.locked_at != command {
-                    self.steps.push((command, key.clone()));
+                    push_step(&mut self.steps, command, key.clone());
                 }
                 row.versions.push((command, content));
                 row.forget(points)
@@ -207,23 +231,31 @@ impl OwnRows {
         dropped
     }
 
-    /// Takes the last step back, if a statement from this number on made it. Gives the bytes of the
-    /// versions that go, too.
+    /// Does one unit of taking back the steps of the statements from this number on, and gives the bytes of the versions
+    /// that go. The caller repeats it until it returns `None`.
     pub fn undo_last(&mut self, from: CommandNumber) -> Option<(Undone, usize)> {
-        self.steps.back().filter(|(at, _)| *at >= from)?;
-        let (_, key) = self.steps.pop()?;
-        Some(self.take_back(key, from, false))
+        if self.steps.back().is_none_or(|last| last.command_max < from) {
+            let step = self.passed.pop()?;
+            push_step(&mut self.steps, step.command, step.key);
+            return Some((Undone::Nothing, 0));
+        }
+        let step = self.steps.pop()?;
+        if step.command < from {
+            self.passed.push(step);
+            return Some((Undone::Nothing, 0));
+        }
+        Some(self.take_back(step.key, from, false))
     }
 
     /// Takes back what the step at this place has written; the row stays locked.
     pub fn undo_at(&mut self, place: usize, from: CommandNumber) -> Option<(Undone, usize)> {
-        let key = self.steps.iter_from(place).next()?.1.clone();
+        let key = self.steps.iter_from(place).next()?.key.clone();
         Some(self.take_back(key, from, true))
     }
 
     /// Rows that the transaction has changed and whose keys begin like this, as it has left them.
     pub fn changed_from(&self, prefix: &[u8]) -> Vec<(Arc<[u8]>, Content)> {
-        let keys = self.steps.iter_from(0).map(|(_, key)| key);
+        let keys = self.steps.iter_from(0).map(|step| &step.key);
         let rows = keys
             .filter(|key| key.starts_with(prefix))
             .filter_map(|key| {
@@ -240,7 +272,7 @@ impl OwnRows {
 
     /// Where the steps of the statements from this number on begin.
     pub fn steps_from(&self, from: CommandNumber) -> usize {
-        self.steps.partition_point(|(at, _)| *at < from)
+        self.steps.partition_point(|step| step.command_max < from)
     }
 
     fn take_back(
@@ -276,7 +308,7 @@ impl OwnRows {
     /// given it already. `None` when there is no step left.
     #[allow(clippy::option_option)]
     pub fn take_next(&mut self) -> Option<Option<(Arc<[u8]>, OwnRow)>> {
-        let (_, key) = self.steps.pop_front()?;
+        let Step { key, .. } = self.steps.pop_front().or_else(|| self.passed.pop())?;
         let row = self.by_key.remove(&*key);
         if let Some(id) = row.as_ref().and_then(|row| row.surrogate) {
             self.by_id.remove(&id.get());
