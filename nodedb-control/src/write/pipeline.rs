@@ -16,7 +16,7 @@
 //!
 //! A load streams its rows with their unique entries and reference checks ([`super::load`]), and joins the queue at its end.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -93,8 +93,10 @@ pub(super) struct Pipeline {
     queue: VecDeque<Written>,
     /// The tables and events whose `BEFORE` statement triggers have fired.
     announced: Vec<(CollectionId, Event)>,
-    /// For each write with triggers: its rows, and its use of the table.
-    held: Vec<(Charge, Rc<[CollectionId]>)>,
+    /// The memory of the rows of each write with triggers.
+    held: Vec<Charge>,
+    /// The written tables, whose definitions no routine may change before all stages have run (D1).
+    in_use: BTreeMap<CollectionId, Rc<[CollectionId]>>,
     /// A referential action or a remainder has joined the queue.
     has_nested: bool,
 }
@@ -111,6 +113,10 @@ impl Pipeline {
         let (collection, watched) = (plan.collection.clone(), plan.watched.clone());
         let (kind, counted) = (plan.command, CountedWrite::of(&plan));
         let (returning, portion) = (calling_returning(&plan).cloned(), plan.portion.clone());
+        if caller.routines.is_some() {
+            let entry = self.in_use.entry(collection.id);
+            entry.or_insert_with(|| command.open.use_tables([collection.id]));
+        }
         let triggers = plan.triggers.clone().filter(|_| trigger::are_fired(caller));
         if let Some(triggers) = &triggers {
             Box::pin(self.announce(caller, command, &collection, triggers)).await?;
@@ -142,7 +148,7 @@ impl Pipeline {
             unique::update_all(caller, command, (&collection, &watched), &changes).await?;
             is_indexed = true;
         }
-        if let Some((memory, _)) = self.held.last_mut().filter(|_| triggers.is_some()) {
+        if let Some(memory) = self.held.last_mut().filter(|_| triggers.is_some()) {
             let rows = changes
                 .iter()
                 .flat_map(|change| [&change.before, &change.after])
@@ -183,10 +189,7 @@ impl Pipeline {
         table: &Arc<Collection>,
         triggers: &Triggers,
     ) -> Result<()> {
-        self.held.push((
-            Charge::new(caller.account()),
-            command.open.use_tables([table.id]),
-        ));
+        self.held.push(Charge::new(caller.account()));
         for event in &triggers.events {
             if !self.announced.contains(&(table.id, *event)) {
                 self.announced.push((table.id, *event));

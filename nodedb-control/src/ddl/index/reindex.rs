@@ -7,6 +7,7 @@ use nodedb_types::{Collection, Failure, Index, IndexId, RelationName, Result, Sq
 use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::stop::Stop;
 use crate::ddl::table::partition::inherit::counterparts;
+use crate::ddl::table::rewrite;
 
 pub async fn run(ddl: &DdlContext, what: &Reindex, stop: &mut Stop) -> Result<Outcome> {
     let catalog = ddl.catalog();
@@ -101,7 +102,16 @@ async fn rebuild(
     }
     // A primary key is the order of the rows themselves.
     for index in catalog.indexes_by_age(table.id) {
-        if only.is_none_or(|only| *only == index.name) && change::delete_index(ddl, index).await? {
+        if only.is_some_and(|only| *only != index.name) {
+            continue;
+        }
+        if change::references_by(&ddl.catalog(), index)
+            .next()
+            .is_some()
+        {
+            rewrite::lock_referring(ddl, table.id, stop).await?;
+        }
+        if change::delete_index(ddl, index).await? {
             let index = Index {
                 id: IndexId(0),
                 ..Index::clone(index)

@@ -493,6 +493,11 @@ impl DdlContext {
         )?;
         self.write(system::COLLECTIONS, vec![row]).await?;
         if let Some(old) = self.catalog().collection_by_id(changed.id) {
+            // A pending check finds its foreign key by name, so no key may get a name until the check has run.
+            let is_known = |name: &String| old.references.iter().any(|key| key.name == *name);
+            if !changed.references.iter().all(|key| is_known(&key.name)) {
+                self.command.open.check_settled(old.id)?;
+            }
             self.redefine(old.of_cores(), changed.of_cores()).await?;
             if let (Some(old), Some(new)) = (old.history(), changed.history()) {
                 self.redefine(old.of_cores(), new.of_cores()).await?;

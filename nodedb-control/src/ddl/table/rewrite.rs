@@ -103,18 +103,7 @@ pub(super) async fn rebuild(
     // A write after the copy would be lost, so this does not rely on the caller's lock.
     stop.unless(ddl.lock(Definition::Table(old.id))).await??;
     ddl.take(old.id, stop).await?;
-    // What refers to its rows has locked them in the old collection. Such a table may be replaced during the wait.
-    let mut locked = BTreeSet::from([old.id]);
-    let referring = || {
-        ddl.catalog()
-            .references_to(old.id)
-            .map(|(of, _)| of.id)
-            .collect::<Vec<_>>()
-    };
-    while let Some(id) = referring().into_iter().find(|id| !locked.contains(id)) {
-        ddl.lock_exclusive(id, stop).await?;
-        locked.insert(id);
-    }
+    lock_referring(ddl, old.id, stop).await?;
     let catalog = ddl.catalog();
     new.properties.first_id = Some(old.first_id());
     if let Some(versioning) = &mut new.properties.versioning {
@@ -541,4 +530,21 @@ pub async fn lock_to_truncate(
         }
     }
     Ok((tables, notices))
+}
+
+/// Waits for the writers of the tables that refer to a locked table, and keeps them out. Their locks on its rows and unique
+/// entries are lost when these are replaced.
+pub(in crate::ddl) async fn lock_referring(
+    ddl: &DdlContext,
+    table: CollectionId,
+    stop: &mut Stop,
+) -> Result<()> {
+    let mut locked = BTreeSet::from([table]);
+    // A referring table may be replaced during the wait.
+    let referring = || Vec::from_iter(ddl.catalog().references_to(table).map(|(of, _)| of.id));
+    while let Some(id) = referring().into_iter().find(|id| !locked.contains(id)) {
+        ddl.lock_exclusive(id, stop).await?;
+        locked.insert(id);
+    }
+    Ok(())
 }

@@ -11,6 +11,7 @@ mod deferred;
 mod keys;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{Lock, LockRow, LockRows, LockWaiting, Locked};
@@ -50,6 +51,8 @@ pub(super) enum Check {
         of: Arc<Collection>,
         reference: Reference,
         keys: Vec<Vec<Value>>,
+        /// Keeps the statement's triggers from changing the definition of `of` before the check has run or is queued.
+        _in_use: Rc<[CollectionId]>,
     },
 }
 
@@ -72,13 +75,21 @@ pub(super) async fn enforce(
             });
         }
     }
-    for (of, reference, removed) in &referring(caller, command, written).await? {
+    let referred = referring(caller, command, written).await?;
+    if referred.is_empty() {
+        return Ok(());
+    }
+    let in_use = command
+        .open
+        .use_tables(referred.iter().map(|(of, ..)| of.id));
+    for (of, reference, removed) in &referred {
         for (action, removed) in by_action(reference, removed) {
             let unused = |keys| Check::Unused {
                 to: written.collection.clone(),
                 of: of.clone(),
                 reference: reference.clone(),
                 keys,
+                _in_use: in_use.clone(),
             };
             match action {
                 ReferenceAction::NoAction => {
@@ -428,6 +439,7 @@ async fn check(caller: &StatementContext, command: &Command, check: Check) -> Re
             of,
             reference,
             keys,
+            ..
         } => unused(caller, command, &to, &of, &reference, keys).await,
     }
 }
