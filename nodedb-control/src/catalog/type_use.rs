@@ -84,7 +84,7 @@ pub fn qualify_table(catalog: &Snapshot, table: &mut Collection) {
 }
 
 /// The types that stored text names.
-fn named(catalog: &Snapshot, text: &str, is_query: bool) -> Vec<CollectionId> {
+pub fn named(catalog: &Snapshot, text: &str, is_query: bool) -> Vec<CollectionId> {
     let mut found = Vec::new();
     if text.contains('.') {
         with_type_names(text, is_query, |written| {

@@ -43,7 +43,7 @@ pub struct NewStream {
 /// The locks of a statement that creates or drops a stream. They belong to a transaction that writes nothing.
 struct Locks {
     tables: Vec<CollectionId>,
-    _holder: StatementContext,
+    holder: StatementContext,
 }
 
 /// Locks the name of a stream, and the tables that `find` returns against schema changes and other such statements. After a
@@ -74,7 +74,7 @@ async fn lock(
         if find(&catalog.load()) == tables {
             return Ok(Locks {
                 tables,
-                _holder: caller,
+                holder: caller,
             });
         }
     }
@@ -163,6 +163,19 @@ fn shape(
             &now.along(&caller.info.path, caller.info.role),
             &print::text(condition),
         );
+        // `ALTER DOMAIN` could make the filter fail for events that are logged already.
+        let is_domain = |id| {
+            now.type_by_id(id)
+                .is_some_and(|own| own.as_domain().is_some())
+        };
+        if type_use::named(now, &text, false)
+            .into_iter()
+            .any(is_domain)
+        {
+            let failure =
+                Failure::unsupported("a cast to a domain in the filter of a change stream");
+            return Err(failure.with_hint("Cast to the base type of the domain."));
+        }
         let context = BindContext {
             catalog: Arc::new(SessionCatalog {
                 snapshot: now.clone(),
@@ -225,6 +238,38 @@ fn define(by: &By, now: &Arc<Snapshot>, new: &NewStream, held: &Locks) -> Result
     Ok(streams)
 }
 
+/// Defines the streams, and locks the types that their filters may use (D1). Returns them with a catalog that was read
+/// under all of these locks.
+async fn define_with_locks(
+    by: &By,
+    new: &NewStream,
+    held: &Locks,
+    stop: &mut Stop,
+) -> Result<(Arc<Snapshot>, Vec<Stream>)> {
+    let mut locked = BTreeSet::new();
+    loop {
+        let now = by.caller.worker.catalog.load();
+        let (streams, mut used) = (define(by, &now, new, held)?, BTreeSet::new());
+        for stream in &streams {
+            if let Some(filter) = &stream.options.filter
+                && let Some(table) = now.collection_by_id(stream.collection)
+            {
+                used.extend(type_use::named(&now, filter, false));
+                // A filter can have the labels and attributes of a column's type without the name of the type.
+                used.extend(type_use::needed_by(&now, table).iter().map(|own| own.id));
+            }
+        }
+        if used.is_subset(&locked) {
+            return Ok((now, streams));
+        }
+        for id in used {
+            stop.unless(table::share(&held.holder, locks::relation(id)))
+                .await??;
+            locked.insert(id);
+        }
+    }
+}
+
 pub async fn create(by: &By, new: &NewStream, stop: &mut Stop) -> Result<Outcome> {
     let worker = &by.caller.worker;
     if new.tables.len() > STREAM_TABLES_MAX {
@@ -238,14 +283,13 @@ pub async fn create(by: &By, new: &NewStream, stop: &mut Stop) -> Result<Outcome
             .collect()
     };
     let held = lock(by, &new.name, tables, stop).await?;
-    let now = worker.catalog.load();
-    if now.stream(&new.name).is_some() {
+    if worker.catalog.load().stream(&new.name).is_some() {
         return exists(
             duplicate(SqlState::DuplicateObject, "change stream", &new.name),
             new.if_not_exists,
         );
     }
-    let mut streams = define(by, &now, new, &held)?;
+    let (now, mut streams) = define_with_locks(by, new, &held, stop).await?;
     let added: Vec<_> = streams.iter().cloned().map(Arc::new).collect();
     let after = (added.iter().cloned()).fold(Snapshot::clone(&now), Snapshot::with_stream);
     let changes: Vec<_> = added.into_iter().map(Change::ChangeStream).collect();
