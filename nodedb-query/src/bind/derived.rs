@@ -73,7 +73,7 @@ pub enum RowRule {
 }
 
 /// The rules of a table with their bound expressions.
-#[derive(Default)]
+#[derive(Default, PartialEq)]
 pub struct RowRules(Vec<(RowRule, Expr)>);
 
 impl RowRules {
@@ -101,6 +101,15 @@ impl RowRules {
             .iter()
             .filter(|own| own.1.any(tests_domain) && !before.0.contains(own));
         changed.map(|(rule, _)| *rule).collect()
+    }
+
+    /// The check constraints that mean something else than `before`.
+    pub fn with_other_conditions(&self, before: &RowRules) -> Vec<RowRule> {
+        let changed = self.0.iter().filter(|own| !before.0.contains(own));
+        let rules = changed.map(|(rule, _)| *rule);
+        rules
+            .filter(|rule| matches!(rule, RowRule::Check(_)))
+            .collect()
     }
 
     /// The constraints whose result can depend on the labels or the attributes of a type.

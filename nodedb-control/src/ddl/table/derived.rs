@@ -83,7 +83,7 @@ fn has_derived(table: &Collection) -> bool {
 }
 
 /// Runs `change`, which gives a locked routine another definition. Then it writes the tables again whose stored values the
-/// routine computes differently now, and tests the values of the domains that call it. The role must own these tables,
+/// routine computes differently now, and tests the rows against the checks and domains that call it. The role must own these tables,
 /// because an error can show their rows.
 pub(in crate::ddl) async fn recomputing(
     ddl: &DdlContext,
@@ -103,8 +103,8 @@ pub(in crate::ddl) async fn recomputing(
     }
     let catalog = ddl.catalog();
     let mut before: Vec<(Arc<Collection>, Derived)> = Vec::new();
-    for caller in callers {
-        if let Address::Table(name) | Address::Part(name, ..) = &caller
+    for caller in &callers {
+        if let Address::Table(name) | Address::Part(name, ..) = caller
             && let Some(table) = catalog.collection(name).filter(|table| has_derived(table))
             && before.iter().all(|(known, _)| known.id != table.id)
         {
@@ -131,7 +131,10 @@ pub(in crate::ddl) async fn recomputing(
         let columns = derived(ddl, &table)?.changed_since(&values);
         Box::pin(recompute(ddl, &table, &columns, stop)).await?;
     }
-    Ok(())
+    Box::pin(revalidate::after_function_change(
+        ddl, &catalog, &callers, stop,
+    ))
+    .await
 }
 
 /// Writes a locked table again, because these columns get other values.

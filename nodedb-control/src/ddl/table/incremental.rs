@@ -157,6 +157,7 @@ fn bind(
         row_security: true,
         system_time: None,
         acts_for: None,
+        trusted_owners: None,
     };
     let context = BindContext {
         catalog: Arc::new(SessionCatalog {

@@ -9,6 +9,7 @@ use nodedb_sql::sql;
 use nodedb_types::{Collection, Failure, Result, SqlState};
 
 use crate::catalog::Snapshot;
+use crate::catalog::dependency::{Address, Part};
 use crate::ddl::change::DdlContext;
 use crate::ddl::stop::Stop;
 use crate::execute::nested::RunAs;
@@ -32,15 +33,46 @@ pub(in crate::ddl) async fn after_domain_change(
             Err(_) if old.is_err() => continue,
             new => new?.with_other_domains(&old.unwrap_or_default()),
         };
-        if rules.is_empty() {
+        test_as_author(ddl, table, rules, stop).await?;
+    }
+    Ok(())
+}
+
+/// Fails unless the rows pass the check constraints among the `callers` of a locked function that has another definition
+/// than in `before`.
+pub(super) async fn after_function_change(
+    ddl: &DdlContext,
+    before: &Arc<Snapshot>,
+    callers: &[Address],
+    stop: &mut Stop,
+) -> Result<()> {
+    for caller in callers {
+        let Address::Part(table, Part::Constraint, name) = caller else {
             continue;
-        }
-        // The role wrote the constraints, so they must not see rows that it could not read.
+        };
+        let table = ddl.catalog().collection(table).cloned();
+        let table = table.ok_or_else(|| ddl.outdated())?;
+        let old = ddl.bind_in(before, |context| RowRules::of(&table, context));
+        let new = ddl.bind(|context| RowRules::of(&table, context))?;
+        let mut rules = new.with_other_conditions(&old.unwrap_or_default());
+        rules.retain(|rule| matches!(rule, RowRule::Check(at) if table.checks[*at].name == *name));
+        test_as_author(ddl, &table, rules, stop).await?;
+    }
+    Ok(())
+}
+
+/// Locks a table and tests its rows against rules that the role has changed. The role must own the table, so that its
+/// expressions see no rows that it could not read.
+async fn test_as_author(
+    ddl: &DdlContext,
+    table: &Collection,
+    rules: Vec<RowRule>,
+    stop: &mut Stop,
+) -> Result<()> {
+    for rule in rules {
         let owns = |table: &Collection| ddl.owns(&table.access, "table", &table.name);
         let table = ddl.table(&table.name, owns, stop).await?;
-        for rule in rules {
-            test(ddl, &table, rule, ddl.validating(&table.name)).await?;
-        }
+        test(ddl, &table, rule, ddl.validating(&table.name)).await?;
     }
     Ok(())
 }
@@ -89,10 +121,16 @@ pub fn is_violation(failure: &Failure) -> bool {
 
 /// Fails unless all rows of a locked table pass a rule.
 async fn test(ddl: &DdlContext, table: &Collection, rule: RowRule, run: RunAs) -> Result<()> {
+    // Constraints hold only for current rows, but a load computes the generated values of old versions again.
+    let versions = match (rule, &table.properties.versioning) {
+        (RowRule::Generated(_), Some(_)) => sql!("FOR SYSTEM_TIME ALL"),
+        _ => Sql::default(),
+    };
     // Without the join, the planner would read the stored values of an index in place of its expression.
     let rows = sql!(
-        "{}, (SELECT FROM generate_series(1, 1)) AS {}",
+        "{} {}, (SELECT FROM generate_series(1, 1)) AS {}",
         Sql::relation(&table.name),
+        versions,
         Sql::name(if &*table.name == "one" {
             "other"
         } else {
