@@ -322,7 +322,7 @@ async fn no_value_is_rounded_or_cut() {
     }
     let kinds = rows(&server.connect().await, "SELECT jsonb_typeof(js[1]) FROM t").await;
     assert_eq!(kinds, vec![vec![Some("string".to_owned())]; 2]);
-    let documents = "DROP TABLE t; CREATE TABLE t (n numeric(5, 2)) WITH (engine = 'document')";
+    let documents = "DROP TABLE t; CREATE TABLE t (n numeric(5, 2), p part, js json[]) WITH (engine = 'document')";
     server
         .connect()
         .await
@@ -330,13 +330,21 @@ async fn no_value_is_rounded_or_cut() {
         .await
         .expect(documents);
     for is_upload in [false, true] {
-        let said = import_objects(&server, &folder, is_upload, r#"{"n": 1.239}"#).await;
-        assert!(
-            said.as_ref()
-                .is_some_and(|said| said.contains("all digits")),
-            "{said:?}"
-        );
+        for (object, problem) in [
+            (r#"{"n": 1.239}"#, "all digits"),
+            (r#"{"p": "(a,1.239,)"}"#, "all digits"),
+            (r#"{"p": {"n": 1.239}}"#, "malformed record"),
+        ] {
+            let said = import_objects(&server, &folder, is_upload, object).await;
+            assert!(
+                said.as_ref().is_some_and(|said| said.contains(problem)),
+                "{said:?}"
+            );
+        }
+        import_objects(&server, &folder, is_upload, r#"{"js": ["1"]}"#).await;
     }
+    let kinds = rows(&server.connect().await, "SELECT json_typeof(js[1]) FROM t").await;
+    assert_eq!(kinds, vec![vec![Some("string".to_owned())]; 2]);
 }
 
 #[tokio::test]

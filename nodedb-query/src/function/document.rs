@@ -171,6 +171,7 @@ fn into_one(value: &str, to: &DataType) -> Result<Value> {
     match (to, Json::parse(value)?) {
         (_, Json::Null) => Ok(Value::Null),
         (DataType::Jsonb, _) => Ok(Value::Jsonb(value.to_owned())),
+        _ if to.is_json() => text::parse(value, to),
         (DataType::Array(element), Json::Array(items)) => {
             let element_type = DataType::from(*element);
             let items = items.iter().map(|item| {
