@@ -1,5 +1,6 @@
 //! A restored copy holds its jobs until they are resumed, and no tool takes a URL for a directory (W4).
 
+use std::net::TcpListener;
 use std::path::Path;
 
 use tokio_postgres::Client;
@@ -7,7 +8,7 @@ use tokio_postgres::Client;
 use crate::cluster::until;
 use crate::damage::ndb;
 use crate::load::rows;
-use crate::server::{Folder, Server, Start};
+use crate::server::{Folder, Server, Start, serving};
 
 fn start(data: &Path) -> Server {
     Server::start(
@@ -93,6 +94,75 @@ async fn a_restored_copy_holds_its_jobs_until_they_are_resumed() {
 
     back_up_and_restore(&client, &second).await;
     assert_eq!(held(&start(&second).connect().await).await, ["a", "b"]);
+}
+
+#[tokio::test]
+async fn a_restored_copy_calls_no_other_server_until_its_jobs_are_resumed() {
+    let folder = Folder::new("held-calls");
+    let [data, copy, home] = ["data", "copy", "home"].map(|name| folder.path().join(name));
+    let calling = |data: &Path| {
+        let options = ["--cores", "1", "--outbound-allow", "127.0.0.1"];
+        Server::launch(&mut serving(data, &options)).expect("it starts")
+    };
+    let (server, home) = (calling(&data), start(&home));
+    let (client, at_home) = (server.connect().await, home.connect().await);
+    rows(
+        &at_home,
+        "CREATE TABLE synced (id INT PRIMARY KEY) WITH (sync = true)",
+    )
+    .await;
+    let receivers = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let [hook, model] = receivers
+        .each_ref()
+        .map(|own| own.local_addr().expect("an address"));
+    for sql in [
+        "CREATE TABLE synced (id INT PRIMARY KEY); CREATE TABLE runs (n INT); CREATE TOPIC outbox",
+        &format!(
+            "CREATE SUBSCRIPTION s CONNECTION 'http://{}' FOR TABLE synced",
+            home.http
+        ),
+        &format!(
+            "CREATE WEBHOOK w ON TOPIC outbox URL 'http://{hook}/' SECRET 'whsec_{}'",
+            "A".repeat(32)
+        ),
+        &format!("CREATE MODEL m WITH (url = 'http://{model}/', dimensions = 3)"),
+        "CREATE TABLE notes (id INT PRIMARY KEY, body TEXT, meaning VECTOR(3) EMBED (body) USING m)",
+        "CREATE SCHEDULE clock EVERY '1 second' AS INSERT INTO runs VALUES (1)",
+    ] {
+        rows(&client, sql).await;
+    }
+    back_up_and_restore(&client, &copy).await;
+    server.kill();
+
+    rows(&at_home, "INSERT INTO synced VALUES (1)").await;
+    let server = calling(&copy);
+    let client = server.connect().await;
+    for sql in [
+        "DELETE FROM runs; INSERT INTO notes VALUES (1, 'a'); INSERT INTO synced VALUES (2)",
+        "PUBLISH TO outbox SELECT 'key', '1'::jsonb",
+        "ALTER CONSUMER clock RESUME",
+    ] {
+        rows(&client, sql).await;
+    }
+    // While the schedule runs, the other jobs would too.
+    until(&server, "SELECT count(*) > 2 FROM runs", "t").await;
+    assert_eq!(held(&client).await.len(), 2);
+    for side in [&client, &at_home] {
+        assert_eq!(rows(side, "TABLE synced").await.len(), 1);
+    }
+    for receiver in &receivers {
+        receiver.set_nonblocking(true).expect("a mode");
+        receiver.accept().expect_err("nothing has called");
+    }
+
+    rows(&client, "RESUME JOBS").await;
+    for side in [&server, &home] {
+        until(side, "SELECT count(*) FROM synced", "2").await;
+    }
+    for receiver in receivers {
+        let receiver = tokio::net::TcpListener::from_std(receiver).expect("a listener");
+        receiver.accept().await.expect("a call");
+    }
 }
 
 #[tokio::test]
