@@ -14,6 +14,7 @@ mod history;
 mod models;
 mod routines;
 mod schema;
+mod search_path;
 mod storage;
 mod sync;
 mod triggers;
@@ -61,14 +62,6 @@ pub struct Dump {
     /// Leave out who may do what: GRANT, REVOKE and ALTER DEFAULT PRIVILEGES
     #[arg(long)]
     no_privileges: bool,
-}
-
-impl Dump {
-    /// The search path of the session that loads it. An empty one keeps the objects of the target from capturing its names.
-    /// PostgreSQL needs `public` for the operators of extensions, which stored definitions write without a schema.
-    fn search_path(&self) -> &'static str {
-        if self.postgres { "public" } else { "''" }
-    }
 }
 
 /// Connects over PostgreSQL's protocol.
@@ -193,7 +186,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     let synced = sync::read(client, dump).await?;
     let models = models::read(client, dump).await?;
     writeln!(out, "-- NodeDB dump\n\nSET client_encoding = 'UTF8';")?;
-    writeln!(out, "SET search_path = {};\n", dump.search_path())?;
+    writeln!(out, "{}", search_path::initial(dump))?;
     out.write_all(models.definitions.as_bytes())?;
     out.write_all(schema.before.as_bytes())?;
     let lost = set_aside(client, &schema.tables, &history::tables(client).await?).await;

@@ -466,6 +466,8 @@ pub struct SessionInfo {
     pub system_time: Option<Arc<str>>,
     /// Set in a nested statement that runs as another role: the role of the statement that has caused it.
     pub acts_for: Option<String>,
+    /// The roles that the setting `trusted_owners` lists. `None` if all roles are trusted.
+    pub trusted_owners: Option<Vec<String>>,
 }
 
 /// Whether PostgreSQL has an operator class of this name for B-tree, hash or BRIN indexes.

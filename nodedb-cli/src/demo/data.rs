@@ -26,6 +26,9 @@ const MARK: &str = "CREATE SCHEMA IF NOT EXISTS ndb_demo";
 const FOREIGN_TABLES: &str = "SELECT table_name::text FROM information_schema.tables \
      WHERE table_schema NOT IN ('pg_catalog', 'information_schema') \
      AND NOT EXISTS (SELECT 1 FROM pg_catalog.pg_namespace WHERE nspname = 'ndb_demo') ORDER BY 1 LIMIT 1";
+/// A role that could have left an overload or a view for the demo's statements to find (S3).
+const FOREIGN_ROLES: &str = "SELECT rolname::pg_catalog.text FROM pg_catalog.pg_roles \
+     WHERE NOT rolsuper AND rolname NOT LIKE 'pg\\_%' ORDER BY 1 LIMIT 1";
 
 const BEFORE_LOADING: [&str; 3] = [
     // An earlier demo may have been interrupted, or was of the other size.
@@ -93,14 +96,16 @@ fn file(full: Option<&Path>, name: &str, extract: &'static [u8]) -> Result<Bytes
         .into())
 }
 
-/// Fails for a database with tables that no demo has used, because loading drops tables.
+/// Fails for a database with ordinary roles, and for one with tables that no demo has used, because loading drops tables.
 async fn claim(client: &Client) -> Result<()> {
-    if let Some(table) = super::ask(client, FOREIGN_TABLES, &[]).await?.first() {
-        bail!(
-            "the data directory is not the demo's: it has the table \"{}\"\n  \
-             name a new folder with --data-dir",
-            super::first_text(table)
-        );
+    for (kind, query) in [("role", FOREIGN_ROLES), ("table", FOREIGN_TABLES)] {
+        if let Some(found) = super::ask(client, query, &[]).await?.first() {
+            bail!(
+                "the data directory is not the demo's: it has the {kind} \"{}\"\n  \
+                 name a new folder with --data-dir",
+                super::first_text(found)
+            );
+        }
     }
     client.execute(MARK, &[]).await?;
     Ok(())

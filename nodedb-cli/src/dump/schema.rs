@@ -236,7 +236,8 @@ impl Schema {
         access::write_policies(client, |name| all.has(name), is_foreign, &mut after).await?;
         access::write(client, dump, |name| all.has(name), &routines, &mut after).await?;
         // Last, because a refresh needs the privileges of the view's owner.
-        all.write_refreshes(dump, &dependencies, &mut after)?;
+        after +=
+            &super::search_path::with_public(client, dump, all.refreshes(&dependencies)?).await?;
         after.push_str(&types.owners);
         for graph in all.views.iter().filter(|v| is_graph(v) && !dump.no_owner) {
             let (name, owner) = (graph.text(0), graph.text(1));
@@ -615,22 +616,19 @@ impl Definitions {
         Ok(())
     }
 
-    /// Fills the materialized views that have data, unless they read one that has none.
-    fn write_refreshes(&self, dump: &Dump, dependencies: &[Row], out: &mut String) -> Result<()> {
-        let mut unreadable = BTreeSet::new();
+    /// The statements that fill the materialized views that have data, unless they read one that has none.
+    fn refreshes(&self, dependencies: &[Row]) -> Result<String> {
+        let (mut unreadable, mut refreshes) = (BTreeSet::new(), String::new());
         for of_view in self.views.chunk_by(|a, b| a.text(0) == b.text(0)) {
             let (view, oid) = (&of_view[0], of_view[0].text(4));
             let mut reads = dependencies.iter().filter(|edge| edge.text(0) == oid);
             if view.text(6) != "t" || reads.any(|edge| unreadable.contains(edge.text(1))) {
                 unreadable.insert(oid);
             } else if view.text(5) == "m" {
-                // The query may call a function whose body expects the usual path. It runs as the view's owner.
-                writeln!(out, "\nSET search_path = public;")?;
-                writeln!(out, "REFRESH MATERIALIZED VIEW {};", view.text(0))?;
-                writeln!(out, "SET search_path = {};", dump.search_path())?;
+                writeln!(refreshes, "REFRESH MATERIALIZED VIEW {};", view.text(0))?;
             }
         }
-        Ok(())
+        Ok(refreshes)
     }
 
     fn write_comments(&self, out: &mut String) -> Result<()> {

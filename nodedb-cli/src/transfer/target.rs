@@ -20,19 +20,21 @@ const PIECE_BYTES: usize = 256 << 10;
 const FOREIGN_ROUTINES: &str = "SELECT p.proname, r.rolname FROM pg_proc p JOIN pg_roles r ON r.oid = p.proowner \
     JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname = 'public' AND NOT r.rolsuper AND r.rolname <> current_user";
 
-/// Its session finds only `pg_catalog`, so that no other role's object captures a name (S3).
+/// A session that refuses the objects of other roles, so that none of them can capture a name (S3).
 pub(super) struct Target(Client);
 
 impl Target {
     pub async fn connect(url: &str) -> Result<Target> {
         let client = connect(url).await?;
         let settings = "SET search_path = ''; SET TimeZone = 'UTC'; SET DateStyle = 'ISO, MDY'; \
-            SET IntervalStyle = postgres; SET check_function_bodies = off; SET statement_timeout = 0";
+            SET IntervalStyle = postgres; SET check_function_bodies = off; SET statement_timeout = 0; \
+            SET trusted_owners = ''";
         ask(&client, settings).await?;
         Ok(Target(client))
     }
 
     /// Puts `public` into the search path. Fails if one of these statements could then call a routine of another role.
+    /// The server would refuse such a call too, but only after a part of the import.
     pub async fn use_public(&self, statements: impl Iterator<Item = &String>) -> Result<()> {
         let text = String::from_iter(statements.map(String::as_str));
         let text = text

@@ -87,6 +87,9 @@ fn the_demo_refuses_a_database_with_other_tables() {
     assert!(text(&done.stderr).contains("is not the demo's"), "{done:?}");
     let done = run(&["./mine", "-c", "TABLE details"]);
     assert!(text(&done.stdout).contains("kept"), "{done:?}");
+    run(&["./mine", "-c", "CREATE SCHEMA ndb_demo; CREATE ROLE eve"]);
+    let done = run(&["demo", "--data-dir", "./mine"]);
+    assert!(text(&done.stderr).contains("the role \"eve\""), "{done:?}");
 }
 
 #[test]

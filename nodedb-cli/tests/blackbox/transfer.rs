@@ -92,6 +92,21 @@ async fn an_import_that_could_call_the_function_of_another_role_is_refused() {
     );
 }
 
+#[tokio::test]
+async fn an_import_does_not_read_the_view_of_another_role() {
+    let folder = Folder::new("transfer-view");
+    let server = start(&folder, "data");
+    let trap = "CREATE ROLE eve; CREATE SEQUENCE s; CREATE VIEW v AS SELECT nextval('s'); ALTER VIEW v OWNER TO eve";
+    let made = server.connect().await.batch_execute(trap).await;
+    made.expect("a view");
+    let (_, said) = import(&sqlite(&folder, "CREATE VIEW v AS SELECT 1 AS n"), &server);
+    assert!(
+        said.contains("public.v of role eve is not trusted"),
+        "{said}"
+    );
+    assert_answers(&server, &[("SELECT nextval('s')", "1")]).await;
+}
+
 /// Asserts the only row of each statement, or the SQLSTATE of its error.
 async fn assert_answers(server: &Server, expected: &[(&str, &str)]) {
     let client = server.connect().await;

@@ -69,6 +69,33 @@ async fn a_loaded_dump_binds_no_overload_of_the_target() {
 }
 
 #[tokio::test]
+async fn a_load_that_searches_public_calls_no_overload_of_the_target() {
+    let folders = ["refresh-from", "refresh-to"].map(Folder::new);
+    let from = resp::start(&folders[0], 1);
+    let schema = "CREATE FUNCTION f() RETURNS float8 LANGUAGE plpgsql AS 'BEGIN RETURN exp(0::smallint); END';
+        CREATE MATERIALIZED VIEW m AS SELECT f()";
+    let made = from.connect().await.batch_execute(schema).await;
+    made.expect("a schema");
+    let (to, _client) = with_traps(&folders[1]).await;
+    let file = folders[0].path().join("1.sql");
+    let url = format!("postgres://nodedb@{}/nodedb", from.pg);
+    for (options, refusal) in [
+        (&["--postgres"][..], "role eve has or can create objects"),
+        (&[], "of role eve is not trusted"),
+    ] {
+        let mut ndb = std::process::Command::new(env!("CARGO_BIN_EXE_ndb"));
+        let done = ndb
+            .args(["dump", "--url", &url])
+            .args(options)
+            .arg(&file)
+            .status();
+        assert!(done.expect("it runs").success());
+        let said = text(&dump::ndb(&to, "load", &file).stderr);
+        assert!(said.contains(refusal), "{said}");
+    }
+}
+
+#[tokio::test]
 async fn a_redis_command_does_not_write_through_a_view() {
     let folder = Folder::new("traps-redis");
     let server = resp::start(&folder, 1);

@@ -48,6 +48,7 @@ pub mod system;
 pub mod timing;
 pub mod topic;
 pub(crate) mod trigger;
+mod trust;
 pub mod type_use;
 pub mod webhook;
 

@@ -202,6 +202,7 @@ fn search(
         row_security: true,
         system_time: None,
         acts_for: None,
+        trusted_owners: None,
     };
     let context = |catalog: &Snapshot| BindContext {
         catalog: Arc::new(SessionCatalog {

@@ -267,6 +267,7 @@ impl RunAs {
         // It is bound just now, and the outer statement would not retry for these tables.
         caller.policies = Epoch::UNCHECKED;
         caller.info = self.session_info(&catalog, caller);
+        catalog.check_trusted(&caller.info, bound.owners())?;
         let environment = self.environment(catalog, caller, bound.calls_sequences())?;
         bound.instantiate(parameters, &environment)
     }

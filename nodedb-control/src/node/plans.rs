@@ -385,6 +385,7 @@ mod tests {
             row_security: true,
             system_time: None,
             acts_for: None,
+            trusted_owners: None,
         };
         cache
             .get(

@@ -20,7 +20,7 @@ use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::{LoadRow, OnConflict, RowAction, RowList, RowWrite, at_line};
 use nodedb_query::catalog::{SessionInfo, Setting};
 use nodedb_query::plan::{Command, WritePlan, WriteSource};
-use nodedb_query::{BindContext, Bound, NewRow, RowMaker};
+use nodedb_query::{BindContext, Bound, NewRow, RowMaker, RowRules};
 use nodedb_sql::build::Sql;
 use nodedb_sql::{name, sql};
 use nodedb_types::budget;
@@ -64,8 +64,8 @@ pub struct CopyIn {
     is_held: bool,
     /// Set if the table has triggers or partitions: the `INSERT` that writes the held rows at the end.
     triggering: Option<Arc<Bound>>,
-    /// Those against which the rows of a partition are checked.
-    bounds: Vec<nodedb_types::partition::Bound<Vec<u8>>>,
+    /// The catalog whose rules the rows are tested against.
+    catalog: Arc<Snapshot>,
     /// See [`CopyIn::expect_duplicates`].
     expects_duplicates: bool,
     /// Columns on which other keys depend.
@@ -260,7 +260,7 @@ impl Session {
             &collection,
             &positions,
             None,
-            catalog,
+            catalog.clone(),
         )?;
         let span = self.trace_command("COPY");
         let limits = self.limits();
@@ -269,7 +269,7 @@ impl Session {
         caller.sequences = self.sequence_calls(&bound, false);
         environment.sequences = caller.sequences.clone().map(|calls| calls as _);
         Ok(CopyIn {
-            bounds: self.catalog().deciding_bounds(&collection),
+            catalog,
             running: self.activity().run(text, &Arc::default()),
             settings,
             caller,
@@ -304,7 +304,6 @@ fn bind_insert(
     on_conflict: Option<Sql>,
     snapshot: Arc<Snapshot>,
 ) -> Result<Arc<Bound>> {
-    let who = Arc::new(snapshot.authority(info.role));
     let columns = positions
         .iter()
         .map(|at| Sql::name(&collection.columns[*at].name));
@@ -329,18 +328,29 @@ fn bind_insert(
         on_conflict.unwrap_or_default(),
     );
     let statement = sql!("INSERT INTO {} {} {}", table, rows, on_conflict).tree()?;
-    let context = BindContext {
+    let context = bind_context(worker, info, settings, snapshot.clone());
+    let bound = nodedb_query::bind(&statement, &[], &context)?;
+    snapshot.check_trusted(info, bound.owners())?;
+    Ok(Arc::new(bound))
+}
+
+fn bind_context<'a>(
+    worker: &Worker,
+    info: &'a SessionInfo,
+    settings: &[Setting],
+    snapshot: Arc<Snapshot>,
+) -> BindContext<'a> {
+    BindContext {
         catalog: Arc::new(SessionCatalog {
+            who: Arc::new(snapshot.authority(info.role)),
             snapshot,
             settings: settings.to_vec(),
             sessions: worker.node.sessions.clone(),
             files: worker.node.files.get().cloned(),
-            who,
         }),
         session: info,
         text: "",
-    };
-    nodedb_query::bind(&statement, &[], &context).map(Arc::new)
+    }
 }
 
 /// Whether a failure is about the values of a row, so that other rows can be written.
@@ -638,6 +648,33 @@ impl CopyIn {
         version == self.caller.catalog_version
     }
 
+    /// Whether the rows that the COPY has accepted are also right in a newer catalog (C1). It locks its table only when it writes.
+    fn has_same_rules(&self, new: &Arc<Snapshot>) -> Result<bool> {
+        let (old, table) = (&self.catalog, &self.columns.collection);
+        if new.collection(&table.name) != Some(table)
+            || new.deciding_bounds(table) != old.deciding_bounds(table)
+        {
+            return Ok(false);
+        }
+        if old.all_types().eq(new.all_types()) && old.all_routines().eq(new.all_routines()) {
+            return Ok(true);
+        }
+        let rules_in = |snapshot: &Arc<Snapshot>| {
+            let context = bind_context(
+                &self.caller.worker,
+                &self.caller.info,
+                &self.settings,
+                snapshot.clone(),
+            );
+            RowRules::of(table, &context)
+        };
+        let rules = rules_in(new)?;
+        let mut changed = old
+            .all_types()
+            .filter(|own| new.type_by_id(own.id) != Some(*own));
+        Ok(rules == rules_in(old)? && changed.all(|own| rules.depending_on(own.oid()).is_empty()))
+    }
+
     /// Other tables may have come to depend on this one since the COPY began, or become its partitions. Returns the `INSERT`
     /// if it was bound again.
     fn renew(&mut self) -> Result<Option<Arc<Bound>>> {
@@ -655,9 +692,7 @@ impl CopyIn {
             positions,
             ..
         } = &self.columns;
-        if catalog.collection(&collection.name) != Some(collection)
-            || catalog.deciding_bounds(collection) != self.bounds
-        {
+        if !self.has_same_rules(&catalog)? {
             return Err(Failure::new(
                 SqlState::ObjectInUse,
                 format!("table \"{}\" was changed concurrently", collection.name),

@@ -108,8 +108,12 @@ impl Session {
         }
     }
 
-    /// Fails with 55000 for a statement that uses a view although `restrict_nonsystem_relation_kind` forbids it. Dumps set that.
-    pub(super) fn check_views(&self, bound: &Bound) -> Result<()> {
+    /// Fails for a statement that uses an object which `trusted_owners` (42501) or `restrict_nonsystem_relation_kind` (55000)
+    /// forbids. Imports and dumps use these settings.
+    pub(super) fn check_objects(&self, bound: &Bound) -> Result<()> {
+        if self.info.trusted_owners.is_some() {
+            self.catalog().check_trusted(&self.info, bound.owners())?;
+        }
         match bound.view().filter(|_| self.settings.restricts_views()) {
             Some(view) => {
                 let message = format!("access to non-system view \"{view}\" is restricted");

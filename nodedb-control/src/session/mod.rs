@@ -202,6 +202,7 @@ impl Session {
             row_security: true,
             system_time: None,
             acts_for: None,
+            trusted_owners: None,
         };
         let locks = SessionLocks::new(node.clone(), worker.database(), place.id);
         let is_read_only = node.is_following() || settings.follower_reads() != FollowerReads::Off;
@@ -260,6 +261,10 @@ impl Session {
         let row_security = self.settings.has_row_security();
         if self.info.row_security != row_security {
             Arc::make_mut(&mut self.info).row_security = row_security;
+        }
+        let trusted = self.settings.trusted_owners();
+        if self.info.trusted_owners != trusted {
+            Arc::make_mut(&mut self.info).trusted_owners = trusted;
         }
         let moment = self.settings.system_time();
         if self.info.system_time.as_deref() != moment {
@@ -537,7 +542,7 @@ impl Session {
             return Ok(None);
         }
         self.check_filled(bound)?;
-        self.check_views(bound)?;
+        self.check_objects(bound)?;
         let read = bound.row_read(parameters, node.facts.key_seed, node.facts.shards)?;
         Ok(read.map(|get| RowRead {
             schema_versions: bound.schema_versions().clone(),
@@ -556,7 +561,7 @@ impl Session {
         for attempt in 0.. {
             prepared = self.current(prepared).await?;
             if let Kind::Bound(bound) | Kind::Explain { bound, .. } = &prepared.kind {
-                self.check_views(bound)?;
+                self.check_objects(bound)?;
             }
             let policies = self.preparing.policies.get();
             let sequences = match &prepared.kind {

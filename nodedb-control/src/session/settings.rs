@@ -4,6 +4,7 @@
 //! settings that cannot change an answer are in [`ineffective`] (Q1).
 
 mod ineffective;
+mod restrictions;
 mod style;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ use crate::node::cluster::FollowerReads;
 use crate::node::recall::Accuracy;
 use crate::transaction::LockTimeouts;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
+use restrictions::{RESTRICTED_KINDS, TRUSTED_OWNERS, relation_kinds};
 
 /// PostgreSQL's release that we speak like, and our own.
 pub const SERVER_VERSION: &str = concat!("15.0 (NodeDB ", env!("CARGO_PKG_VERSION"), ")");
@@ -127,6 +129,7 @@ const TABLE: &[Definition] = &[
     setting("TimeZone", "UTC", true, Some(style::time_zone), "Time zone of the session."),
     setting("transaction_isolation", "read committed", false, None, "Isolation of the present transaction."),
     setting("transaction_read_only", "off", false, None, "Whether the present transaction is read-only."),
+    setting(TRUSTED_OWNERS, "*", false, Some(search_path), "Roles whose tables, views and routines a statement may use, beside superusers and its own role; * is all."),
     setting(VECTOR_RECALL, "0.98", false, Some(recall), "Mean recall that nearest-neighbour searches aim at; 1 is exact."),
     setting("xmloption", "content", false, Some(|v| only(v, &["content", "document"], &[])), "For XML, which is kept as text."),
 ];
@@ -138,7 +141,6 @@ const FIXED_IN_PLPGSQL: [(&str, &str); 3] = [
     ("plpgsql.variable_conflict", "error"),
 ];
 
-const RESTRICTED_KINDS: &str = "restrict_nonsystem_relation_kind";
 const FOLLOWER_READS: &str = "follower_reads";
 
 impl FollowerReads {
@@ -521,12 +523,6 @@ impl Settings {
             .is_none_or(|value| value == "on")
     }
 
-    /// Whether `restrict_nonsystem_relation_kind` names views.
-    pub fn restricts_views(&self) -> bool {
-        let kinds = self.values.get(RESTRICTED_KINDS);
-        kinds.is_some_and(|kinds| kinds.contains("view"))
-    }
-
     /// Of `system_time`, unless it is empty.
     pub fn system_time(&self) -> Option<&str> {
         self.values
@@ -762,13 +758,6 @@ fn recall(value: &str) -> Checked {
         Ok(recall) if Accuracy::of_recall(recall).is_some() => Ok(recall.to_string()),
         _ => Err(Refusal::Invalid),
     }
-}
-
-fn relation_kinds(value: &str) -> Checked {
-    let kinds = value.to_lowercase();
-    let is_known = |kind: &str| ["", "view", "foreign-table"].contains(&kind.trim());
-    let is_valid = kinds.split(',').all(is_known);
-    is_valid.then_some(kinds).ok_or(Refusal::Invalid)
 }
 
 fn search_path(value: &str) -> Checked {

@@ -83,6 +83,13 @@ impl Bound {
         self.view.as_ref()
     }
 
+    /// The owners of the tables, views and routines that the statement uses, each with the name of one such object.
+    pub fn owners(
+        &self,
+    ) -> impl Iterator<Item = (nodedb_types::RoleId, &nodedb_types::RelationName)> {
+        self.owners.iter().map(|(owner, name)| (*owner, name))
+    }
+
     /// Whether it needs [`Environment::sequences`].
     pub fn calls_sequences(&self) -> bool {
         self.calls_sequences

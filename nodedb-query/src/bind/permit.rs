@@ -4,11 +4,12 @@
 //! checked after binding. A view reads with the rights of its owner. Every [`Bound`](super::Bound)
 //! statement holds a [`Permitted`], which only this check can create, so no plan can skip the check.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nodedb_types::access::{Access, Authority, ObjectKind, Part, Privilege};
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
+use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::Binder;
 use super::name::{NamedColumn, NamedRelation};
@@ -16,6 +17,9 @@ use crate::rel::ColumnId;
 
 /// The proof that a statement's role may do what the statement says.
 pub(super) struct Permitted(());
+
+/// Roles, each with the name of one object that it owns.
+pub(super) type Owners = BTreeMap<RoleId, RelationName>;
 
 /// What is read, unless its reader may read all of it.
 pub(super) struct Reading {
@@ -65,6 +69,12 @@ impl Binder<'_> {
             Some(view) => Arc::new(self.context.catalog.authority(view.access.owner)),
             None => self.context.catalog.who(),
         }
+    }
+
+    /// Notes the owner of a table, a view or a routine that the statement uses.
+    pub(super) fn note_owner(&mut self, access: &Access, name: &RelationName) {
+        let entry = self.effects.owners.entry(access.owner);
+        entry.or_insert_with(|| name.clone());
     }
 
     /// A relation is read from here on.

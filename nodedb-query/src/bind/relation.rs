@@ -350,6 +350,7 @@ impl Binder<'_> {
         alias: Option<&ast::TableAlias>,
     ) -> Result<(Rel, NamedRelation)> {
         self.pin(&collection);
+        self.note_owner(&collection.access, &collection.name);
         let (policies, who) = (&collection.policies, self.context.catalog.who());
         self.effects.hides_rows |= policies.hold_for(&collection.access, &who);
         let mut indexes = self.context.catalog.indexes_of(&collection);

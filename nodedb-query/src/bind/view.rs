@@ -106,6 +106,7 @@ impl Binder<'_> {
             usize::from(!view.options.is_invoker() && !view.access.is_owned_by(&self.who()));
         self.effects.lending_views += lends;
         self.effects.hides_rows |= lends > 0 && view.options.is_barrier();
+        self.note_owner(&view.access, &view.name);
         self.effects.view.get_or_insert_with(|| view.name.clone());
         let around = self.view.replace(view.clone());
         let bind = |binder: &mut Self| binder.seeing(0, bind);

@@ -33,6 +33,8 @@ pub(super) struct Effects {
     pub hides_rows: bool,
     /// The first view that the statement reads or writes.
     pub view: Option<nodedb_types::RelationName>,
+    /// The owners of the tables, views and routines that the statement uses.
+    pub owners: super::permit::Owners,
     /// What is bound will run. A definition that is only checked can have no parts.
     pub is_statement: bool,
     /// The rows of the query that is bound are locked.

@@ -247,6 +247,7 @@ impl Db {
                 row_security: true,
                 system_time: None,
                 acts_for: None,
+                trusted_owners: None,
                 session_user: "ada".to_owned(),
                 database: "nodedb".to_owned(),
                 server_version: "15.0".to_owned(),

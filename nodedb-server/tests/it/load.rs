@@ -393,3 +393,53 @@ fn a_load_sees_an_exclusion_constraint_that_is_added_after_its_copy_began() {
         assert_eq!(code(sink.finish().await), "23P01");
     });
 }
+
+#[test]
+fn a_copy_fails_if_a_rule_of_its_table_changes_after_it_began() {
+    let folder = Folder::new();
+    let running = node(&folder);
+    block_on(async {
+        let (writer, other) = (connect(&running).await, connect(&running).await);
+        let schema = "CREATE DOMAIN d AS int; CREATE FUNCTION f(v text) RETURNS bool IMMUTABLE RETURN true;
+            CREATE TABLE t (id bigint PRIMARY KEY, n d, s text CHECK (f(s) AND now() > '2001-01-01'))";
+        writer.batch_execute(schema).await.expect("creates");
+        for (change, id, is_harmless) in [
+            ("CREATE DOMAIN unrelated AS int", 1, true),
+            ("ALTER DOMAIN d ADD CHECK (VALUE <> 2)", 2, false),
+            (
+                "DELETE FROM t; CREATE OR REPLACE FUNCTION f(v text) RETURNS bool IMMUTABLE RETURN false",
+                3,
+                false,
+            ),
+        ] {
+            let sink = writer.copy_in(COPY).await.expect("begins");
+            pin_mut!(sink);
+            other.batch_execute(change).await.expect(change);
+            sink.send(lines(id..=id)).await.expect("is taken");
+            match is_harmless {
+                true => assert_eq!(sink.finish().await.expect(change), 1),
+                false => assert_eq!(code(sink.finish().await), "55006", "{change}"),
+            }
+        }
+    });
+    running.stop().expect("stops");
+}
+
+#[test]
+fn a_rollback_to_a_savepoint_between_two_loads_takes_back_only_the_second() {
+    let folder = Folder::new();
+    let running = open_with(&folder, 2, Config::default());
+    block_on(async {
+        let client = connect(&running).await;
+        let run = async |sql: &str| client.batch_execute(sql).await.expect(sql);
+        run(TABLE).await;
+        copy(&client, 0..5).await.expect("loads");
+        run("BEGIN; DELETE FROM t").await;
+        copy(&client, 1000..2000).await.expect("loads");
+        run("SAVEPOINT s").await;
+        copy(&client, 0..1000).await.expect("loads");
+        run("SELECT count(*) FROM t; ROLLBACK TO s; COMMIT").await;
+        assert_sound(&client, 1000).await;
+    });
+    running.stop().expect("stops");
+}

@@ -172,6 +172,8 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
     let mut routines = uses.routines(ddl, before);
     super::inlined::hold_types(ddl, before, &[&routines[..], &replaced].concat(), stop).await?;
     routines.retain(|own| !uses.own.contains(&own.id));
+    let owners = routines.iter().map(|own| (own.access.owner, &own.name));
+    before.check_trusted(&ddl.caller.info, owners)?;
     let mut extensions = before.extensions();
     extensions.retain(|own| uses.has_package(own.package) && !uses.own.contains(&own.package.id));
 

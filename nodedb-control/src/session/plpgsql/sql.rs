@@ -137,7 +137,9 @@ impl Machine<'_> {
     fn evaluate_simple(&mut self, id: SqlId) -> Option<Result<(Value, DataType)>> {
         let plan = self.code.plans[id].borrow();
         let plan = plan.as_ref()?;
-        let simple = plan.simple.as_ref()?;
+        // Only a query checks the owners of inlined functions.
+        let trusts_all = self.session.info.trusted_owners.is_none();
+        let simple = plan.simple.as_ref().filter(|_| trusts_all)?;
         if plan.checked.get() != self.frame.epoch && !self.is_valid(plan) {
             return None;
         }

@@ -127,6 +127,7 @@ impl Binder<'_> {
         self.reads_catalog |= binder.reads_catalog;
         self.definition.has_passing_constants |= binder.definition.has_passing_constants;
         self.effects.shows_row_counts |= binder.effects.shows_row_counts;
+        self.effects.owners.extend(binder.effects.owners);
         self.routines.called.extend(binder.routines.called);
         Some(body)
     }

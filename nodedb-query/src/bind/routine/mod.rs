@@ -385,6 +385,7 @@ impl Binder<'_> {
             return Err(denied(routine.kind.name(), &routine.name));
         }
         self.note_called(routine.id);
+        self.note_owner(&routine.access, &routine.name);
         if let (Some(resolver), [only]) = (&mut self.resolver, &name_parts(written)?[..]) {
             let schema = routine.name.schema();
             let is_taken = has_built_in_meaning(&routine.name);
