@@ -119,7 +119,7 @@ impl Pipeline {
         }
         let triggers = plan.triggers.clone().filter(|_| trigger::are_fired(caller));
         if let Some(triggers) = &triggers {
-            Box::pin(self.announce(caller, command, &collection, triggers)).await?;
+            Box::pin(self.announce(caller, &collection, triggers)).await?;
         }
         let mut is_indexed = matches!(plan.source, WriteSource::RowByRow(_));
         let form = if is_indexed { Form::Tracked } else { form };
@@ -185,7 +185,6 @@ impl Pipeline {
     async fn announce(
         &mut self,
         caller: &StatementContext,
-        command: &Command,
         table: &Arc<Collection>,
         triggers: &Triggers,
     ) -> Result<()> {
