@@ -404,3 +404,78 @@ async fn the_state_of_idle_sessions_counts_for_their_role() {
         assert_eq!(code(&node.eve, path).await, "22023");
     }
 }
+
+#[tokio::test]
+async fn a_role_cannot_fill_its_own_definition() {
+    let node = Node::start("shares-role").await;
+    let (salt, key) = ("AAAA".repeat(1000), STANDARD.encode([0; 32]));
+    for change in [
+        format!("PASSWORD 'SCRAM-SHA-256$1:{salt}${key}:{key}'"),
+        format!("SET application_name = '{}'", "x".repeat(300_000)),
+    ] {
+        assert_eq!(
+            code(&node.eve, &format!("ALTER ROLE eve {change}")).await,
+            "54000"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_schema_change_with_long_lists_ends() {
+    let node = Node::start("shares-lists").await;
+    let many = |item: &str| vec![item; 2000].join(",");
+    let roles = many("eve");
+    run(
+        &node.eve,
+        "CREATE TABLE t (i int); SET statement_timeout = '1s'",
+    )
+    .await;
+    for statement in [
+        format!(
+            "ALTER DEFAULT PRIVILEGES FOR ROLE {roles} IN SCHEMA {roles} GRANT SELECT ON TABLES TO {roles}"
+        ),
+        format!("GRANT SELECT ({}) ON {} TO {roles}", many("i"), many("t")),
+        format!(
+            "CREATE TABLE u (i int, {})",
+            many("CHECK (true), UNIQUE (i)")
+        ),
+    ] {
+        let code = code(&node.eve, &statement).await;
+        assert!(
+            ["57014", "54001", "53200"].contains(&&*code),
+            "{code}: {statement:.40}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn arguments_and_caught_errors_of_a_routine_are_charged() {
+    let node = Node::start("shares-routines").await;
+    let arguments = vec!["x"; 100].join(", ");
+    let using = format!(
+        "DO $$ DECLARE x text := repeat('x', 1000000); BEGIN EXECUTE 'SELECT 1' USING {arguments}; END $$"
+    );
+    let handlers = "CREATE PROCEDURE f(n int) LANGUAGE plpgsql AS $$ BEGIN RAISE 'x' USING DETAIL = repeat('x', 1000000);
+        EXCEPTION WHEN raise_exception THEN IF n < 100 THEN CALL f(n + 1); END IF; END $$; CALL f(1)";
+    let recursion = "SET check_function_bodies = off; CREATE FUNCTION g(x text, n int) RETURNS int LANGUAGE sql SET a.b = 1
+        AS 'SELECT CASE WHEN n < 50 THEN g(x, n + 1) END'; SELECT g(repeat('x', 1000000), 1)";
+    for statement in [&using, handlers, recursion] {
+        assert_eq!(code(&node.eve, statement).await, "53200");
+    }
+}
+
+#[tokio::test]
+async fn temporary_tables_leave_memory_for_indexes() {
+    let node = Node::start("shares-temporary").await;
+    run(&node.root, "CREATE TABLE kept (id int PRIMARY KEY)").await;
+    run(&node.eve, "CREATE TEMP TABLE t (v text)").await;
+    run(&node.eve, &"CREATE INDEX ON t (v);".repeat(16)).await;
+    let insert =
+        "INSERT INTO t SELECT repeat(md5(random()::text), 30) FROM generate_series(1, 200)";
+    for _ in 0..60 {
+        if code(&node.eve, insert).await == "53200" {
+            break;
+        }
+    }
+    run(&node.root, "INSERT INTO kept VALUES (1)").await;
+}

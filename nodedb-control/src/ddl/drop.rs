@@ -27,6 +27,7 @@ enum Target {
 pub async fn run(ddl: &DdlContext, statement: DropStatement, stop: &mut Stop) -> Result<Outcome> {
     let (mut targets, mut notices) = (Vec::new(), Vec::new());
     for name in &statement.names {
+        stop.step().await?;
         match target(ddl, &statement, name, stop).await? {
             Target::Locked(address) => targets.push(address),
             Target::Finished(outcome) if statement.names.len() == 1 => return Ok(outcome),

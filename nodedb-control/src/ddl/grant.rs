@@ -9,6 +9,7 @@ use nodedb_query::routine::{Routine, RoutineKind};
 use nodedb_types::access::{
     Access, Authority, Grant, ObjectKind, Part, Privilege, Privileges, merge,
 };
+use nodedb_types::budget;
 use nodedb_types::role::{DefaultGrant, Membership, Right, Role};
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use nodedb_types::{DatabaseId, NamespaceId};
@@ -223,6 +224,7 @@ pub async fn run(ddl: &DdlContext, statement: GrantStatement, stop: &mut Stop) -
         GrantStatement::Reassign { from, to } => {
             let to = ddl.role(&to)?.id;
             for from in &from {
+                stop.step().await?;
                 owner::reassign(ddl, ddl.role(from)?.id, to, stop).await?;
             }
             Ok(Outcome::Done)
@@ -230,6 +232,7 @@ pub async fn run(ddl: &DdlContext, statement: GrantStatement, stop: &mut Stop) -
         GrantStatement::DropOwned { by, cascade } => {
             let mut notices = Vec::new();
             for by in &by {
+                stop.step().await?;
                 notices.extend(owner::drop_owned(ddl, ddl.role(by)?.id, cascade, stop).await?);
             }
             Ok(Outcome::noted(notices))
@@ -427,11 +430,14 @@ async fn on_objects(
         }
         let who = ddl.who();
         let pass = |access: &mut Access| {
-            let mut notices = Vec::new();
-            for (part, what) in &parts {
-                notices.extend(pass(access, object, *part, *what, &to, passing, &who)?);
-            }
-            Ok(notices)
+            budget::scope(|| {
+                let mut notices = Vec::new();
+                for (part, what) in &parts {
+                    budget::spend(to.len() + access.parts.len());
+                    notices.extend(pass(access, object, *part, *what, &to, passing, &who)?);
+                }
+                Ok(notices)
+            })
         };
         notices.extend(change(ddl, object, pass, stop).await?);
     }
@@ -788,6 +794,7 @@ async fn defaults(
         let mut changed = maker.clone();
         for schema in &places {
             for to in &to {
+                stop.step().await?;
                 change_default(
                     &mut changed.defaults,
                     (ddl.database(), *schema),

@@ -238,7 +238,7 @@ pub async fn rename(ddl: &DdlContext, name: &str, to: String, stop: &mut Stop) -
 async fn free_id(ddl: &DdlContext, stop: &mut Stop) -> Result<NamespaceId> {
     let count = NamespaceId::MADE_MAX - 1;
     let drawn = boot::next_id(ddl.worker(), "schema", 1).await? - 1;
-    let used = || BTreeSet::from_iter(ddl.catalog().all_namespaces().map(|own| own.id.0));
+    let used = || BTreeSet::from_iter(ddl.catalog().all_namespaces().iter().map(|own| own.id.0));
     let before = used();
     let mut ids = (0..count).map(|step| (drawn % count + step) % count + 1);
     let id = ids.find(|id| !before.contains(id)).map(NamespaceId);

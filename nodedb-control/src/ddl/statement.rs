@@ -13,6 +13,7 @@ use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_sql::statement::sequence::{Action, SequenceStatement};
 use nodedb_sql::statement::table::CreateTable;
 use nodedb_types::access::ObjectKind;
+use nodedb_types::budget;
 
 use nodedb_types::{Failure, Result, SqlState};
 use sqlparser::ast;
@@ -197,7 +198,7 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
     }
     let mut expanded = match &table.partition_of {
         Some(of) => Box::pin(partition::definition(ddl, table, of, stop)).await?,
-        None => like::expand(table, ddl)?,
+        None => budget::scope(|| like::expand(table, ddl))?,
     };
     let copied = std::mem::take(&mut expanded.indexes);
     let (mut table, serials) = serial::expand(&expanded.table)?;
@@ -219,8 +220,9 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
     let mut indexes = Vec::new();
     if !(skip && catalog.has_relation(&name)) {
         let all = table.columns.iter().flat_map(|column| column.constraints());
-        (indexes, collection.references) =
-            constraint::constraints(all.chain(&table.constraints), &collection, &catalog)?;
+        (indexes, collection.references) = budget::scope(|| {
+            constraint::constraints(all.chain(&table.constraints), &collection, &catalog)
+        })?;
     }
     expanded.describe(&mut collection, &mut indexes);
     indexes.extend(array::tile_index(&mut collection, &catalog));

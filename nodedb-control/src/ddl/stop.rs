@@ -14,11 +14,23 @@ pub struct Stopper(oneshot::Sender<Failure>);
 
 /// The change's end.
 #[derive(Clone)]
-pub struct Stop(Shared<oneshot::Receiver<Failure>>);
+pub struct Stop {
+    reason: Shared<oneshot::Receiver<Failure>>,
+    steps: u32,
+}
+
+/// Steps of a change after which the worker's other tasks run.
+const STEPS_PER_YIELD: u32 = 32;
 
 pub fn pair() -> (Stopper, Stop) {
     let (sender, receiver) = oneshot::channel();
-    (Stopper(sender), Stop(receiver.shared()))
+    (
+        Stopper(sender),
+        Stop {
+            reason: receiver.shared(),
+            steps: 0,
+        },
+    )
 }
 
 impl Stopper {
@@ -32,14 +44,32 @@ impl Stopper {
 impl Stop {
     /// Awaits `work`, or drops it and fails once the change is asked to stop.
     pub async fn unless<T>(&mut self, work: impl Future<Output = T>) -> Result<T> {
-        match select(pin!(work), self.0.clone()).await {
+        self.step().await?;
+        match select(pin!(work), self.reason.clone()).await {
             Either::Left((output, _)) => Ok(output),
-            Either::Right((why, _)) => Err(why.unwrap_or_else(|_| {
-                let message = "canceling statement because its session has ended";
-                Failure::new(SqlState::QueryCanceled, message)
-            })),
+            Either::Right((why, _)) => Err(reason_of(why)),
         }
     }
+
+    /// Counts one step of a loop. Now and then it yields, and fails if the change is asked to stop. So a change whose locks
+    /// are all free does not occupy its worker (P5).
+    pub async fn step(&mut self) -> Result<()> {
+        self.steps = (self.steps + 1) % STEPS_PER_YIELD;
+        if self.steps > 0 {
+            return Ok(());
+        }
+        // Outside of Tokio, as in the simulation, it wakes its task at once.
+        tokio::task::yield_now().await;
+        self.reason
+            .clone()
+            .now_or_never()
+            .map_or(Ok(()), |why| Err(reason_of(why)))
+    }
+}
+
+fn reason_of(sent: Result<Failure, oneshot::Canceled>) -> Failure {
+    let message = "canceling statement because its session has ended";
+    sent.unwrap_or_else(|_| Failure::new(SqlState::QueryCanceled, message))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! **Fixed memory** cannot be evicted: locations, sets of rows, and the directories and tails of
 //! indexes. It is measured after the maintenance of a changed table and at checkpoints. Beyond its
 //! limit, a write that would add to it fails with 53200 before it is logged. Reads and deletions
-//! continue. Every role may create temporary tables, so these stop at three quarters of the limit.
+//! continue. Every role may create temporary tables, so these get at most half of the limit.
 //!
 //! The **buffer pool** gets two thirds of the rest. A page can be evicted once it is written.
 //! Checkpoints write dirty pages in the background, but begin only between commits. When they fall
@@ -30,6 +30,8 @@ const WRITE_OUT_BYTES_MIN: usize = 256 << 10;
 pub struct FixedMemory {
     /// Bytes of all tables' indexes and sets of rows.
     tables: Cell<usize>,
+    /// The part of `tables` that temporary tables take.
+    temporary: Cell<usize>,
     /// Bytes of pages that the last try could not write: the disk was full, or they are of dropped
     /// tables.
     unwritable: Cell<usize>,
@@ -45,6 +47,11 @@ impl State {
         let before = table.measured.replace(bytes);
         let all = &self.fixed_memory.tables;
         all.set(all.get() - before + bytes);
+        if table.collection().name.is_temporary() {
+            self.fixed_memory
+                .temporary
+                .update(|all| (all + bytes).saturating_sub(before));
+        }
         let config = &self.config;
         // Pages of many sizes come and go, so the allocator needs room beside them.
         let left = config.data_bytes_max.saturating_sub(self.fixed_bytes()) / 3 * 2;
@@ -95,8 +102,19 @@ impl State {
     }
 
     /// Fails with 53200 when there is no memory for another `more` bytes.
-    pub fn check_fixed_memory(&self, more: usize) -> Result<()> {
-        if self.fixed_bytes().saturating_add(more) <= self.config.fixed_bytes_max {
+    fn check_fixed_memory(&self, more: usize) -> Result<()> {
+        // Memory is measured after a write, so temporary tables can exceed their half. That must not stop other tables.
+        let excess = self
+            .fixed_memory
+            .temporary
+            .get()
+            .saturating_sub(self.config.fixed_bytes_max / 2);
+        if self
+            .fixed_bytes()
+            .saturating_sub(excess)
+            .saturating_add(more)
+            <= self.config.fixed_bytes_max
+        {
             return Ok(());
         }
         Err(Failure::new(
@@ -131,12 +149,26 @@ impl State {
         self.check_growth(more)
     }
 
+    /// Fails with 53200 when there is no memory to go on building an index of this table.
+    pub fn check_build(&self, table: &Table) -> Result<()> {
+        if table.collection().name.is_temporary() {
+            self.check_temporary(0)?;
+        }
+        self.check_fixed_memory(0)
+    }
+
+    fn check_temporary(&self, more: usize) -> Result<()> {
+        if self.fixed_memory.temporary.get() + more <= self.config.fixed_bytes_max / 2 {
+            return Ok(());
+        }
+        let message = "the node has no memory left for the rows of temporary tables";
+        Err(Failure::new(SqlState::OutOfMemory, message)
+            .with_hint("Drop temporary tables, or start the server with more --memory."))
+    }
+
     fn check_growth(&self, more: &Growth) -> Result<()> {
-        let most = self.config.fixed_bytes_max / 4 * 3;
-        if more.has_temporary_rows && self.fixed_bytes() + more.bytes > most {
-            let message = "the node has no memory left for the rows of temporary tables";
-            return Err(Failure::new(SqlState::OutOfMemory, message)
-                .with_hint("Drop temporary tables, or start the server with more --memory."));
+        if more.has_temporary_rows {
+            self.check_temporary(more.bytes)?;
         }
         match more.has_rows {
             true => self.check_fixed_memory(more.bytes),

@@ -246,7 +246,7 @@ impl State {
             while self.build_step(table, index, &mut done).await? {
                 self.catch_up(table, index, CATCH_UP_ROWS, reply).await?;
                 self.measure(table);
-                self.check_fixed_memory(0)?;
+                self.check_build(table)?;
                 if reply.is_cancelled() {
                     return Err(super::reply::cancelled());
                 }

@@ -179,7 +179,7 @@ fn in_range(value: Value) -> Result<Value> {
         Value::Text(ref text) => crate::text::check_text(text)?,
         Value::Date(days) if is_finite_date(days) && !(DATE_MIN..=DATE_MAX).contains(&days) => {
             return Err(Failure::new(
-                SqlState::DatetimeFieldOverflow,
+                SqlState::DatetimeOverflow,
                 "date out of range",
             ));
         }

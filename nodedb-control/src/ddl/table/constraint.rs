@@ -4,6 +4,7 @@
 use nodedb_bridge::op;
 use nodedb_query::is_referable;
 use nodedb_sql::statement::table::{Constraint, ConstraintKind, ForeignKey};
+use nodedb_types::budget;
 use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::schema::{AtCommit, IndexState, Reference, ReferenceAction, Unique};
@@ -38,7 +39,7 @@ pub fn constraints<'a>(
         }
     }
     let mut indexes: Vec<Index> = Vec::new();
-    for (name, columns, attributes) in unique {
+    for (name, columns, attributes) in budget::ticking(unique) {
         let columns = positions(collection, columns, "key")?;
         let included = positions(collection, &attributes.included, "key")?;
         let is_taken = |name: &str| {
@@ -74,7 +75,7 @@ pub fn constraints<'a>(
         indexes.push(index);
     }
     let mut references: Vec<Reference> = Vec::new();
-    for (name, constraint, attributes) in foreign {
+    for (name, constraint, attributes) in budget::ticking(foreign) {
         let columns = positions(collection, &constraint.columns, "foreign key constraint")?;
         let is_taken = |name: &str| {
             let checks = collection.checks.iter().map(|check| &check.name);

@@ -12,6 +12,7 @@ use nodedb_sql::sql;
 use nodedb_sql::statement::table::{
     ColumnClause, ColumnDefinition, Constraint, ConstraintKind, CreateTable,
 };
+use nodedb_types::budget;
 use nodedb_types::datatype::{CatalogType, Registry};
 use nodedb_types::properties::TableProperties;
 use nodedb_types::schema::check_width;
@@ -99,7 +100,7 @@ fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
         id: CollectionId(0),
         engine,
         version: SchemaVersion(1),
-        checks: named_checks(&name, &columns, checks, catalog)?,
+        checks: budget::scope(|| named_checks(&name, &columns, checks, catalog))?,
         references: Vec::new(),
         key_name,
         added: None,
@@ -304,7 +305,7 @@ fn named_checks(
     catalog: &Snapshot,
 ) -> Result<Vec<Check>> {
     let mut named: Vec<Check> = Vec::new();
-    for (given, condition) in checks {
+    for (given, condition) in budget::ticking(checks) {
         let name = match given {
             Some(ident) => fold(&ident)?,
             None => {

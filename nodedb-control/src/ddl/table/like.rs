@@ -16,6 +16,7 @@ use nodedb_sql::statement::table::{
 };
 use nodedb_sql::{parse, sql};
 use nodedb_types::access::{ObjectKind, Privilege};
+use nodedb_types::budget;
 use nodedb_types::comment::{Comments, Described};
 use nodedb_types::sequence::Sequence;
 use nodedb_types::{Collection, Column, Failure, Index, RelationName, Result};
@@ -65,7 +66,7 @@ pub fn expand(create: &CreateTable, ddl: &DdlContext) -> Result<Expanded> {
     };
     let catalog = ddl.catalog();
     let mut added = 0;
-    for like in &create.likes {
+    for like in budget::ticking(&create.likes) {
         let source = catalog.relation(&like.source)?;
         let view = catalog.view(&source).map(|view| &view.access);
         let access = view.or(catalog.collection(&source).map(|table| &table.access));

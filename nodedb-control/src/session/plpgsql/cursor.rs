@@ -13,6 +13,7 @@ use nodedb_sql::statement::cursor::Direction::{Absolute, Backward, Forward, Rela
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::datatype::Field;
 use nodedb_types::datatype::table::refcursor::REFCURSOR;
+use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
 
 use super::compiled::{Layout, VariableType};
@@ -194,7 +195,9 @@ impl Machine<'_> {
         }
         let (value, mut name) = (self.frame.get(slot).to_value()?, String::new());
         text::format(&value, &mut name);
-        Ok((!value.is_null()).then_some(name))
+        // PostgreSQL also cuts the name of a cursor.
+        let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
+        Ok((!value.is_null()).then(|| name.to_owned()))
     }
 
     fn open_cursor_name(&self, slot: Slot) -> Result<String> {

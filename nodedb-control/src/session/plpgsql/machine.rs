@@ -52,7 +52,10 @@ pub(super) enum Control<'a> {
     /// With the name of its savepoint.
     Try(&'a Handlers, String),
     /// A handler, with the failure that it has caught.
-    Handler(Failure),
+    Handler {
+        failure: Failure,
+        _memory: Charge,
+    },
 }
 
 /// What a loop has not reached yet.
@@ -467,7 +470,7 @@ impl<'a> Machine<'a> {
     /// The failure that the innermost handler has caught.
     pub fn handled(&self) -> Option<&Failure> {
         self.stack.iter().rev().find_map(|control| match control {
-            Control::Handler(failure) => Some(failure),
+            Control::Handler { failure, .. } => Some(failure),
             _ => None,
         })
     }
@@ -483,7 +486,7 @@ impl<'a> Machine<'a> {
                     self.end_loop(items)?;
                     continue;
                 }
-                Control::Handler(_) => continue,
+                Control::Handler { .. } => continue,
             };
             let found = handlers.list.iter().filter(|_| may_catch).find(|handler| {
                 let mut conditions = handler.conditions.iter();
@@ -500,7 +503,12 @@ impl<'a> Machine<'a> {
                     .set(handlers.sqlstate, failure.sqlstate().into(), style)?;
                 self.frame
                     .set(handlers.message, failure.message().into(), style)?;
-                self.stack.push(Control::Handler(failure));
+                let mut memory = Charge::new(self.session.inner.account()?);
+                memory.add(failure.bytes())?;
+                self.stack.push(Control::Handler {
+                    failure,
+                    _memory: memory,
+                });
                 self.work += HEAVY_WORK;
                 return Ok(handler.start);
             }

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_bridge::account::Charge;
 use nodedb_query::plan::Environment;
 use nodedb_query::{Conflict, Inputs, Variable, VariableUse, Variables, assigned};
 use nodedb_sql::parse::{Parsed, Statement};
@@ -260,17 +261,19 @@ impl Machine<'_> {
             .map_err(|failure| ready.failed(failure))
     }
 
-    /// The statements of an `EXECUTE`, its arguments, and these as the variables `$n`.
+    /// The statements of an `EXECUTE`, its arguments, these as the variables `$n`, and the charge for all of it.
     async fn dynamic(
         &mut self,
         text: SqlId,
         using: &[SqlId],
-    ) -> Result<(Vec<Parsed>, Vec<Value>, Arc<Variables>)> {
+    ) -> Result<(Vec<Parsed>, Vec<Value>, Arc<Variables>, Charge)> {
         let Some(text) = self.text(text).await? else {
             let message = "query string argument of EXECUTE is null";
             return Err(Failure::new(SqlState::NullValueNotAllowed, message));
         };
         let (mut values, mut types) = (Vec::new(), Vec::new());
+        let mut memory = Charge::new(self.session.inner.account()?);
+        memory.add(text.len())?;
         for argument in using {
             let (value, data_type) = self.evaluate(*argument).await?;
             // A value of the type `record` tells its own fields.
@@ -278,6 +281,7 @@ impl Machine<'_> {
                 .data_type_hint()
                 .filter(|_| matches!(data_type, DataType::Record(_)));
             types.push(("", own.unwrap_or(data_type)));
+            memory.add(nodedb_query::value_bytes(&value))?;
             values.push(value);
         }
         let all = self.session.parse_inner(&text).await?;
@@ -286,7 +290,7 @@ impl Machine<'_> {
             .list
             .extend(self.code.table_variables(values.len()));
         values.extend(self.frame.tables.iter().map(|rows| Value::clone(rows)));
-        Ok((all, values, Arc::new(variables)))
+        Ok((all, values, Arc::new(variables), memory))
     }
 
     async fn dynamic_ready(
@@ -335,7 +339,7 @@ impl Machine<'_> {
         let ready = match query {
             Rows::Static(id) => self.ready(*id).await?,
             Rows::Dynamic(text, using) => {
-                let (mut all, values, variables) = self.dynamic(*text, using).await?;
+                let (mut all, values, variables, _memory) = self.dynamic(*text, using).await?;
                 match (all.pop(), all.is_empty()) {
                     (Some(only), true) => self.dynamic_ready(only, &values, &variables).await?,
                     (Some(_), false) => return Err(no_cursor("multi-query plan")),
@@ -369,7 +373,7 @@ impl Machine<'_> {
         statement: &Rows,
         into: Option<&IntoClause>,
     ) -> Result<()> {
-        let (all, values, variables) = match statement {
+        let (all, values, variables, _memory) = match statement {
             Rows::Static(id) => {
                 let ready = self.ready(*id).await?;
                 return self.run_ready(&ready, into, false).await;

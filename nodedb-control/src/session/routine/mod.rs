@@ -20,6 +20,7 @@ mod sql;
 
 use std::sync::Arc;
 
+use nodedb_bridge::account::Charge;
 use nodedb_query::routine::{Internal, Language, Routine};
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
 
@@ -29,6 +30,9 @@ use crate::node::cancel::Deadline;
 use crate::transaction::Command;
 use crate::transaction::routine_calls::{Invocation, Returned};
 use isolated::Isolated;
+
+/// The caller of a SQL routine keeps the arguments, and so does the statement of its body.
+const ARGUMENT_COPIES: usize = 2;
 
 /// The owner of the innermost `SECURITY DEFINER` routine that is running.
 pub(super) type Definer = Option<(RoleId, Arc<str>)>;
@@ -76,6 +80,18 @@ impl Session {
             session.inner.mark_trigger(trigger.depth);
         }
         let scope = Scope::enter(session, &routine)?;
+        let mut memory = Charge::new(scope.session.inner.account()?);
+        memory.add(scope.settings.iter().map(|saved| saved.value.len()).sum())?;
+        if matches!(routine.language, Language::Sql) {
+            // PL/pgSQL charges its arguments as variables.
+            memory.add(
+                call.arguments
+                    .iter()
+                    .map(nodedb_query::value_bytes)
+                    .sum::<usize>()
+                    * ARGUMENT_COPIES,
+            )?;
+        }
         let may_commit = may_commit && !scope.has_changes();
         let session = &mut *scope.session;
         match routine.language {
