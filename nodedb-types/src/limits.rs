@@ -175,8 +175,8 @@ pub const CATALOG_SHARE_OF_NODE: usize = 2;
 pub const DEFINITION_BYTES_MIN: usize = 2 << 10;
 /// How many times the stored row of a definition counts: decoded, it is larger, and older snapshots have versions of it.
 pub const DEFINITION_COPIES: usize = 2;
-/// Largest definition of a table, an index or another object without its ids, bytes. The rest of its row is room for the
-/// ids, which can be longer where a dump is loaded.
+/// Largest stored definition of a table, an index or another object, bytes. The rest of its row is kept for loading a
+/// dump, which spells out default names and gets other ids.
 pub const DEFINITION_BYTES_MAX: usize = ROW_BYTES_MAX - (16 << 10);
 /// Longest `search_path`, bytes. Each of its names takes much more memory than text, and plans keep their path.
 pub const SEARCH_PATH_BYTES_MAX: usize = 16 << 10;

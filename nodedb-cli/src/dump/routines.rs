@@ -72,10 +72,6 @@ impl Routines {
 
     /// Writes those that require nothing.
     pub fn begin(&mut self, out: &mut String) -> Result<()> {
-        if !self.waiting.is_empty() {
-            // A quoted body may name what comes later.
-            writeln!(out, "SET check_function_bodies = off;\n")?;
-        }
         self.write_ready(out)
     }
 

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use nodedb_types::limits::{DEFINITION_BYTES_MAX, DEFINITION_BYTES_MIN, DEFINITION_COPIES};
+use nodedb_types::limits::{DEFINITION_BYTES_MIN, DEFINITION_COPIES};
 use nodedb_types::role::Right;
-use nodedb_types::{DatabaseId, Failure, Result, RoleId, SqlState, Value, budget};
+use nodedb_types::{DatabaseId, Result, RoleId, Value, budget};
 
 use super::object::Object;
 use super::pending::Change;
@@ -150,41 +150,4 @@ pub fn owner(catalog: &Snapshot, change: &Change) -> Option<RoleId> {
         Change::ChangeStream(new) => of_table(new.collection),
         _ => None,
     }
-}
-
-/// Fails with 54000 if a change makes a definition that is too large. The size does not depend on ids or on the database,
-/// so a definition that was accepted also loads from a dump (C1).
-pub fn check_size(change: &Change) -> Result<()> {
-    let row = match change {
-        Change::MakeCollection(new) | Change::ChangeCollection(new) => {
-            system::collection_row(new, ANY)?
-        }
-        Change::MakeIndex(new) | Change::ChangeIndex(new) => system::index_row(new)?,
-        Change::PutObject(new) => new.row(ANY)?,
-        _ => return Ok(()),
-    };
-    let texts = row.iter().filter_map(|value| match value {
-        Value::Text(text) | Value::Jsonb(text) => Some(text.as_str()),
-        _ => None,
-    });
-    if texts.map(length_without_numbers).sum::<usize>() <= DEFINITION_BYTES_MAX {
-        return Ok(());
-    }
-    let message = format!("the definition is larger than {DEFINITION_BYTES_MAX} bytes");
-    Err(Failure::new(SqlState::ProgramLimitExceeded, message))
-}
-
-/// The bytes of a JSON text, without the digits outside of its strings.
-fn length_without_numbers(json: &str) -> usize {
-    let (mut length, mut is_quoted, mut is_escaped) = (json.len(), false, false);
-    for byte in json.as_bytes() {
-        match byte {
-            _ if is_escaped => is_escaped = false,
-            b'\\' => is_escaped = true,
-            b'"' => is_quoted = !is_quoted,
-            b'0'..=b'9' if !is_quoted => length -= 1,
-            _ => {}
-        }
-    }
-    length
 }

@@ -11,7 +11,9 @@ use std::sync::Arc;
 
 use nodedb_bridge::share::{Claimant, allowance};
 use nodedb_query::plan::Cost;
-use nodedb_types::limits::CATALOG_SHARE_OF_NODE;
+use nodedb_types::limits::{
+    CATALOG_SHARE_OF_NODE, DEFINITION_BYTES_MAX, DEFINITION_BYTES_MIN, DEFINITION_COPIES,
+};
 use nodedb_types::{Failure, Result, RoleId, SqlState};
 
 use super::change::DdlContext;
@@ -46,11 +48,20 @@ pub(super) fn charge_pending(ddl: &DdlContext) -> Result<()> {
     (ddl.command.open.schema).charge(|| ddl.caller.account(), bytes)
 }
 
-/// Checks a statement that has made all of its changes. `before`: the catalog that it began with.
-pub async fn check_statement(ddl: &DdlContext, before: &Arc<Snapshot>) -> Result<()> {
+/// Checks a statement that has made all of its changes. `before`: the catalog that it began with. `is_loading`: its
+/// session has turned `check_function_bodies` off, as dumps do.
+pub async fn check_statement(
+    ddl: &DdlContext,
+    before: &Arc<Snapshot>,
+    is_loading: bool,
+) -> Result<()> {
     let (open, number) = (&ddl.command.open, ddl.command.within.command);
     let changes = open.schema.since(number);
-    changes.iter().try_for_each(footprint::check_size)?;
+    if !(is_loading && ddl.who().is_superuser) {
+        changes
+            .iter()
+            .try_for_each(|change| check_size(ddl, change))?;
+    }
     if ddl.caller.limits.claimant() == Claimant::Superuser {
         // It may have given definitions to other roles.
         ddl.worker().node.footprints.set_credit(0);
@@ -58,6 +69,16 @@ pub async fn check_statement(ddl: &DdlContext, before: &Arc<Snapshot>) -> Result
     }
     charge_pending(ddl)?;
     check(&ddl.caller, before.clone(), open.catalog(), &changes).await
+}
+
+/// Fails with 54000 if a change makes a definition that leaves no room in its row for a dump and a load (C1).
+fn check_size(ddl: &DdlContext, change: &Change) -> Result<()> {
+    let most = DEFINITION_BYTES_MIN + DEFINITION_COPIES * DEFINITION_BYTES_MAX;
+    if ddl.worker().node.footprints.of_change(change)? <= most {
+        return Ok(());
+    }
+    let message = format!("the definition is larger than {DEFINITION_BYTES_MAX} bytes");
+    Err(Failure::new(SqlState::ProgramLimitExceeded, message))
 }
 
 /// Fails with 54000 if the changes, which lead from `before` to `after`, add to the definitions of an owner beyond its

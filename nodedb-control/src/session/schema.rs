@@ -95,6 +95,10 @@ impl Session {
         let open = command.open.clone();
         let by = By::new(caller.clone(), self.activity());
         let number = command.within.command;
+        let is_loading = self
+            .settings
+            .get("check_function_bodies")
+            .is_ok_and(|value| value == "off");
         let once = async move |ddl: &DdlContext, stop: &mut Stop| {
             let before = ddl.command.open.catalog();
             let done = match task.clone()(ddl.clone(), stop.clone()).await? {
@@ -103,7 +107,7 @@ impl Session {
             };
             Box::pin(consumer::forget_dropped(ddl, &before)).await?;
             let paused = Box::pin(consumer::pause_reassigned(ddl, &before)).await?;
-            Box::pin(quota::check_statement(ddl, &before)).await?;
+            Box::pin(quota::check_statement(ddl, &before, is_loading)).await?;
             by.changed(&ddl.command, tag, &before).await?;
             Ok(Outcome::noted([done, paused].concat()))
         };

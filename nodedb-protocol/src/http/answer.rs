@@ -92,6 +92,8 @@ pub(super) async fn write(
         if is_document && number > 0 {
             body.text.push(',');
         }
+        // A statement need not wait for anything, and a list can be long.
+        tokio::task::coop::consume_budget().await;
         query.named.check()?;
         // A time that is over ends the statement at once.
         session.timeout_ns = deadline_ns.map(|ns| ns.saturating_sub(runtime.now_ns()));

@@ -286,6 +286,8 @@ impl Client {
 
     /// Runs a command on keys by itself, and gives its reply.
     pub(super) async fn alone(&mut self, words: Vec<Bytes>) -> Result<Vec<u8>, Failure> {
+        // Without tables nothing here waits, and a caller can have very many keys.
+        tokio::task::coop::consume_budget().await;
         let mut out = Vec::new();
         let Some(unit) = self.unit(&words[..], false) else {
             let reply = Box::pin(parts::answer(self, &words)).await?;

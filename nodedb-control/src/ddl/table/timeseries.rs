@@ -52,6 +52,15 @@ fn interval(collection: &Collection, name: &str) -> Result<Option<Interval>> {
         return Ok(None);
     };
     match text::parse(written, &DataType::Interval)? {
+        // Months differ in length, so parts with different signs could add up to a time in the future.
+        Value::Interval(Interval {
+            months,
+            days,
+            micros,
+        }) if months != 0 && (months < 0 || days < 0 || micros < 0) => {
+            let message = format!("the {name} cannot have both months and a negative part");
+            Err(Failure::new(SqlState::InvalidParameterValue, message))
+        }
         Value::Interval(interval) if interval.span() > 0 => Ok(Some(interval)),
         _ => {
             let message = format!("the {name} must be longer than 0, not \"{written}\"");

@@ -37,6 +37,8 @@ impl Client {
             return Reply::Null;
         };
         for key in keys {
+            tokio::task::coop::consume_budget().await;
+
             let databases = &mut self.databases;
             match databases
                 .watch(session, self.database, &detached(key), &self.shown)
@@ -184,6 +186,8 @@ impl Client {
         }
         let mut replies = Vec::with_capacity(queued.len());
         for words in queued {
+            tokio::task::coop::consume_budget().await;
+
             replies.push(match self.unit(&words[..], false).is_some() {
                 true => Reply::Raw(self.part(words.clone()).await?.into()),
                 false => {
