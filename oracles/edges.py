@@ -26,7 +26,7 @@ class Batch:
         self.control = node.connect()
         # The case and the size of each schema.
         self.schemas = {}
-        must(self.control, "CREATE EXTENSION pg_trgm")
+        must(self.control, "CREATE EXTENSION pg_trgm; CREATE EXTENSION pg_stat_statements")
 
     def probe(self, case, n, keeps=True):
         """Runs the statements of one size in a new schema and session. Returns the outcome of the last one that ran."""

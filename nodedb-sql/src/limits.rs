@@ -9,6 +9,10 @@ use nodedb_types::{Failure, Result, SqlState};
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
+/// The binder limits the depth of expressions. A text may nest a little deeper, because a dump puts a definition into more
+/// parentheses than the statement that made it.
+const LEVELS_MAX: usize = STATEMENT_DEPTH_MAX + 4;
+
 /// 54000 when the text is longer than a statement may be.
 pub fn check_length(text: &str) -> Result<()> {
     if text.len() <= STATEMENT_TEXT_BYTES_MAX {
@@ -39,7 +43,7 @@ pub fn check_shape(tokens: &[TokenWithSpan]) -> Result<()> {
         match shape(&token.token) {
             Shape::Open => {
                 runs.push(0);
-                if runs.len() > STATEMENT_DEPTH_MAX {
+                if runs.len() > LEVELS_MAX {
                     return Err(too_complex("is nested too deeply"));
                 }
             }
@@ -167,9 +171,9 @@ mod tests {
     #[test]
     fn depth_is_counted_in_parentheses_and_cases() {
         let deep = |n: usize| format!("SELECT {}1{}", "(".repeat(n), ")".repeat(n));
-        check(&deep(STATEMENT_DEPTH_MAX - 1)).expect("fits");
-        check(&deep(STATEMENT_DEPTH_MAX)).expect_err("too deep");
-        let cases = "CASE WHEN true THEN ".repeat(STATEMENT_DEPTH_MAX);
+        check(&deep(LEVELS_MAX - 1)).expect("fits");
+        check(&deep(LEVELS_MAX)).expect_err("too deep");
+        let cases = "CASE WHEN true THEN ".repeat(LEVELS_MAX);
         check(&format!("SELECT {cases}")).expect_err("too deep");
     }
 

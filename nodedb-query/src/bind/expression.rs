@@ -62,7 +62,11 @@ impl Binder<'_> {
 
     /// An expression; a literal or parameter may still be of unknown type.
     pub(super) fn expr(&mut self, e: &ast::Expr) -> Result<Expr> {
-        let bound = self.nested(|binder| binder.expr_node(e))?;
+        let bound = match e {
+            // A dump puts parentheses around a definition, which must not make it too deep.
+            ast::Expr::Nested(_) if self.depth == 0 => self.expr_node(e)?,
+            _ => self.nested(|binder| binder.expr_node(e))?,
+        };
         self.pin_type(bound.data_type());
         Ok(bound)
     }
