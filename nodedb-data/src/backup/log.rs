@@ -130,7 +130,7 @@ impl LogCopy {
         let segments = list_segments(io, &wal).await?;
         let ends = all_logged_ends(io, &wal, source.database, &segments).await?;
         let last_epoch = self.ends.keys().map(|chain| chain.epoch).max().unwrap_or(0);
-        for (id, segments) in segments
+        for (id, mut segments) in segments
             .into_iter()
             .filter(|(id, _)| id.epoch >= last_epoch)
         {
@@ -142,6 +142,13 @@ impl LogCopy {
             let from = self.ends.get(&id).copied().unwrap_or(Position::START);
             if from >= end {
                 continue;
+            }
+            if !segments.contains(&end.segment()) {
+                // The core may have begun this segment while other chains were copied.
+                segments = list_segments(io, &wal)
+                    .await?
+                    .remove(&id)
+                    .unwrap_or_default();
             }
             let mut needed = from.segment()..=end.segment();
             if !needed.all(|segment| segments.contains(&segment)) {

@@ -23,7 +23,7 @@
 pub mod check;
 pub mod contents;
 pub(crate) mod file;
-mod log;
+pub(crate) mod log;
 pub mod make;
 pub mod mark;
 pub mod restore;

@@ -1,5 +1,6 @@
 //! The log as a whole: what is written is read back, on every backend and after every crash.
 
+mod backup;
 mod crash;
 mod plain;
 

@@ -1,0 +1,82 @@
+//! A backup copies the log while it grows.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Poll;
+
+use super::*;
+use crate::backup::log::{LogCopy, Target};
+use crate::backup::make::Source;
+use crate::core::watermarks::LogWatermarks;
+use crate::io::drive;
+use crate::io::tests::{TempDir, backends};
+
+/// Makes one record of shard 0 durable.
+async fn write(wal: &Wal<u64>, lsn: u64) {
+    let header = RecordHeader {
+        kind: RecordKind::Prepare,
+        ..statement(lsn)[0].0
+    };
+    wal.append(
+        &[Record {
+            header,
+            payload: &[7; 30_000],
+        }],
+        lsn,
+    )
+    .map_err(|refused| refused.error)
+    .unwrap();
+    wal.flush().await.unwrap();
+}
+
+#[test]
+fn a_segment_that_begins_while_another_chain_is_copied_is_found() {
+    let (_, io) = backends(None).into_iter().next().unwrap();
+    let (data, backup) = (TempDir::new("growing"), TempDir::new("growing-backup"));
+    let begin = async {
+        let older = recover(&io, &data.0, 64 << 10).await.unwrap().wal;
+        write(&older, 1).await;
+        older.close().await.unwrap();
+        recover(&io, &data.0, 64 << 10).await.unwrap().wal
+    };
+    let wal = drive::run(&io, begin).unwrap();
+    let source = Source {
+        data_dir: data.0.clone(),
+        manifest: String::new(),
+        database: DATABASE,
+        epoch: wal.chain().id.epoch,
+        shards: 1,
+        log_bytes_min: 0,
+        log_ends: vec![Arc::new(AtomicU64::new(0))],
+        watermarks: LogWatermarks::new(1),
+        is_replica: false,
+    };
+    let target = Target {
+        io: &io,
+        dir: &backup.0,
+        cancelled: &AtomicBool::new(false),
+    };
+    let mut copy = LogCopy::from_base(1, &[]);
+    let main = async {
+        let mut extending = std::pin::pin!(copy.extend(&source, &target, &[]));
+        // The segments are listed before the first file is written.
+        let has_listed =
+            std::future::poll_fn(
+                |context| match std::fs::read_dir(&backup.0).unwrap().next() {
+                    Some(_) => Poll::Ready(()),
+                    None => extending
+                        .as_mut()
+                        .poll(context)
+                        .map(|_| panic!("it has ended early")),
+                },
+            );
+        has_listed.await;
+        for lsn in (2..).take_while(|_| wal.durable_end().segment() < 5) {
+            write(&wal, lsn).await;
+        }
+        source.log_ends[0].store(wal.durable_end().to_bits(), Ordering::SeqCst);
+        extending.await
+    };
+    let prepare: Background = Box::pin(Rc::clone(&wal).prepare_segments());
+    assert!(drive::run_with(&io, main, vec![prepare]).unwrap().unwrap());
+}
