@@ -431,7 +431,8 @@ impl Table {
         rows
     }
 
-    /// Brings a row back to the log, unless it is there.
+    /// Brings a row back to the log, unless it is there or does not fit. In a row group a row can have grown by the columns
+    /// that were added after it was written.
     pub fn move_to_row_log(&self, surrogate: Surrogate) -> Result<(), PageMiss> {
         if self.newest_location(surrogate) != Location::COLUMNS {
             return Ok(());
@@ -440,6 +441,9 @@ impl Table {
         let found = columns
             .borrow()
             .read(surrogate, &self.collection.borrow())?;
+        if found.row.len() > ROW_BYTES_MAX {
+            return Ok(());
+        }
         let _whole = Critical;
         if columns.borrow().has_key_of(surrogate) {
             let mut keys = self.keys.borrow_mut();

@@ -90,6 +90,10 @@ impl Location {
     pub(super) fn new(segment: u32, offset: usize, len: usize, deleted: bool) -> Location {
         debug_assert!(offset.is_multiple_of(8) && len.is_multiple_of(8));
         debug_assert!(offset < SEGMENT_BYTES && len <= VERSION_BYTES_MAX);
+        assert!(
+            len < 8 << LENGTH_BITS,
+            "the length of a version fits its bits"
+        );
         let segment = (u64::from(segment) + 1) << SEGMENT_SHIFT;
         let deleted = u64::from(deleted) << DELETED_BIT;
         let (offset, len) = (offset as u64 / 8, len as u64 / 8);

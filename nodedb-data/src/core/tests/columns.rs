@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use nodedb_bridge::plan::SchemaStep;
-use nodedb_types::{Engine, IndexId};
+use nodedb_bridge::plan::{RowAction, SchemaStep};
+use nodedb_types::limits::ROW_BYTES_MAX;
+use nodedb_types::{Collection, Column, DataType, Engine, IndexId, Value, row};
 
 use super::checkpoints::{checkpoint, deletion, index_steps};
 use super::machine::{COLLECTION, Cells, Machine, Node, index_on_n, index_on_t, with_collection};
@@ -151,4 +152,35 @@ fn rows_become_columnar_and_stay_what_they_are() {
         assert_eq!(logged_bytes(&node), 0);
         checkpoint(&mut node).unwrap();
     }
+}
+
+#[test]
+fn a_row_that_added_columns_make_too_long_for_the_row_log_stays_in_its_row_group() {
+    let mut machine = machine(3);
+    let (mut node, mut model) = (with_collection(&mut machine, 1), Model::new());
+    let long = (None, "x".repeat(ROW_BYTES_MAX - 100));
+    let mut wider = Collection::clone(&machine.collection());
+    wider
+        .columns
+        .push(Column::new("more", DataType::Text(None)));
+    let types = wider.types();
+    let encoded =
+        |id, more| row::encode(&[Value::Int8(id), Value::Null, Value::Null, more], &types).unwrap();
+    wider.added = Some(encoded(0, Value::Text("d".repeat(4000))).into());
+    write(&mut node, &mut model, [(0, Some(long))].into_iter());
+    node.schema(SchemaStep::CreateCollection(wider.into()))
+        .unwrap()
+        .unwrap();
+    for id in 1..100 {
+        let mut put = node.put(id, None, "");
+        put.action = RowAction::Put {
+            row: encoded(id, Value::Null).into(),
+        };
+        node.write(vec![put]).unwrap().result.unwrap();
+    }
+    rest(&mut node);
+    write(&mut node, &mut model, (1..100).map(|id| (id, None)));
+    rest(&mut node);
+    assert_eq!(columnar(&node), 1);
+    assert_eq!(node.all().unwrap(), model);
 }
