@@ -95,6 +95,15 @@ async fn points_become_rows_and_bad_lines_are_named() {
     .await;
     assert_eq!(found, serde_json::json!([["c", 40.5], ["g", null]]));
 
+    // No text has a NUL, also in a line that has the form of the lines before it.
+    let reply = write(
+        &server,
+        "/write",
+        "m v=\"\0\" 1\nm v=\"a\" 2\nm v=\"b\" 3\nm v=\"\0\" 4\n",
+    )
+    .await;
+    assert!(reply.body.contains("dropped=2"), "{reply:?}");
+
     let reply = write(&server, "/write?db=other", "cpu usage=1").await;
     assert_eq!(reply.status, 404, "{reply:?}");
     let message = reply.json()["error"]

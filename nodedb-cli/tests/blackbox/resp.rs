@@ -335,6 +335,19 @@ async fn users_do_what_they_may() {
     assert_eq!(client.ask("AUTH three").await, text("OK"));
     assert_eq!(client.ask("GET a").await, text("1"));
     // Rules that commands do not know are not passed by.
+    let new_key = "db0_items DROP CONSTRAINT db0_items_pkey, ADD PRIMARY KEY";
+    for [change, back] in [
+        ["SET", "DROP"].map(|verb| format!("db0 ALTER value {verb} NOT NULL")),
+        ["key", "key, id, item"].map(|key| format!("{new_key} ({key})")),
+    ] {
+        sql.batch_execute(&format!("ALTER TABLE redis.{change}"))
+            .await
+            .expect(&change);
+        error(client.ask("HSET h f 1 g 2").await, "ERR");
+        sql.batch_execute(&format!("ALTER TABLE redis.{back}"))
+            .await
+            .expect(&back);
+    }
     sql.batch_execute(
         "ALTER TABLE redis.db0 ENABLE ROW LEVEL SECURITY; \
          CREATE POLICY few ON redis.db0 FOR SELECT TO reader USING (key = 'b')",

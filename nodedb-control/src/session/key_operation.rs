@@ -40,6 +40,8 @@ impl Tables {
 pub struct Shape {
     pub name: RelationName,
     pub columns: &'static [(&'static str, DataType)],
+    /// The number of leading columns that form the primary key.
+    pub key_columns: usize,
 }
 
 impl Shape {
@@ -240,7 +242,7 @@ impl Session {
     }
 }
 
-/// Fails with 42809 unless a table has these columns, the first ones being its key.
+/// Fails with 42809 unless a table has these columns, this key, and no rule that operations would skip (C1).
 fn check(table: &Collection, shape: &Shape) -> Result<()> {
     let mut columns = table.columns.iter();
     let same = shape.columns.iter().all(|(name, data_type)| {
@@ -252,12 +254,16 @@ fn check(table: &Collection, shape: &Shape) -> Result<()> {
                 && !column.is_generated
         })
     });
-    let is_key = table
-        .key
-        .iter()
-        .enumerate()
-        .all(|(at, column)| at == *column);
-    let is_plain = table.checks.is_empty()
+    let is_key = table.key.iter().copied().eq(0..shape.key_columns);
+    let is_plain = table.engine == nodedb_types::Engine::Kv
+        && table.materialized.is_none()
+        && !table.properties.takes_part_in_sync()
+        && table
+            .columns
+            .iter()
+            .skip(shape.key_columns)
+            .all(|c| !c.not_null)
+        && table.checks.is_empty()
         && !table.is_partitioned()
         && table.bound().is_none()
         && table.references.is_empty()

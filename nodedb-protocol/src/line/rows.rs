@@ -523,6 +523,10 @@ fn value_of(
             integer(value.try_into().map_err(|_| out_of_range())?)
         }
         (Field::Bool(value), DataType::Bool) => Ok(Value::Bool(value)),
+        (Field::Text(value), _) if value.contains('\0') => Err(Ok(Failure::new(
+            SqlState::CharacterNotInRepertoire,
+            "invalid byte sequence for encoding \"UTF8\": 0x00",
+        ))),
         (Field::Text(value), DataType::Text(_)) => Ok(Value::Text(value.into_owned())),
         (Field::Text(_), DataType::Bool | DataType::Float8 | DataType::Int8) => Err(Err("string")),
         (Field::Text(value), _) => text::parse(&value, data_type).map_err(Ok),

@@ -98,7 +98,8 @@ fn tag(text: &[u8]) -> Option<(Plain<'_>, usize)> {
 /// A text from behind its first quote, and its length with both quotes.
 fn quoted(text: &[u8]) -> Option<(Plain<'_>, usize)> {
     let length = memchr::memchr3(b'"', b'\\', b'\n', text)?;
-    (text[length] == b'"').then(|| (Plain::Text(&text[..length]), length + 2))
+    let is_plain = text[length] == b'"' && !text[..length].contains(&0);
+    is_plain.then(|| (Plain::Text(&text[..length]), length + 2))
 }
 
 fn unquoted(written: &str) -> Option<Plain<'static>> {

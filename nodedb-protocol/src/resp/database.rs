@@ -85,6 +85,11 @@ impl Group {
 pub fn shapes(database: usize) -> [Shape; 4] {
     Table::ALL.map(|table| Shape {
         name: table.name(database),
+        key_columns: match table {
+            Table::Keys => 1,
+            Table::Dropped => 2,
+            Table::Items | Table::Scores => 3,
+        },
         columns: match table {
             Table::Keys => &KEY_COLUMNS[..],
             Table::Items => &ITEM_COLUMNS[..],
@@ -96,14 +101,9 @@ pub fn shapes(database: usize) -> [Shape; 4] {
 
 /// The statements that create the tables of a database.
 fn definitions(database: usize) -> Vec<Sql> {
-    let keys: [&[&str]; 4] = [
-        &["key"],
-        &["key", "id", "item"],
-        &["key", "id", "item"],
-        &["key", "id"],
-    ];
     let mut all = vec![sql!("CREATE SCHEMA IF NOT EXISTS {}", Sql::name(SCHEMA))];
-    for (shape, key) in shapes(database).iter().zip(keys) {
+    for shape in &shapes(database) {
+        let key = &shape.columns[..shape.key_columns];
         let columns = shape.columns.iter();
         let columns = columns
             .map(|(name, data_type)| sql!("{} {}", Sql::name(name), Sql::data_type(data_type)));
@@ -111,7 +111,7 @@ fn definitions(database: usize) -> Vec<Sql> {
             "CREATE TABLE IF NOT EXISTS {} ({}, PRIMARY KEY ({})) WITH (engine = 'kv')",
             Sql::relation(&shape.name),
             Sql::list(columns),
-            Sql::list(key.iter().copied().map(Sql::name)),
+            Sql::list(key.iter().map(|(name, _)| Sql::name(name))),
         ));
     }
     all.push(sql!(
