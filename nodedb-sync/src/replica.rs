@@ -561,6 +561,25 @@ impl Replica {
         }
     }
 
+    /// Takes back the unacknowledged changes up to the server's `applied`, unless that is the number of one of them. Another
+    /// copy of this replica has then pushed, so the server would skip these changes whether it has them or not (W4).
+    pub fn refuse_overtaken(&mut self, applied: u64) {
+        if applied <= self.head.acknowledged || self.pending.contains_key(&applied) {
+            return;
+        }
+        let overtaken = self.pending.range(self.head.acknowledged + 1..applied);
+        let mut transactions = Vec::from_iter(overtaken.map(|(_, change)| change.transaction()));
+        transactions.dedup();
+        for number in transactions {
+            self.take_back(&Refusal {
+                number,
+                code: "55000".to_owned(),
+                message: "another copy of this replica has pushed a later change".to_owned(),
+                detail: Some("The server has this change only if that copy had it too.".to_owned()),
+            });
+        }
+    }
+
     /// Takes the reply to any push, however late.
     pub fn pushed(&mut self, reply: PushReply, now_us: u64) {
         let applied = reply.applied.min(NUMBER_MAX);

@@ -166,6 +166,42 @@ async fn a_restored_copy_calls_no_other_server_until_its_jobs_are_resumed() {
 }
 
 #[tokio::test]
+async fn a_restored_replica_lists_the_changes_that_its_original_has_overtaken() {
+    let folder = Folder::new("overtaken");
+    let [data, copy, home] = ["data", "copy", "home"].map(|name| folder.path().join(name));
+    let (original, home) = (start(&data), start(&home));
+    let (client, table) = (
+        original.connect().await,
+        "CREATE TABLE t (id INT PRIMARY KEY)",
+    );
+    rows(
+        &home.connect().await,
+        &format!("{table} WITH (sync = true)"),
+    )
+    .await;
+    let subscribe = format!(
+        "CREATE SUBSCRIPTION s CONNECTION 'http://{}' FOR TABLE t",
+        home.http
+    );
+    for sql in [table, &subscribe, "INSERT INTO t VALUES (1)"] {
+        rows(&client, sql).await;
+    }
+    until(&home, "SELECT max(id) IS NOT NULL FROM t", "t").await;
+    until(&original, "SELECT pending FROM ndb_subscriptions", "0").await;
+    back_up_and_restore(&client, &copy).await;
+    let copy = start(&copy);
+    rows(&copy.connect().await, "INSERT INTO t VALUES (2)").await;
+    rows(&client, "INSERT INTO t VALUES (3)").await;
+    until(&home, "SELECT max(id) FROM t", "3").await;
+    original.kill();
+    for sql in ["INSERT INTO t VALUES (4)", "RESUME JOBS"] {
+        rows(&copy.connect().await, sql).await;
+    }
+    until(&home, "SELECT max(id) FROM t", "4").await;
+    until(&copy, "SELECT count(*) FROM ndb_sync_conflicts", "1").await;
+}
+
+#[tokio::test]
 async fn a_url_is_not_taken_for_a_directory() {
     let folder = Folder::new("url");
     let server = start(folder.path());

@@ -242,10 +242,17 @@ impl Connection {
             (table.condition, table.digests) = (Some("false".to_owned()), Vec::new());
         }
         let reply: PullReply = self.post("pull", &to_json(&request), POLL_NS_MAX).await?;
-        match reply.position {
-            Some(_) => local.set_schemas(reply.tables).await,
-            None => Err(undelivered("the server's schema is changing")),
+        if reply.position.is_none() {
+            return Err(undelivered("the server's schema is changing"));
         }
+        local.set_schemas(reply.tables).await?;
+        // A restored node has the replica id of its original.
+        if local.replica.unsent() > 0 || local.has_outbox().await? {
+            local
+                .change_rows(|replica| replica.refuse_overtaken(reply.applied))
+                .await?;
+        }
+        Ok(())
     }
 
     /// Sends all that is pending or in the outbox now. Returns the failure of a request, which has changed nothing.
