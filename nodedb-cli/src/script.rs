@@ -27,7 +27,7 @@ pub struct Load {
     url: String,
 }
 
-/// Runs the statements of the file and stops at the first that fails.
+/// Runs the statements of the file and stops at the first that fails, unless that refreshes a materialized view.
 pub async fn run(load: &Load) -> Result<Exit> {
     let input: Box<dyn Read> = match load.file == Path::new("-") {
         true => Box::new(std::io::stdin()),
@@ -41,17 +41,23 @@ pub async fn run(load: &Load) -> Result<Exit> {
         input: BufReader::with_capacity(1 << 20, input),
         line: 0,
         rows: 0,
+        failed_refreshes: Vec::new(),
     };
-    match script.run(&client).await? {
-        None => {
-            writeln!(std::io::stdout(), "{} rows loaded", script.rows)?;
-            Ok(Exit::Good)
-        }
-        Some((line, failure)) => {
-            eprintln!("ndb: {}:{line}: {failure}", load.file.display());
-            Ok(Exit::StatementFailed)
-        }
+    let stopped = script.run(&client).await?;
+    for (line, failure) in script.failed_refreshes.iter().chain(&stopped) {
+        eprintln!("ndb: {}:{line}: {failure}", load.file.display());
     }
+    if stopped.is_some() {
+        return Ok(Exit::StatementFailed);
+    }
+    writeln!(std::io::stdout(), "{} rows loaded", script.rows)?;
+    if script.failed_refreshes.is_empty() {
+        return Ok(Exit::Good);
+    }
+    eprintln!(
+        "ndb: the materialized views of these lines were not refreshed; all other statements have run"
+    );
+    Ok(Exit::StatementFailed)
 }
 
 struct Script<R> {
@@ -59,6 +65,8 @@ struct Script<R> {
     /// Lines read so far.
     line: u64,
     rows: u64,
+    /// The line and the error of each. The query of a materialized view can fail on rows that are newer than its last refresh.
+    failed_refreshes: Vec<(u64, String)>,
 }
 
 impl<R: Read> Script<R> {
@@ -82,7 +90,14 @@ impl<R: Read> Script<R> {
                     false => client.simple_query(statement).await.map(drop),
                 };
                 if let Err(error) = done {
-                    return Ok(Some((begin, told(&error))));
+                    // In a transaction block, every further statement fails too.
+                    let goes_on = split::skip_blank(statement)
+                        .starts_with("REFRESH MATERIALIZED VIEW ")
+                        && client.simple_query("SELECT 1").await.is_ok();
+                    if !goes_on {
+                        return Ok(Some((begin, told(&error))));
+                    }
+                    self.failed_refreshes.push((begin, told(&error)));
                 }
                 begin = self.line;
             }

@@ -9,7 +9,7 @@ use nodedb_types::schema::POINT_ID;
 use tokio_postgres::Client;
 
 use super::routines::Routines;
-use super::{Dump, Row, access, ask, ask_definitions, literal, quoted};
+use super::{Dump, Row, access, ask, ask_definitions, literal, quoted, search_path};
 
 /// Names of types that PostgreSQL has only by extensions begin so.
 const FOREIGN_TYPES: [&str; 7] = [
@@ -236,8 +236,7 @@ impl Schema {
         access::write_policies(client, |name| all.has(name), is_foreign, &mut after).await?;
         access::write(client, dump, |name| all.has(name), &routines, &mut after).await?;
         // Last, because a refresh needs the privileges of the view's owner.
-        after +=
-            &super::search_path::with_public(client, dump, all.refreshes(&dependencies)?).await?;
+        after += &search_path::with_public(client, dump, all.refreshes(&dependencies)?).await?;
         after.push_str(&types.owners);
         for graph in all.views.iter().filter(|v| is_graph(v) && !dump.no_owner) {
             let (name, owner) = (graph.text(0), graph.text(1));

@@ -322,6 +322,30 @@ async fn definitions_are_loaded_with_their_meaning() {
     }
 }
 
+#[tokio::test]
+async fn a_load_goes_on_after_a_view_that_cannot_be_refreshed() {
+    let folders = ["stale-from", "stale-to"].map(Folder::new);
+    let [from, to] = folders
+        .each_ref()
+        .map(|folder| crate::resp::start(folder, 1));
+    let schema =
+        "CREATE TABLE t (n int); CREATE MATERIALIZED VIEW stale AS SELECT 1 / n AS x FROM t;
+        INSERT INTO t VALUES (0); CREATE MATERIALIZED VIEW later AS TABLE t";
+    from.connect()
+        .await
+        .batch_execute(schema)
+        .await
+        .expect(schema);
+    let file = folders[0].path().join("1.sql");
+    assert!(ndb(&from, "dump", &file).status.success());
+    let done = ndb(&to, "load", &file);
+    assert!(
+        !done.status.success() && text(&done.stderr).contains("22012"),
+        "{done:?}"
+    );
+    assert_eq!(texts(&to.connect().await, "TABLE later").await.len(), 1);
+}
+
 fn first_difference(one: &str, two: &str) -> Option<(String, String)> {
     let sorted = |text: &str| {
         let short = |line: &str| line.chars().take(200).collect::<String>();
