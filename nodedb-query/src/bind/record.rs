@@ -434,6 +434,16 @@ impl Binder<'_> {
             let failure = Failure::unsupported("a whole row in the definition of a table");
             return Err(self.at(failure, written.span));
         }
+        // A rewrite reads a history as a table with more columns, so a version would get another value than its row.
+        let mut internal = relation
+            .columns
+            .iter()
+            .filter_map(|c| c.name.strip_prefix('\0'));
+        if internal.any(|name| nodedb_types::history::column_named(name).is_some()) {
+            return Err(Failure::unsupported(
+                "a whole row in the rewrite of a system-versioned table",
+            ));
+        }
         self.count_expressions(relation.columns.len())?;
         self.names_all(&relation.columns);
         self.record_star(&relation.columns);

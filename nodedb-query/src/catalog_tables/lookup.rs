@@ -284,9 +284,12 @@ pub(crate) fn format_type(oid: i64, modifier: i32) -> String {
         (1042, _) if modifier > 4 => format!("character({})", modifier - 4),
         (1042, _) => "character".to_owned(),
         (_, Some(data_type)) => sized(data_type, modifier).name(),
-        (_, None) => "???".to_owned(),
+        (_, None) => UNKNOWN_TYPE.to_owned(),
     }
 }
+
+/// What `format_type` shows for an OID that no type has.
+pub(super) const UNKNOWN_TYPE: &str = "???";
 
 /// A type with the size that its modifier tells, as `DataType::type_modifier` packs it.
 pub fn sized(data_type: DataType, modifier: i32) -> DataType {

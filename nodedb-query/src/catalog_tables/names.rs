@@ -208,7 +208,11 @@ impl AccessLookup {
         match self.names(registry).shown.get(&oid) {
             Some(name) => name.clone(),
             None if oid == 0 => "-".to_owned(),
-            None if registry == Registry::Type => self.format_type(oid, -1),
+            None if registry == Registry::Type
+                && format_type(oid, -1) != super::lookup::UNKNOWN_TYPE =>
+            {
+                self.format_type(oid, -1)
+            }
             None => oid.to_string(),
         }
     }

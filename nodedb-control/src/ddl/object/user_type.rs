@@ -386,10 +386,7 @@ async fn change_attributes(
         }
     }
     if (fields.len(), slots) != (own.fields().len(), own.slots) {
-        let before = own.fields();
-        let is_dropped = |at: &usize| fields.iter().all(|field| field.slot != before[*at].slot);
-        let dropped = Vec::from_iter((0..before.len()).filter(is_dropped));
-        derived::refuse_other_fields(ddl, old, &dropped)?;
+        derived::refuse_other_fields(ddl, &ddl.catalog(), old, &dropped_fields(own, &fields))?;
     }
     let new = UserType {
         body: Body::Composite(Composite::new(old.id, relation, fields, slots)?),
@@ -449,6 +446,50 @@ pub async fn delete_part(
         _ => {}
     }
     replace(ddl, changed).await.map(|()| Vec::new())
+}
+
+/// The positions of the attributes that are not among `kept`.
+fn dropped_fields(old: &Composite, kept: &[Field]) -> Vec<usize> {
+    let before = old.fields();
+    let is_dropped = |at: &usize| kept.iter().all(|field| field.slot != before[*at].slot);
+    (0..before.len()).filter(is_dropped).collect()
+}
+
+/// Applies the checks of `DROP ATTRIBUTE` to the attributes that a statement has dropped by a cascade (C1). They wait for the
+/// end of the statement, which may also drop the tables concerned. `before`: the catalog at its start.
+pub async fn check_cascaded(
+    ddl: &DdlContext,
+    before: &Arc<Snapshot>,
+    stop: &mut Stop,
+) -> Result<()> {
+    let changes = ddl.command.open.schema.since(ddl.command.within.command);
+    if !changes
+        .iter()
+        .any(|change| matches!(change, Change::DropObject(_)))
+    {
+        return Ok(());
+    }
+    let now = ddl.catalog();
+    for change in &changes {
+        if let Change::PutObject(Object::Type(changed)) = change
+            && let (Some(old), Some(new)) =
+                (before.type_by_id(changed.id), now.type_by_id(changed.id))
+            && let (Body::Composite(all), Body::Composite(kept)) = (&old.body, &new.body)
+            && kept.fields().len() < all.fields().len()
+        {
+            if ddl.has_catalog_changed() {
+                // A table may have come to use the type before it was locked.
+                let users = |catalog: &Snapshot| type_use::dependents(catalog, &old.name);
+                let known = users(before);
+                if !users(&now).iter().all(|user| known.contains(user)) {
+                    return Err(ddl.outdated());
+                }
+            }
+            derived::refuse_other_fields(ddl, before, old, &dropped_fields(all, &kept.fields()))?;
+            revalidate::after_type_change(ddl, old, stop).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Fails with 0A000 for `regclass` and its like. Only a column remembers that its numbers stand for names.

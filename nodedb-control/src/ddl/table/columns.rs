@@ -19,7 +19,7 @@ use nodedb_types::datatype::CatalogType;
 use nodedb_types::failure::Object;
 use nodedb_types::limits::ADDED_DEFAULT_BYTES_MAX;
 use nodedb_types::limits::NAME_BYTES_MAX;
-use nodedb_types::schema::{Check, DOCUMENT};
+use nodedb_types::schema::DOCUMENT;
 use nodedb_types::{
     Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value, row, threshold,
 };
@@ -44,26 +44,24 @@ pub fn refuse_document(collection: &Collection, name: &str) -> Result<()> {
     }
 }
 
-/// Fails with 42701 if a document of the collection has a field of this name, which a column would hide.
+/// Fails with 42701 if a document of the collection or of its history has a field of this name, which a column would hide.
 pub async fn refuse_field(ddl: &DdlContext, collection: &Collection, name: &str) -> Result<()> {
     if collection.document().is_none() || collection.column(name).is_some() {
         return Ok(());
     }
-    let absent = sql!("({} -> {}) IS NULL", Sql::name(DOCUMENT), Sql::string(name));
-    let absent = Check {
-        is_valid: true,
-        name: name.to_owned(),
-        condition: stored_expression(&absent.expr()?)?,
-    };
-    match holds(ddl, collection, &absent).await {
-        Err(failure) if failure.code() == SqlState::CheckViolation => {
-            let table = &collection.name;
-            let message = format!("field \"{name}\" of relation \"{table}\" already exists");
-            Err(Failure::new(SqlState::DuplicateColumn, message)
-                .with_hint("Remove the field from all documents first, or choose another name."))
-        }
-        other => other,
+    let query = sql!(
+        "SELECT 1 FROM {} WHERE ({} -> {}) IS NOT NULL LIMIT 1",
+        super::history::all_versions(collection),
+        Sql::name(DOCUMENT),
+        Sql::string(name)
+    );
+    let table = &collection.name;
+    if ddl.first_row(table, &query).await?.is_none() {
+        return Ok(());
     }
+    let message = format!("field \"{name}\" of relation \"{table}\" already exists");
+    Err(Failure::new(SqlState::DuplicateColumn, message)
+        .with_hint("Remove the field from all documents first, or choose another name."))
 }
 
 /// The position of a column, or 42703.

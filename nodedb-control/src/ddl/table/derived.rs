@@ -14,6 +14,7 @@ use nodedb_query::user_type::UserType;
 use nodedb_types::{Collection, Failure, Result, SqlState};
 
 use super::{revalidate, rewrite};
+use crate::catalog::Snapshot;
 use crate::catalog::dependency::Address;
 use crate::catalog::routines::callers_of_routine;
 use crate::ddl::change::DdlContext;
@@ -181,20 +182,27 @@ async fn recompute(
 }
 
 /// Fails with 0A000 if a stored value would change when a composite type gains or loses an attribute. `dropped`: the
-/// positions of those that it loses.
+/// positions of those that it loses. `before`: a catalog in which it has its old attributes.
 pub(in crate::ddl) fn refuse_other_fields(
     ddl: &DdlContext,
+    before: &Arc<Snapshot>,
     of: &UserType,
     dropped: &[usize],
 ) -> Result<()> {
-    let catalog = ddl.catalog();
-    for table in catalog.all_collections().filter(|table| has_derived(table)) {
-        let values = derived(ddl, table)?;
+    let now = ddl.catalog();
+    for table in before.all_collections().filter(|table| has_derived(table)) {
+        let is_kept = |at: &&usize| {
+            let kept = now
+                .collection(&table.name)
+                .and_then(|own| own.columns.get(**at));
+            kept.is_some_and(|column| column.is_generated)
+        };
+        let values = ddl.bind_in(before, |context| Derived::of(table, context))?;
         let changed = [
             values.testing_all_fields(of.oid()),
             values.reading_fields(of.oid(), dropped),
         ];
-        if let Some(at) = changed.concat().first() {
+        if let Some(at) = changed.concat().iter().find(is_kept) {
             let text = table.columns[*at].default.as_deref().unwrap_or_default();
             let what = format!("changing type {} in this way", of.name);
             return Err(Failure::unsupported(what)

@@ -202,6 +202,14 @@ async fn fill(
     copy(ddl, (table, &join), &new, &current, stop).await
 }
 
+/// The item of a `FROM` clause that has the rows of a table, and their old versions if it has a history.
+pub(super) fn all_versions(table: &Collection) -> Sql {
+    match table.properties.versioning {
+        Some(_) => sql!("{} FOR SYSTEM_TIME ALL", Sql::relation(&table.name)),
+        None => Sql::relation(&table.name),
+    }
+}
+
 fn time(unix_us: i64) -> Sql {
     let mut shown = String::new();
     text::format(&Value::TimestampTz(unix_us), &mut shown);

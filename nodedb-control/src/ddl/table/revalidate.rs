@@ -122,15 +122,14 @@ pub fn is_violation(failure: &Failure) -> bool {
 /// Fails unless all rows of a locked table pass a rule.
 async fn test(ddl: &DdlContext, table: &Collection, rule: RowRule, run: RunAs) -> Result<()> {
     // Constraints hold only for current rows, but a load computes the generated values of old versions again.
-    let versions = match (rule, &table.properties.versioning) {
-        (RowRule::Generated(_), Some(_)) => sql!("FOR SYSTEM_TIME ALL"),
-        _ => Sql::default(),
+    let source = match rule {
+        RowRule::Generated(_) => super::history::all_versions(table),
+        _ => Sql::relation(&table.name),
     };
     // Without the join, the planner would read the stored values of an index in place of its expression.
     let rows = sql!(
-        "{} {}, (SELECT FROM generate_series(1, 1)) AS {}",
-        Sql::relation(&table.name),
-        versions,
+        "{}, (SELECT FROM generate_series(1, 1)) AS {}",
+        source,
         Sql::name(if &*table.name == "one" {
             "other"
         } else {
