@@ -54,7 +54,7 @@ pub use bind::{
     Conflict, Shape, Variable, VariableUse, Variables, bind_stored, bind_with, no_record_field,
     unassigned_record,
 };
-pub use bind::{Derived, RowRule, RowRules, seeks_in_document};
+pub use bind::{Derived, INTERNAL_CTID, RowRule, RowRules, seeks_in_document};
 pub use bind::{PartitionCheck, is_same_condition};
 pub use bind::{Place, check_column_type, check_domain, rebound, resolve_type};
 pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_view};

@@ -100,6 +100,27 @@ async fn what_a_replica_has_done_arrives_in_any_order() {
 }
 
 #[tokio::test]
+async fn an_exchange_of_unique_values_does_not_cascade_to_the_wrong_rows() {
+    let folder = Folder::new("sync-cascade");
+    let [(_home, server), (_away, replica)] = pair(&folder).await;
+    run(&replica, "INSERT INTO boxes VALUES (1, 1), (2, 2)").await;
+    exchange(&replica).await;
+    let signs = "CREATE TABLE signs (id int, place int REFERENCES boxes (place) ON UPDATE CASCADE);
+        INSERT INTO signs VALUES (1, 1), (2, 2)";
+    run(&server, signs).await;
+    run(&replica, "UPDATE boxes SET place = 3 - place").await;
+    exchange(&replica).await;
+    assert_eq!(
+        value(&server, "SELECT count(*) FROM signs NATURAL JOIN boxes").await,
+        "2"
+    );
+    assert_ne!(
+        value(&replica, "SELECT count(*) FROM ndb_sync_conflicts").await,
+        "0"
+    );
+}
+
+#[tokio::test]
 async fn a_transaction_of_several_pushes_is_whole_or_absent() {
     let folder = Folder::new("sync-whole");
     let [(_home, server), (_away, replica)] = pair(&folder).await;

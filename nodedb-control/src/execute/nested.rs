@@ -372,3 +372,11 @@ mod tests {
         assert_eq!(keys.len(), all.len());
     }
 }
+
+/// A result column of an internal query that has the stored value of a column. Without it, a `regclass` becomes its name.
+pub(crate) fn as_stored(value: Sql, column: &nodedb_types::Column) -> Sql {
+    match column.shown_as {
+        Some(_) => nodedb_sql::sql!("CAST({} AS {})", value, Sql::data_type(&column.data_type)),
+        None => value,
+    }
+}

@@ -24,7 +24,7 @@ use nodedb_types::{
 use super::staged::write_system;
 use super::tracked::Written;
 use crate::catalog::system;
-use crate::execute::nested::RunAs;
+use crate::execute::nested::{RunAs, as_stored};
 use crate::persist::{parts, store};
 use crate::transaction::deferred::DeferredCheck;
 use crate::transaction::{Command, StatementContext};
@@ -238,7 +238,8 @@ async fn conflict(
             .enumerate()
             .map(|(at, element)| sql!("{} AS {}", element, label(at)));
         sql!(
-            "(SELECT ctid AS id, {} FROM {} WHERE {})",
+            "(SELECT {} AS id, {} FROM {} WHERE {})",
+            Sql::name(nodedb_query::INTERNAL_CTID),
             Sql::list(items),
             Sql::relation(&table.name),
             Sql::join(" AND ", conditions)
@@ -255,10 +256,14 @@ async fn conflict(
             "~=" => sql!("a.{} ~= b.{}", label(at), label(at)),
             _ => sql!("a.{} <> b.{}", label(at), label(at)),
         });
+    let keys = |side: &str| {
+        let key = |(at, column)| as_stored(sql!("{}.{}", Sql::name(side), label(at)), column);
+        Sql::list(columns().enumerate().map(key))
+    };
     let query = sql!(
         "SELECT {}, {} FROM {} AS a JOIN {} AS b ON {} AND a.id <> b.id LIMIT 1",
-        Sql::list((0..width).map(|at| sql!("a.{}", label(at)))),
-        Sql::list((0..width).map(|at| sql!("b.{}", label(at)))),
+        keys("a"),
+        keys("b"),
         side(new),
         side(others),
         Sql::join(" AND ", holds),

@@ -122,6 +122,7 @@ pub use routine::define::{declared_type, routine_of};
 pub use routine::{has_built_in_meaning, is_built_in};
 pub use special::{catalog_type, data_type};
 pub use stored::{Place, rebound};
+pub use system_column::INTERNAL_CTID;
 pub use trial::Trial;
 pub use type_name::{check_column_type, resolve_type};
 pub use variable::{

@@ -17,7 +17,9 @@ use crate::rel::{Rel, Scan};
 
 pub(super) const CTID: &str = "ctid";
 pub(super) const TABLEOID: &str = "tableoid";
-pub(super) const NAMES: [&str; 2] = [CTID, TABLEOID];
+/// The name of `ctid` in internal statements. No column of a user can capture it, because it has a NUL.
+pub const INTERNAL_CTID: &str = "\0ctid";
+pub(super) const NAMES: [&str; 3] = [CTID, TABLEOID, INTERNAL_CTID];
 
 impl Binder<'_> {
     /// The system column of the one of these relations that has it. They are in the scope at `depth`.
@@ -27,6 +29,7 @@ impl Binder<'_> {
         name: &str,
         depth: usize,
     ) -> Result<Option<Expr>> {
+        let name = if name == INTERNAL_CTID { CTID } else { name };
         let listed =
             |relation: &NamedRelation| relation.system.iter().find(|c| c.name == name).cloned();
         let mut owners = relations

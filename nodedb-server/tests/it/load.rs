@@ -401,7 +401,7 @@ fn a_copy_fails_if_a_rule_of_its_table_changes_after_it_began() {
     block_on(async {
         let (writer, other) = (connect(&running).await, connect(&running).await);
         let schema = "CREATE DOMAIN d AS int; CREATE FUNCTION f(v text) RETURNS bool IMMUTABLE RETURN true;
-            CREATE TABLE t (id bigint PRIMARY KEY, n d, s text CHECK (f(s) AND now() > '2001-01-01'))";
+            CREATE TABLE t (id bigint PRIMARY KEY, n d, s text CHECK (f(s) AND now() > '2001-01-01+00'))";
         writer.batch_execute(schema).await.expect("creates");
         for (change, id, is_harmless) in [
             ("CREATE DOMAIN unrelated AS int", 1, true),

@@ -64,8 +64,10 @@ impl BackgroundJob for HistoryRetention {
 async fn erase(context: &JobContext, table: &Arc<Collection>, horizon_us: i64) -> Result<()> {
     let mut session = Session::of_owner(&context.worker, Origin::default(), table)?;
     let (name, horizon) = (Sql::relation(&table.name), [Value::TimestampTz(horizon_us)]);
+    let ctid = Sql::name(nodedb_query::INTERNAL_CTID);
     let old = sql!(
-        "SELECT ctid FROM {} FOR SYSTEM_TIME ALL WHERE row_end < $1 LIMIT",
+        "SELECT {} FROM {} FOR SYSTEM_TIME ALL WHERE row_end < $1 LIMIT",
+        ctid,
         name
     );
     while !context.must_stop()
@@ -74,8 +76,9 @@ async fn erase(context: &JobContext, table: &Arc<Collection>, horizon_us: i64) -
             .is_empty()
     {
         let deletion = sql!(
-            "DELETE HISTORY FROM {} BEFORE SYSTEM_TIME $1 WHERE ctid IN ({} {})",
+            "DELETE HISTORY FROM {} BEFORE SYSTEM_TIME $1 WHERE {} IN ({} {})",
             name,
+            ctid,
             old,
             Sql::integer(ROWS_AT_A_TIME)
         );

@@ -12,7 +12,7 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::schema::Reference;
 use nodedb_types::{Collection, CollectionId, Result, SqlState, Value, threshold};
 
-use super::{Check, KEYS_AT_A_TIME, Referring, newest, present, target, unused};
+use super::{Check, KEYS_AT_A_TIME, Referring, RemovedKey, newest, present, target, unused};
 use crate::execute::nested::RunAs;
 use crate::transaction::deferred::DeferredCheck;
 use crate::transaction::{Command, StatementContext};
@@ -121,6 +121,26 @@ pub(super) async fn present_if_used(
         }
         present => present,
     }
+}
+
+/// Fails with 23503 if a row refers to a removed key that another row of the referenced table has too. That can happen while
+/// a relaxed replay postpones unique entries. A referential action would then also change the rows that refer to the other row (W4).
+pub(super) async fn refuse_shared_keys(
+    caller: &StatementContext,
+    command: &Command,
+    of: &Collection,
+    reference: &Reference,
+    removed: &[RemovedKey],
+) -> Result<()> {
+    let to = target(&command.open.catalog(), reference)?;
+    let gone = removed.iter().filter(|key| !key.is_there);
+    let keys = Vec::from_iter(gone.map(|key| key.before.clone()));
+    let to_itself = Reference {
+        columns: reference.to_columns.clone(),
+        ..reference.clone()
+    };
+    let shared = still(caller, command, &to, &to_itself, &keys).await?;
+    unused(caller, command, &to, of, reference, shared).await
 }
 
 /// Those of some keys that rows refer to now.

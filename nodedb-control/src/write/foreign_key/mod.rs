@@ -27,7 +27,7 @@ use super::tracked::{Written, formatted, is_identical};
 use super::unique::shard_of;
 use crate::catalog::Snapshot;
 use crate::dispatch::route::{Pace, into_requests};
-use crate::execute::nested::{RunAs, Writer};
+use crate::execute::nested::{RunAs, Writer, as_stored};
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext};
@@ -114,6 +114,12 @@ pub(super) async fn enforce(
                     if action == ReferenceAction::SetDefault || may_round {
                         let keys = removed.iter().filter(|removed| !removed.is_there);
                         checks.push(unused(keys.map(|removed| removed.before.clone()).collect()));
+                    }
+                    if command.open.deferred.replay.is_relaxed.get() && !reference.is_to(&to.key) {
+                        Box::pin(deferred::refuse_shared_keys(
+                            caller, command, of, reference, &removed,
+                        ))
+                        .await?;
                     }
                     // One command number for all chunks, so that none sees the changes of another.
                     let (caller, _) = newest(caller, command);
@@ -345,7 +351,12 @@ impl<'a> Referring<'a> {
     }
 
     fn columns(&self) -> Sql {
-        Sql::list((0..self.reference.columns.len()).map(|at| self.column(at)))
+        let columns = self
+            .reference
+            .columns
+            .iter()
+            .map(|at| &self.of.columns[*at]);
+        Sql::list(columns.map(|column| as_stored(Sql::name(&column.name), column)))
     }
 
     fn is(&mut self, key: &[Value]) -> Sql {
