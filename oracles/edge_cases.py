@@ -41,7 +41,7 @@ NOT_OF_A_STATEMENT = {
     "a cache or a batch, which results do not show": "PLAN_CACHE_ STATEMENT_STATISTICS_MAX RECALL_KINDS_ TYPE_SWEEP_ _PAGE_BYTES "
     "STREAM_WINDOW_ STREAM_PENDING_ PER_SECOND CONSUMER_ GROUP_BATCH_ EMBEDDING_ SEQUENCE_RESERVED_ EXPIRY_SKIPPED_ ATTEMPT_UNITS_ "
     "SYNC_ DEAD_LETTER VECTOR_WALK_VISITS_",
-    "a request of another protocol": "MESSAGE_BYTES_MAX HTTP_HEAD_ REPLY_BYTES_ REPLY_KEY_ FETCH_ PARAMETERS_MAX MERGED_POINTS_ LIVE_ NATIVE_ SEARCH_PATH_",
+    "a request of another protocol": "MESSAGE_BYTES_MAX HTTP_HEAD_ REPLY_BYTES_ REPLY_KEY_ FETCH_ PARAMETERS_MAX MERGED_POINTS_ LIVE_ NATIVE_",
     "gigabytes, or minutes of a debug build": "LARGE_COMMIT_ LOAD_CHUNKS_ STATEMENT_BYTES_ LARGE_ROW_ ARRAY_ELEMENTS_ BITS_MAX "
     "SORTED_EXPORT_ NOTIFY_TRANSACTION_ GEOMETRY_CROSSINGS_ GEOMETRY_SEGMENTS_ GEOMETRY_PAIRS_ H3_CELLS_ STREAM_TABLE_EVENTS_ "
     "STREAM_HISTORY_ DATABASES_MAX STATEMENT_EXPANSION_",
@@ -300,6 +300,7 @@ COUNTS = {
     "NOTICE_BYTES_MAX": lambda n: [f"DO $$ BEGIN RAISE NOTICE '%', repeat('é', {n // 2}) || repeat('x', {n % 2}); END $$"],
     "CONTEXT_BYTES_MAX": lambda n: [f"DO $$ BEGIN PERFORM 1 / (random() * 0)::int /* {'é' * (n // 2)}{'x' * (n % 2)} */; END $$"],
     "SETTINGS_BYTES_MAX": lambda n: [f"SELECT length(set_config('a.b', repeat('x', {n - 3}), false))"],
+    "SEARCH_PATH_BYTES_MAX": lambda n: [f"SELECT set_config('search_path', rpad('@', {n}, ',a'), false)", T],
     "ROUTINE_DEPTH_MAX": lambda n: ["CREATE FUNCTION f(n int) RETURNS int LANGUAGE plpgsql AS 'BEGIN IF n > 1 THEN RETURN f(n - 1); END IF; RETURN 0; END'",
                                     f"SELECT f({n})"],
     "ROUTINE_PARAMETERS_MAX": lambda n: [f"CREATE FUNCTION f({listed('p# int', n)}) RETURNS int LANGUAGE sql RETURN 1", f"SELECT f({listed('#', n)})"],

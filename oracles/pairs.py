@@ -176,6 +176,8 @@ class Pair:
 
 
 SCHEMA = re.compile(r"pair\d+")
+# Statements of a dump that can name a pair, but belong to its whole batch.
+OF_BATCH = re.compile(r"^SET |public\.job|COPY jobs")
 VARYING = re.compile(r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d:\d\d[\d.]*(\+00(:00)?|Z)?")
 # One statement of a dump, with the rows of a COPY.
 STATEMENT = re.compile(r"^COPY [^\n]* FROM stdin;\n.*?^\\\.$|^[A-Z].*?;$", re.S | re.M | re.I)
@@ -191,7 +193,7 @@ def state_of(node, database="nodedb"):
         raise Stopped(f"ndb dump fails: {dump.stderr[-500:]}")
     with open(f"{node.folder}/{database}.sql") as file:
         for statement in STATEMENT.findall(VARYING.sub("TIME", file.read()).replace('"', "")):
-            if (schema := SCHEMA.search(statement)) and "public.job" not in statement and "COPY jobs" not in statement:
+            if (schema := SCHEMA.search(statement)) and not OF_BATCH.search(statement):
                 state[schema[0]].append("\n".join(sorted(line[:200] for line in statement.split("\n"))))
     relations = """SELECT nspname, format('%I.%I', nspname, relname), relkind FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
                    WHERE nspname LIKE 'pair%' AND relkind IN ('r', 'v', 'm')"""

@@ -19,6 +19,7 @@ use futures::channel::oneshot;
 use nodedb_types::budget::{self, Demand, Governed, Governor};
 use nodedb_types::limits::{
     ATTEMPT_NS_MAX, ATTEMPT_UNITS_MAX, INLINE_NS_MAX, OFFLOAD_THREADS_MAX, SCOPE_FREE_BYTES,
+    STACK_BYTES,
 };
 use nodedb_types::{Failure, Result, SqlState};
 
@@ -34,6 +35,27 @@ const STEP_BYTES: usize = 1 << 20;
 const TRIMMED_BYTES_MIN: usize = 16 << 20;
 /// Threads that stay when there is nothing to do.
 const IDLE_THREADS_MAX: usize = 2;
+
+thread_local! {
+    /// The CPU time that a scope may take on this thread, if the thread serves many statements.
+    static INLINE_NS: Cell<u64> = const { Cell::new(INLINE_NS_MAX) };
+}
+
+/// Runs a task whose scopes may take `factor` times as long as those of the thread's other tasks.
+pub async fn with_longer_scopes<T>(factor: u64, task: impl Future<Output = T>) -> T {
+    struct Restore(u64);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            INLINE_NS.set(self.0);
+        }
+    }
+    let mut task = std::pin::pin!(task);
+    std::future::poll_fn(|cx| {
+        let _restore = Restore(INLINE_NS.replace(factor * INLINE_NS_MAX));
+        task.as_mut().poll(cx)
+    })
+    .await
+}
 
 /// Tells a computation on another thread that its result is no longer wanted.
 #[derive(Clone, Debug, Default)]
@@ -102,9 +124,10 @@ impl Supervisor {
         self.started_ns.set(Some(started_ns));
         let spent_ns = now_ns - started_ns;
         let is_large = demand.units > ATTEMPT_UNITS_MAX || demand.bytes > SCOPE_FREE_BYTES;
-        if spent_ns > INLINE_NS_MAX || demand.is_attempt && (is_large || spent_ns > ATTEMPT_NS_MAX)
+        if spent_ns > INLINE_NS.get()
+            || demand.is_attempt && (is_large || spent_ns > ATTEMPT_NS_MAX)
         {
-            let ms = INLINE_NS_MAX / 1_000_000;
+            let ms = INLINE_NS.get() / 1_000_000;
             return Err(Failure::new(
                 SqlState::StatementTooComplex,
                 "the statement is too complex",
@@ -120,6 +143,13 @@ impl Governor for Supervisor {
     fn review(&self, mut demand: Demand) -> Result<usize> {
         // Recursion takes memory too.
         let stack_bytes = self.stack_base.saturating_sub(stack_position());
+        // An overflow would abort the process. The other half is room for the calls until the next review.
+        if stack_bytes > STACK_BYTES / 2 {
+            return Err(Failure::new(
+                SqlState::StatementTooComplex,
+                "stack depth limit exceeded",
+            ));
+        }
         demand.bytes = demand.bytes.saturating_add(stack_bytes);
         match &self.stop {
             Some(stop) => stop.check()?,

@@ -187,7 +187,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     let models = models::read(client, dump).await?;
     writeln!(out, "-- NodeDB dump\n\nSET client_encoding = 'UTF8';")?;
     writeln!(out, "{}", search_path::initial(dump))?;
-    // A quoted body may name what comes later.
+    // A quoted body may name what comes later. It also gives definitions the room and the time that are kept for loads.
     writeln!(out, "SET check_function_bodies = off;\n")?;
     out.write_all(models.definitions.as_bytes())?;
     out.write_all(schema.before.as_bytes())?;

@@ -6,7 +6,7 @@
 //! 3. With the login it moves to the share of its role ([`Admission::log_in`]), or is refused with 53300.
 //!
 //! A follower does not count the connections that it relays. The leader does, and its decisions close them on both nodes.
-//! Only while a relayed client does not read, it counts as an opening of the follower again.
+//! A relayed client that stops reading counts as an opening of the follower until it reads again.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

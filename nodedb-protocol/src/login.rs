@@ -295,7 +295,8 @@ pub async fn with_password(
     let verifier = asked.verifier.clone();
     let (logins, from) = (&node.shared().logins, claimant_of(origin.client));
     let is_remembered = || lock(&logins.right).get(&known) == Some(&verifier);
-    // A client could take a missing answer for a wrong guess. So each guess waits for the check of the one before it.
+    // A remembered password is answered at once, so a slow answer reveals a wrong guess. Therefore each guess waits for
+    // the check of the previous one.
     if !logins.is_checking(from, user) && is_remembered() {
         return asked.judged(node, true);
     }

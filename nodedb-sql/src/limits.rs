@@ -27,8 +27,8 @@ pub fn check_length(text: &str) -> Result<()> {
 
 /// 54001 when the tokens nest too deeply or chain too many operators.
 pub fn check_shape(tokens: &[TokenWithSpan]) -> Result<()> {
-    // Operators seen in the present run, for each open level.
-    let mut runs = vec![0usize];
+    let mut levels = vec![Level::default()];
+    let mut expects_name = false;
     // Each pair of brackets in `int[][3][]` makes the type one level deeper.
     let mut brackets = 0;
     for token in tokens {
@@ -40,24 +40,39 @@ pub fn check_shape(tokens: &[TokenWithSpan]) -> Result<()> {
         if brackets > STATEMENT_DEPTH_MAX {
             return Err(too_complex("is nested too deeply"));
         }
-        match shape(&token.token) {
-            Shape::Open => {
-                runs.push(0);
-                if runs.len() > LEVELS_MAX {
+        let shape = match shape(&token.token) {
+            // The parser takes these words for names where it expects an operand.
+            Shape::Branch | Shape::End if expects_name || !innermost(&mut levels).is_case => {
+                Shape::Leaf
+            }
+            other => other,
+        };
+        if !matches!(token.token, Token::Whitespace(_)) {
+            expects_name = shape == Shape::Operator || token.token == Token::Period;
+        }
+        match shape {
+            Shape::Open | Shape::Case => {
+                levels.push(Level {
+                    is_case: shape == Shape::Case,
+                    operators: 0,
+                });
+                if levels.len() > LEVELS_MAX {
                     return Err(too_complex("is nested too deeply"));
                 }
             }
             Shape::Close => {
-                if runs.len() > 1 {
-                    runs.pop();
-                }
+                let opened = levels.iter().rposition(|level| !level.is_case);
+                levels.truncate(opened.unwrap_or(0).max(1));
             }
-            Shape::Restart => *innermost(&mut runs) = 0,
-            Shape::StatementEnd => runs = vec![0],
+            Shape::End => {
+                levels.pop();
+            }
+            Shape::Comma | Shape::Branch => innermost(&mut levels).operators = 0,
+            Shape::StatementEnd => levels = vec![Level::default()],
             Shape::Operator => {
-                let run = innermost(&mut runs);
-                *run += 1;
-                if *run > STATEMENT_TERMS_MAX {
+                let level = innermost(&mut levels);
+                level.operators += 1;
+                if level.operators > STATEMENT_TERMS_MAX {
                     return Err(too_complex("has too many terms"));
                 }
             }
@@ -67,10 +82,16 @@ pub fn check_shape(tokens: &[TokenWithSpan]) -> Result<()> {
     Ok(())
 }
 
-fn innermost(runs: &mut [usize]) -> &mut usize {
-    // The vector starts with one level and never loses it.
-    let last = runs.len() - 1;
-    &mut runs[last]
+/// A statement, or a parenthesis or `CASE` in it that is open.
+#[derive(Default)]
+struct Level {
+    is_case: bool,
+    /// Operators since the last comma or branch.
+    operators: usize,
+}
+
+fn innermost(levels: &mut [Level]) -> &mut Level {
+    levels.last_mut().expect("the level of the statement stays")
 }
 
 fn too_complex(what: &str) -> Failure {
@@ -82,10 +103,15 @@ fn too_complex(what: &str) -> Failure {
 }
 
 /// What a token does to the depth and the length of a run.
+#[derive(PartialEq)]
 enum Shape {
     Open,
     Close,
-    Restart,
+    Case,
+    /// `WHEN`, `THEN` or `ELSE`.
+    Branch,
+    End,
+    Comma,
     StatementEnd,
     Operator,
     Leaf,
@@ -95,12 +121,12 @@ fn shape(token: &Token) -> Shape {
     match token {
         Token::LParen | Token::LBracket | Token::LBrace => Shape::Open,
         Token::RParen | Token::RBracket | Token::RBrace => Shape::Close,
-        Token::Comma => Shape::Restart,
+        Token::Comma => Shape::Comma,
         Token::SemiColon => Shape::StatementEnd,
         Token::Word(word) => match word.keyword {
-            Keyword::CASE => Shape::Open,
-            Keyword::END => Shape::Close,
-            Keyword::WHEN | Keyword::THEN | Keyword::ELSE => Shape::Restart,
+            Keyword::CASE => Shape::Case,
+            Keyword::END => Shape::End,
+            Keyword::WHEN | Keyword::THEN | Keyword::ELSE => Shape::Branch,
             Keyword::AND
             | Keyword::OR
             | Keyword::NOT
@@ -173,6 +199,12 @@ mod tests {
         let deep = |n: usize| format!("SELECT {}1{}", "(".repeat(n), ")".repeat(n));
         check(&deep(LEVELS_MAX - 1)).expect("fits");
         check(&deep(LEVELS_MAX)).expect_err("too deep");
+        check(&"TABLE(end ".repeat(LEVELS_MAX)).expect_err("a name closes nothing");
+        check(&format!(
+            "CASE WHEN {}",
+            "t.when + then + ".repeat(STATEMENT_TERMS_MAX)
+        ))
+        .expect_err("a name ends no run");
         let cases = "CASE WHEN true THEN ".repeat(LEVELS_MAX);
         check(&format!("SELECT {cases}")).expect_err("too deep");
     }

@@ -526,11 +526,13 @@ impl Replica {
         let oldest = from(self.head.acknowledged).next()?;
         let is_of_oldest = |held: &u64| (oldest.number..oldest.transaction()).contains(held);
         let after = self.held.filter(is_of_oldest);
-        let mut bytes = 0;
+        let (mut bytes, mut values) = (0, 0);
         let has_room = |change: &&Change| {
             let before = bytes;
             bytes += to_json(change).len();
-            before < PUSH_BYTES
+            // The server needs memory for each value, however short its text is.
+            values += change.set.values().map(size).sum::<usize>();
+            before == 0 || before < PUSH_BYTES && values <= CHANGE_VALUES_MAX
         };
         let unsent = from(after.unwrap_or(self.head.acknowledged));
         let mut changes =

@@ -70,11 +70,6 @@ impl Routines {
             .any(|edge| edge.text(1) == relation)
     }
 
-    /// Writes those that require nothing.
-    pub fn begin(&mut self, out: &mut String) -> Result<()> {
-        self.write_ready(out)
-    }
-
     /// Writes those that have only waited for this table or view.
     pub fn after(&mut self, relation: &str, out: &mut String) -> Result<()> {
         self.written.insert(relation.to_owned());
@@ -87,7 +82,8 @@ impl Routines {
         self.write_ready(out)
     }
 
-    fn write_ready(&mut self, out: &mut String) -> Result<()> {
+    /// Writes the routines whose requirements are all written.
+    pub fn write_ready(&mut self, out: &mut String) -> Result<()> {
         while let Some(at) = self.waiting.iter().position(|r| self.is_ready(r)) {
             let routine = self.waiting.remove(at);
             let definition = routine.text(1).trim_end();

@@ -188,7 +188,7 @@ impl Schema {
         let types = super::types::read(client, dump).await?;
         before.push_str(&types.definitions);
         all.write_sequences(&mut before)?;
-        routines.begin(&mut before)?;
+        routines.write_ready(&mut before)?;
         before.push_str(&types.constraints);
         let defaults = all.take_calling_defaults(&routines);
         let (mut tables, mut after) = (Vec::new(), String::new());

@@ -16,8 +16,8 @@ const PUBLIC_IF_SAFE: &str = "DO $$ DECLARE other name := (SELECT r.rolname FROM
         SELECT proowner, pronamespace FROM pg_proc UNION SELECT oprowner, oprnamespace FROM pg_operator
         UNION SELECT typowner, typnamespace FROM pg_type)) LIMIT 1); BEGIN
     IF other IS NULL THEN PERFORM set_config('search_path', 'public', false); ELSE
-    RAISE EXCEPTION 'schema public is not searched, because role % has or can create objects in it', other
-    USING HINT = 'Load the dump into a new database, as its owner.'; END IF; END $$;
+    RAISE WARNING 'schema public is not searched, because role % has or can create objects in it', other
+    USING HINT = 'If an operator or a function is not found, load the dump as the owner of a new database, with no CREATE on public for others.'; END IF; END $$;
 ";
 /// The owners of relations and routines, as a list of names.
 const OWNERS: &str = "SELECT string_agg(quote_ident(rolname), ', ' ORDER BY rolname) FROM pg_roles WHERE oid IN (\

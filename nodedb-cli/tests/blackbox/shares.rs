@@ -479,3 +479,16 @@ async fn temporary_tables_leave_memory_for_indexes() {
     }
     run(&node.root, "INSERT INTO kept VALUES (1)").await;
 }
+
+#[tokio::test]
+async fn recursion_ends_before_the_stack_does() {
+    let folder = Folder::new("shares-stack");
+    // With less memory, the statement would reach that limit first.
+    let mut command = serving(
+        folder.path(),
+        &["--shards", "4", "--cores", "1", "--memory", "8GB"],
+    );
+    let server = Server::launch(command.stderr(Stdio::null())).expect("starts");
+    let statement = format!("SELECT {}'1'", "INTERVAL ".repeat(200_000));
+    assert_eq!(code(&server.connect().await, &statement).await, "54001");
+}

@@ -76,13 +76,10 @@ async fn a_load_that_searches_public_calls_no_overload_of_the_target() {
         CREATE MATERIALIZED VIEW m AS SELECT f()";
     let made = from.connect().await.batch_execute(schema).await;
     made.expect("a schema");
-    let (to, _client) = with_traps(&folders[1]).await;
+    let (to, client) = with_traps(&folders[1]).await;
     let file = folders[0].path().join("1.sql");
     let url = format!("postgres://nodedb@{}/nodedb", from.pg);
-    for (options, refusal) in [
-        (&["--postgres"][..], "role eve has or can create objects"),
-        (&[], "of role eve is not trusted"),
-    ] {
+    for options in [&["--postgres"][..], &[]] {
         let mut ndb = std::process::Command::new(env!("CARGO_BIN_EXE_ndb"));
         let done = ndb
             .args(["dump", "--url", &url])
@@ -91,7 +88,20 @@ async fn a_load_that_searches_public_calls_no_overload_of_the_target() {
             .status();
         assert!(done.expect("it runs").success());
         let said = text(&dump::ndb(&to, "load", &file).stderr);
-        assert!(said.contains(refusal), "{said}");
+        if options.is_empty() {
+            assert!(said.contains("of role eve is not trusted"), "{said}");
+        } else {
+            // This file keeps its empty path.
+            assert_eq!(
+                texts(&client, "TABLE m").await,
+                [[Some("1".to_owned())]],
+                "{said}"
+            );
+            client
+                .batch_execute("DROP FUNCTION f CASCADE")
+                .await
+                .expect("dropped");
+        }
     }
 }
 

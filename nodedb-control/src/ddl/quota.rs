@@ -48,8 +48,8 @@ pub(super) fn charge_pending(ddl: &DdlContext) -> Result<()> {
     (ddl.command.open.schema).charge(|| ddl.caller.account(), bytes)
 }
 
-/// Checks a statement that has made all of its changes. `before`: the catalog that it began with. `is_loading`: its
-/// session has turned `check_function_bodies` off, as dumps do.
+/// Checks a statement that has made all of its changes. `before`: the catalog that it began with. `is_loading`: a
+/// superuser loads a dump.
 pub async fn check_statement(
     ddl: &DdlContext,
     before: &Arc<Snapshot>,
@@ -57,7 +57,7 @@ pub async fn check_statement(
 ) -> Result<()> {
     let (open, number) = (&ddl.command.open, ddl.command.within.command);
     let changes = open.schema.since(number);
-    if !(is_loading && ddl.who().is_superuser) {
+    if !is_loading {
         changes
             .iter()
             .try_for_each(|change| check_size(ddl, change))?;

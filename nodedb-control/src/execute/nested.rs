@@ -343,6 +343,14 @@ fn deeper(depth: u8) -> Result<u8> {
     )
 }
 
+/// A result column of an internal query that has the stored value of a column. Without it, a `regclass` becomes its name.
+pub(crate) fn as_stored(value: Sql, column: &nodedb_types::Column) -> Sql {
+    match column.shown_as {
+        Some(_) => nodedb_sql::sql!("CAST({} AS {})", value, Sql::data_type(&column.data_type)),
+        None => value,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -370,13 +378,5 @@ mod tests {
         ];
         let keys: std::collections::BTreeSet<_> = all.iter().map(RunAs::cache_key).collect();
         assert_eq!(keys.len(), all.len());
-    }
-}
-
-/// A result column of an internal query that has the stored value of a column. Without it, a `regclass` becomes its name.
-pub(crate) fn as_stored(value: Sql, column: &nodedb_types::Column) -> Sql {
-    match column.shown_as {
-        Some(_) => nodedb_sql::sql!("CAST({} AS {})", value, Sql::data_type(&column.data_type)),
-        None => value,
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::ddl::{attempt, consumer, quota, statement};
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::offload;
 use nodedb_sql::build::cache_key;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::database;
@@ -31,6 +32,9 @@ use crate::runtime;
 use crate::transaction::locks::table;
 use crate::transaction::{StatementContext, Transaction};
 use crate::write::audit::By;
+
+/// A dump may be loaded on a machine that is this many times slower.
+const LOADING_TIME_FACTOR: u64 = 10;
 
 impl Session {
     /// Runs a schema change as a statement of the session's transaction, or as one of its own.
@@ -95,10 +99,7 @@ impl Session {
         let open = command.open.clone();
         let by = By::new(caller.clone(), self.activity());
         let number = command.within.command;
-        let is_loading = self
-            .settings
-            .get("check_function_bodies")
-            .is_ok_and(|value| value == "off");
+        let is_loading = self.is_loading();
         let once = async move |ddl: &DdlContext, stop: &mut Stop| {
             let before = ddl.command.open.catalog();
             let done = match task.clone()(ddl.clone(), stop.clone()).await? {
@@ -123,7 +124,16 @@ impl Session {
             changed
         };
         let worker = self.worker.clone();
-        Box::pin(async move { Session::change(&worker, tag, &limits, whole).await })
+        Box::pin(async move { Session::change(&worker, tag, &limits, is_loading, whole).await })
+    }
+
+    /// Whether a superuser has turned `check_function_bodies` off, as dumps do. Definitions then get more room and time,
+    /// so that those which were only just accepted load again (C1).
+    pub(super) fn is_loading(&self) -> bool {
+        self.settings
+            .get("check_function_bodies")
+            .is_ok_and(|value| value == "off")
+            && self.who().is_superuser
     }
 
     /// Runs a schema change as a task of its own, so that it ends whatever the client does. Once the
@@ -132,13 +142,15 @@ impl Session {
         worker: &Rc<Worker>,
         tag: &'static str,
         limits: &Deadline,
+        is_loading: bool,
         task: impl FnOnce(Rc<Worker>, Stop) -> T,
     ) -> Result<Execution>
     where
         T: Future<Output = Result<Outcome>> + 'static,
     {
         let (stopper, stop) = stop::pair();
-        let task = task(worker.clone(), stop);
+        let factor = if is_loading { LOADING_TIME_FACTOR } else { 1 };
+        let task = offload::with_longer_scopes(factor, Box::pin(task(worker.clone(), stop)));
         let mut change = runtime::spawn(&*worker.runtime, task);
         let outcome = match limits.guard(&mut change).await {
             Ok(outcome) => outcome,

@@ -337,7 +337,7 @@ impl Session {
                 let by = by();
                 let task =
                     |_, mut stop| async move { ddl::stream::create(&by, &new, &mut stop).await };
-                Session::change(&self.worker, tag, limits, task).await
+                Session::change(&self.worker, tag, limits, self.is_loading(), task).await
             }
             StreamStatement::Drop { names, if_exists } => {
                 let mut notices = Vec::new();
@@ -347,7 +347,7 @@ impl Session {
                         ddl::stream::drop(&by, &name, if_exists, &mut stop).await
                     };
                     notices.extend(
-                        Session::change(&self.worker, tag, limits, task)
+                        Session::change(&self.worker, tag, limits, false, task)
                             .await?
                             .notices,
                     );

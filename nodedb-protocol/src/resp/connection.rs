@@ -183,12 +183,14 @@ impl Client {
             (Held::Transaction, transaction),
             (Held::Replies, out.len()),
         ];
+        let counted = self.memory.get(Held::Replies);
         if !self.is_closing
-            && let Err(failure) = all
+            && all
                 .into_iter()
-                .try_for_each(|(kind, bytes)| self.hold(kind, bytes))
+                .any(|(kind, bytes)| self.hold(kind, bytes).is_err())
         {
-            *out = error_of(&failure).encoded(self.version).into();
+            // An error would tell the client that the command has had no effect.
+            out.truncate(counted);
         }
         !self.is_closing
     }

@@ -273,9 +273,7 @@ impl Wire<'_> {
 /// Sends replies that may be large. Returns false if the connection ends: the client is gone, or they cannot be held.
 async fn send_all(stream: &mut Stream, replies: Vec<u8>, buffers: &Arc<Buffers>) -> bool {
     let Ok(_counted) = buffers.reserve(replies.len()) else {
-        drop(replies);
-        // The client may be gone.
-        let _ = stream.write_all(b"-OOM out of memory\r\n").await;
+        // An error in their place would tell the client that a write has had no effect.
         return false;
     };
     stream.write_all(&replies).await.is_ok()

@@ -7,7 +7,6 @@ use nodedb_types::{Collection, Failure, Index, IndexId, RelationName, Result, Sq
 use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::stop::Stop;
 use crate::ddl::table::partition::inherit::counterparts;
-use crate::ddl::table::rewrite;
 
 pub async fn run(ddl: &DdlContext, what: &Reindex, stop: &mut Stop) -> Result<Outcome> {
     let catalog = ddl.catalog();
@@ -105,11 +104,11 @@ async fn rebuild(
         if only.is_some_and(|only| *only != index.name) {
             continue;
         }
-        if change::references_by(&ddl.catalog(), index)
-            .next()
-            .is_some()
-        {
-            rewrite::lock_referring(ddl, table.id, stop).await?;
+        // Writers of these tables hold locks on the entries that are replaced.
+        let referring =
+            Vec::from_iter(change::references_by(&ddl.catalog(), index).map(|(of, _)| of.id));
+        for id in referring.into_iter().filter(|id| *id != table.id) {
+            ddl.lock_exclusive(id, stop).await?;
         }
         if change::delete_index(ddl, index).await? {
             let index = Index {

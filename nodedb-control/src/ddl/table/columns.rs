@@ -60,8 +60,9 @@ pub async fn refuse_field(ddl: &DdlContext, collection: &Collection, name: &str)
         return Ok(());
     }
     let message = format!("field \"{name}\" of relation \"{table}\" already exists");
-    Err(Failure::new(SqlState::DuplicateColumn, message)
-        .with_hint("Remove the field from all documents first, or choose another name."))
+    Err(Failure::new(SqlState::DuplicateColumn, message).with_hint(
+        "Remove the field from all documents and their history first, or choose another name.",
+    ))
 }
 
 /// The position of a column, or 42703.

@@ -534,11 +534,7 @@ pub async fn lock_to_truncate(
 
 /// Waits for the writers of the tables that refer to a locked table, and keeps them out. Their locks on its rows and unique
 /// entries are lost when these are replaced.
-pub(in crate::ddl) async fn lock_referring(
-    ddl: &DdlContext,
-    table: CollectionId,
-    stop: &mut Stop,
-) -> Result<()> {
+async fn lock_referring(ddl: &DdlContext, table: CollectionId, stop: &mut Stop) -> Result<()> {
     let mut locked = BTreeSet::from([table]);
     // A referring table may be replaced during the wait.
     let referring = || Vec::from_iter(ddl.catalog().references_to(table).map(|(of, _)| of.id));

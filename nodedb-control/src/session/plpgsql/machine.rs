@@ -25,6 +25,8 @@ use crate::session::Session;
 /// Work between two looks at the clock. A step counts 1, and an expression that may take long [`HEAVY_WORK`].
 const WORK_PER_CHECK: u32 = 128;
 pub(super) const HEAVY_WORK: u32 = 32;
+/// A failure up to this size is caught also when the statement has no memory left.
+const UNCHARGED_FAILURE_BYTES_MAX: usize = 2048;
 
 /// One call of a routine.
 pub(super) struct Machine<'a> {
@@ -504,7 +506,9 @@ impl<'a> Machine<'a> {
                 self.frame
                     .set(handlers.message, failure.message().into(), style)?;
                 let mut memory = Charge::new(self.session.inner.account()?);
-                memory.add(failure.bytes())?;
+                if failure.bytes() > UNCHARGED_FAILURE_BYTES_MAX {
+                    memory.add(failure.bytes())?;
+                }
                 self.stack.push(Control::Handler {
                     failure,
                     _memory: memory,
