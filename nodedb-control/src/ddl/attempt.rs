@@ -180,8 +180,7 @@ pub async fn run<T>(
         }
         attempts += 1;
         ddl.caller.limits.check()?;
-        let number = ddl.command.within.command;
-        Box::pin(ddl.command.open.undo(number, true)).await?;
+        Box::pin(ddl.command.open.undo(&ddl.attempt.undo_point, true)).await?;
         (caller, command) = (ddl.caller, ddl.command.again());
         if caller.command.is_some() {
             caller.command = Some(command.clone());

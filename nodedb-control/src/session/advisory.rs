@@ -27,6 +27,7 @@ impl Session {
         calls: &Arc<Calls>,
     ) -> Result<Execution> {
         let run = loop {
+            let undo_point = caller.command.as_ref().map(|command| command.cursor());
             let run = match plan {
                 Plan::Lock(_) => {
                     let what = "an advisory lock in a SELECT that locks rows";
@@ -54,9 +55,9 @@ impl Session {
             if run.is_ok() || !calls.locks.wait(&caller).await? {
                 break run;
             }
-            if let Some(command) = &caller.command {
+            if let Some((command, undo_point)) = caller.command.as_ref().zip(undo_point) {
                 let next = command.again();
-                command.open.undo(command.within.command, false).await?;
+                command.open.undo(&undo_point, false).await?;
                 caller.command = Some(next);
             }
             plan = again().await?;

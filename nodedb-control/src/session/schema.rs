@@ -98,7 +98,7 @@ impl Session {
         };
         let open = command.open.clone();
         let by = By::new(caller.clone(), self.activity());
-        let number = command.within.command;
+        let undo_point = command.cursor();
         let is_loading = self.is_loading();
         let once = async move |ddl: &DdlContext, stop: &mut Stop| {
             let before = ddl.command.open.catalog();
@@ -116,7 +116,7 @@ impl Session {
             let changed = attempt::run(caller.clone(), command, &mut stop, once).await;
             match &changed {
                 // What it has done before it was skipped goes.
-                Ok(Outcome::Skipped(_)) if !is_alone => open.undo(number, false).await?,
+                Ok(Outcome::Skipped(_)) if !is_alone => open.undo(&undo_point, false).await?,
                 _ if !is_alone => {}
                 Ok(Outcome::Done | Outcome::Noted(_)) => open.commit(&caller).await?,
                 _ => open.roll_back().await,

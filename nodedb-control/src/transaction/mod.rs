@@ -327,6 +327,16 @@ impl Transaction {
         }
     }
 
+    /// Keeps what the statement of this number sees until the result is dropped.
+    pub(crate) fn cursor_at(&self, command: CommandNumber) -> Cursor {
+        *self.reading.borrow_mut().entry(command).or_insert(0) += 1;
+        Cursor {
+            reading: self.reading.clone(),
+            lost: self.lost.clone(),
+            command,
+        }
+    }
+
     /// Where a statement reads.
     pub fn snapshot(&self) -> SnapshotGuard {
         if self.isolation() == Isolation::ReadCommitted {
@@ -406,7 +416,7 @@ impl Transaction {
             savepoints[at].command
         };
         self.lose(from);
-        self.undo(from, false).await?;
+        self.undo_from(from, false).await?;
         // It may have been a deadlock victim, and it still holds other locks.
         self.worker.node.victims.remove(self.id);
         Ok(from)
@@ -428,8 +438,14 @@ impl Transaction {
         self.worker.dispatcher.owners(shards.iter().copied())
     }
 
+    /// Takes back the statements from that of `point` on. Only a savepoint or a [`Cursor`] makes the cores keep the row
+    /// versions from before a statement, so `point` must have been made before the statement wrote.
+    pub(crate) async fn undo(&self, point: &Cursor, keeps_locks: bool) -> Result<()> {
+        self.undo_from(point.command, keeps_locks).await
+    }
+
     /// Undoes the statements from this number on. With `keeps_locks`, their rows stay locked.
-    pub async fn undo(&self, from: CommandNumber, keeps_locks: bool) -> Result<()> {
+    async fn undo_from(&self, from: CommandNumber, keeps_locks: bool) -> Result<()> {
         let dispatcher = &self.worker.dispatcher;
         let statement = self.worker.system_statement(self.worker.node.clock.now());
         let mut readers = Vec::new();
@@ -644,13 +660,7 @@ async fn abort(worker: Rc<Worker>, txn: TxnId, cores: Vec<CoreId>, steps: Vec<Le
 impl Command {
     /// Keeps what it sees until the result is dropped.
     pub fn cursor(&self) -> Cursor {
-        let (reading, command) = (self.open.reading.clone(), self.within.command);
-        *reading.borrow_mut().entry(command).or_insert(0) += 1;
-        Cursor {
-            reading,
-            lost: self.open.lost.clone(),
-            command,
-        }
+        self.open.cursor_at(self.within.command)
     }
 
     /// What it has read, where that matters.
@@ -737,6 +747,14 @@ impl Command {
         let mut within = Arc::unwrap_or_clone(self.again().within);
         within.first = self.within.command;
         Arc::new(within)
+    }
+
+    /// A command that reads at this one's snapshot, and also sees all that the transaction has written so far.
+    pub(crate) fn with_own_writes(&self) -> Command {
+        Command {
+            within: self.again().within,
+            ..self.clone()
+        }
     }
 
     /// The statement that runs in its place, at a new snapshot.

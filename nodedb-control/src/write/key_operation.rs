@@ -150,9 +150,10 @@ async fn within(
     }
     for tries in 1.. {
         caller.limits.check()?;
+        let undo_point = command.cursor();
         match attempt(&caller, &command, on, operations).await {
             Err(failure) if failure.retry() => {
-                try_again(&mut caller, &mut command, tries, failure).await?;
+                try_again(&mut caller, &mut command, undo_point, tries, failure).await?;
             }
             other => return other,
         }

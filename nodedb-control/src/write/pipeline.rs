@@ -121,6 +121,9 @@ impl Pipeline {
         if let Some(triggers) = &triggers {
             Box::pin(self.announce(caller, &collection, triggers)).await?;
         }
+        if plan.arbiters.is_some() && !self.queue.is_empty() {
+            Box::pin(self.index_earlier(caller, command, &collection)).await?;
+        }
         let mut is_indexed = matches!(plan.source, WriteSource::RowByRow(_));
         let form = if is_indexed { Form::Tracked } else { form };
         let (mut done, changes) = match (plan, form) {
@@ -173,12 +176,31 @@ impl Pipeline {
             affected: done.affected,
             watched,
             changes,
+            merged_at: Vec::new(),
             is_indexed,
             triggers,
             role: caller.nested_role(),
             portion,
         });
         Ok(done)
+    }
+
+    /// Runs stage 3 for the earlier writes of a table, so that an `ON CONFLICT` finds their unique entries.
+    async fn index_earlier(
+        &mut self,
+        caller: &StatementContext,
+        command: &Command,
+        table: &Arc<Collection>,
+    ) -> Result<()> {
+        for earlier in &mut self.queue {
+            if earlier.collection.id == table.id
+                && !std::mem::replace(&mut earlier.is_indexed, true)
+            {
+                unique::update_all(caller, command, (table, &earlier.watched), &earlier.changes)
+                    .await?;
+            }
+        }
+        Ok(())
     }
 
     /// Stage 1.
@@ -214,6 +236,7 @@ impl Pipeline {
         }) {
             Some(waiting) => {
                 waiting.affected += written.affected;
+                waiting.merged_at.push(waiting.changes.len());
                 waiting.changes.extend(written.changes);
             }
             None => self.queue.push_back(written),
@@ -228,6 +251,7 @@ impl Pipeline {
             affected: rows,
             watched: [].into(),
             changes: Vec::new(),
+            merged_at: Vec::new(),
             is_indexed: true,
             triggers: None,
             role: None,
@@ -263,7 +287,17 @@ impl Pipeline {
                     .is_some_and(Triggers::are_instead)
             {
                 exclusions.extend(exclusion::checks(command, &written));
-                foreign_key::enforce(caller, command, &written, &mut checks, &mut self).await?;
+                for changes in written.steps() {
+                    foreign_key::enforce(
+                        caller,
+                        command,
+                        &written,
+                        changes,
+                        &mut checks,
+                        &mut self,
+                    )
+                    .await?;
+                }
             }
             if table.properties.takes_part_in_sync() {
                 Box::pin(sync::record(caller, command, &written)).await?;

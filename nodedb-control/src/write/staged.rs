@@ -23,7 +23,7 @@ use crate::persist::sync;
 use crate::transaction::deadlock::unless_deadlocked;
 
 use crate::transaction::two_phase::staged_bytes;
-use crate::transaction::{Command, StatementContext};
+use crate::transaction::{Command, Cursor, StatementContext};
 
 /// Runs of a statement without a pause between them.
 const QUICK_TRIES: u32 = 3;
@@ -59,6 +59,7 @@ pub async fn write(
     };
     loop {
         caller.limits.check()?;
+        let undo_point = command.cursor();
         let failure = match pipeline::run(&caller, &command, plan).await {
             Err(failure) if is_unseen_duplicate(&failure) => {
                 return Err(command.unseen_duplicate(failure, &arbiters));
@@ -67,7 +68,14 @@ pub async fn write(
             other => return other,
         };
         tries += 1;
-        Box::pin(try_again(&mut caller, &mut command, tries, failure)).await?;
+        Box::pin(try_again(
+            &mut caller,
+            &mut command,
+            undo_point,
+            tries,
+            failure,
+        ))
+        .await?;
         plan = Box::pin(again()).await?;
     }
 }
@@ -77,11 +85,12 @@ pub async fn write(
 pub(crate) async fn try_again(
     caller: &mut StatementContext,
     command: &mut Command,
+    undo_point: Cursor,
     tries: u32,
     failure: Failure,
 ) -> Result<()> {
     let is_stale = caller.stale() || failure.needs_new_plan();
-    command.open.undo(command.within.command, !is_stale).await?;
+    command.open.undo(&undo_point, !is_stale).await?;
     if is_stale {
         return Err(failure);
     }

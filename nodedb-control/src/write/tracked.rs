@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch};
 use nodedb_bridge::plan::{
-    Get, Lock, LockRow, LockRows, LockWaiting, Locked, OutputColumn, RowWrite,
+    Get, Lock, LockRow, LockRows, LockWaiting, Locked, OnConflict, OutputColumn, RowAction,
+    RowWrite,
 };
 use nodedb_query::plan::trigger::Triggers;
 use nodedb_query::plan::{
@@ -33,6 +34,8 @@ pub(super) struct Written {
     pub watched: Arc<[usize]>,
     /// Empty if no column is tracked.
     pub changes: Vec<Change>,
+    /// Where the changes of each further write begin, if several were merged for their triggers.
+    pub merged_at: Vec<usize>,
     /// The entries of unique indexes are written already.
     pub is_indexed: bool,
     /// Set if they are to be fired.
@@ -41,6 +44,17 @@ pub(super) struct Written {
     pub role: Option<nodedb_types::RoleId>,
     /// The ends of `FOR PORTION OF`.
     pub portion: Option<Box<[Value; 2]>>,
+}
+
+impl Written {
+    /// The changes of each merged write. A later write may change a row of an earlier one again.
+    pub fn steps(&self) -> impl Iterator<Item = &[Change]> {
+        let starts = [0].into_iter().chain(self.merged_at.iter().copied());
+        let ends = self.merged_at.iter().copied().chain([self.changes.len()]);
+        starts
+            .zip(ends)
+            .map(|(start, end)| &self.changes[start..end])
+    }
 }
 
 /// Whether a value is unchanged. An equal one in another form is a change: 1.00 for 1.0, or 30 days for a month.
@@ -171,7 +185,18 @@ pub(super) async fn decided(
     writes: Vec<RowWrite>,
 ) -> Result<Staged> {
     check_size(caller, writes.iter().map(write_bytes).sum())?;
-    let (statement, _guard) = caller.snapshot();
+    let has_on_conflict = writes.first().is_some_and(|write| matches!(&write.action, RowAction::Insert { on_conflict, .. } if !matches!(on_conflict, OnConflict::Fail)));
+    let (statement, _guard) = if has_on_conflict || arbiters.is_some() {
+        // A row that an earlier part or a routine of this statement has deleted is no conflict.
+        let command = caller.command.as_ref().map(Command::with_own_writes);
+        StatementContext {
+            command,
+            ..caller.clone()
+        }
+        .snapshot()
+    } else {
+        caller.snapshot()
+    };
     let mut others = Vec::new();
     let taken = match &arbiters {
         None => None,

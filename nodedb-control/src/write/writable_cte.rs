@@ -64,6 +64,8 @@ async fn within(caller: &StatementContext, command: &Command, parts: &impl Parts
     loop {
         caller.limits.check()?;
         let mut arbiters = Vec::new();
+        // It also keeps what the parts see: what follows from their writes has higher numbers.
+        let undo_point = command.cursor();
         let done = attempt(&caller, &command, parts, &mut arbiters).await;
         // An ON CONFLICT may meet a key that has come since its snapshot.
         let came_between = |failure: &Failure| {
@@ -83,7 +85,7 @@ async fn within(caller: &StatementContext, command: &Command, parts: &impl Parts
             other => return other,
         };
         tries += 1;
-        try_again(&mut caller, &mut command, tries, failure).await?;
+        try_again(&mut caller, &mut command, undo_point, tries, failure).await?;
         parts.again();
     }
 }
@@ -98,8 +100,6 @@ async fn attempt(
     let mut caller = caller.clone();
     caller.command = Some(command.clone());
     let caller = &caller;
-    // What follows from the writes has higher numbers, and leaves what the parts see.
-    let _cursor = command.cursor();
     let (mut written, mut pipeline) = (Vec::new(), Pipeline::default());
     // Rows that parts hold for those behind them.
     let mut memory = Vec::new();

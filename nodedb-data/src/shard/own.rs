@@ -80,7 +80,8 @@ impl OwnRow {
             surrogate: self.surrogate,
             birth: self.base.as_ref().map(|base| base.birth),
             row: self.content(),
-            is_whole: self.is_whole,
+            // An undo can bring back a deletion, so nobody may come to refer to the key meanwhile.
+            is_whole: self.is_whole || self.versions.iter().any(|(_, row)| row.is_none()),
         }
     }
 

@@ -210,3 +210,43 @@ fn one_role_has_a_share_of_runs_and_settings_across_databases() {
         assert_eq!(ask(&admin, runs).await, "24");
     });
 }
+
+#[test]
+fn an_undo_keeps_earlier_writes_and_their_locks() {
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    block_on(async {
+        let (first, _) = connect(&node, "nodedb").await;
+        let (second, _) = connect(&node, "nodedb").await;
+        let (watcher, _) = connect(&node, "nodedb").await;
+        let tables = "CREATE TABLE p (id int PRIMARY KEY); INSERT INTO p VALUES (1), (2); \
+            CREATE TABLE c (v int, x int REFERENCES p ON DELETE SET NULL, y int REFERENCES p ON DELETE SET NULL); \
+            CREATE TABLE d (v int, x int REFERENCES p ON DELETE CASCADE); INSERT INTO d VALUES (1, 1)";
+        run(&first, tables).await;
+        let pid = ask(&first, "SET deadlock_timeout = 1; SELECT pg_backend_pid()").await;
+        run(&first, "BEGIN; INSERT INTO c VALUES (7, 1, 1)").await;
+        run(&second, "BEGIN; UPDATE d SET v = 2").await;
+        let commit = async {
+            until(
+                &watcher,
+                &format!("SELECT cardinality(pg_blocking_pids({pid})) > 0"),
+                "t",
+            )
+            .await;
+            run(&second, "COMMIT").await;
+        };
+        // The deletion writes the row of `c` twice, meets a conflict in `d`, and runs again.
+        futures::join!(run(&first, "DELETE FROM p WHERE id = 1; COMMIT"), commit);
+        assert_eq!(ask(&first, "TABLE c").await, "7 NULL NULL");
+
+        run(
+            &first,
+            "BEGIN; DELETE FROM p; SAVEPOINT s; INSERT INTO p VALUES (2)",
+        )
+        .await;
+        assert_eq!(
+            ask(&second, "SET lock_timeout = 1; INSERT INTO d VALUES (1, 2)").await,
+            "55P03"
+        );
+    });
+}

@@ -261,6 +261,18 @@ fn with_value(collection: &Collection, at: usize, value: Value) -> Result<Arc<[u
     Ok(row::encode(&values, &types)?.into())
 }
 
+/// Stores a wider type of a column, whose values stay as they are. A check may still tell the types apart.
+async fn widen(ddl: &DdlContext, changed: Collection, at: usize) -> Result<()> {
+    ddl.replace(changed.clone()).await?;
+    let name = changed.columns[at].name.to_lowercase().replace('"', "\"\"");
+    for check in &changed.checks {
+        if check.is_valid && check.condition.to_lowercase().contains(&name) {
+            holds(ddl, &changed, check).await?;
+        }
+    }
+    Ok(())
+}
+
 /// What is left of a column.
 pub fn dropped(at: usize, data_type: DataType) -> Column {
     Column {
@@ -632,6 +644,7 @@ async fn set_type(
     if using.is_none()
         && definition::is_wider(from, to)
         && !is_computed
+        && !collection.columns[at].is_generated
         && declared.domain.is_none()
         && changed.columns[at].collation == collection.columns[at].collation
         && matches!(
@@ -639,7 +652,7 @@ async fn set_type(
             None | Some(CatalogType::Varchar | CatalogType::Varchars)
         )
     {
-        ddl.replace(changed).await?;
+        widen(ddl, changed, at).await?;
     } else {
         let mut values: Values = rewrite::same(collection, changed.kept());
         if let Some(using) = &using

@@ -73,7 +73,7 @@ impl Session {
         // The statements of routines note their own.
         let policies = self.preparing.policies.get();
         let done = loop {
-            let first = open.last_command() + 1;
+            let undo_point = open.cursor_at(open.last_command() + 1);
             let mut caller = self.caller(bound.schema_versions().clone(), limits);
             caller.policies = policies;
             caller.sequences.clone_from(&sequences);
@@ -85,7 +85,7 @@ impl Session {
                 None => false,
             };
             if has_waited || done.as_ref().is_err_and(Failure::retry) {
-                Box::pin(open.undo(first, false)).await?;
+                Box::pin(open.undo(&undo_point, false)).await?;
             }
             if !has_waited {
                 break done;

@@ -10,13 +10,13 @@
 mod deferred;
 mod keys;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{Lock, LockRow, LockRows, LockWaiting, Locked};
 use nodedb_bridge::request::Op;
-use nodedb_query::plan::Watched;
+use nodedb_query::plan::{Change, Watched};
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::failure::Object;
@@ -62,11 +62,12 @@ pub(super) async fn enforce(
     caller: &StatementContext,
     command: &Command,
     written: &Written,
+    changes: &[Change],
     checks: &mut Vec<Check>,
     writer: &mut impl Writer,
 ) -> Result<()> {
     for reference in &written.collection.references {
-        let keys = new_references(written, reference)?;
+        let keys = new_references(written, changes, reference)?;
         if !keys.is_empty() {
             checks.push(Check::Present {
                 of: written.collection.clone(),
@@ -75,7 +76,7 @@ pub(super) async fn enforce(
             });
         }
     }
-    let referred = referring(caller, command, written).await?;
+    let referred = referring(caller, command, written, changes).await?;
     if referred.is_empty() {
         return Ok(());
     }
@@ -104,6 +105,7 @@ pub(super) async fn enforce(
                     }
                 }
                 _ => {
+                    refuse_second_action(of, reference, &removed)?;
                     // The default may be the removed key itself, and a new key may be rounded to it.
                     let to = &written.collection;
                     let mut columns = reference.columns.iter().zip(&reference.to_columns);
@@ -172,6 +174,7 @@ async fn referring(
     caller: &StatementContext,
     command: &Command,
     written: &Written,
+    changes: &[Change],
 ) -> Result<Vec<Referred>> {
     loop {
         let catalog = command.open.catalog();
@@ -183,7 +186,7 @@ async fn referring(
             }) {
                 continue;
             }
-            let removed = removed(written, reference)?;
+            let removed = removed(written, changes, reference)?;
             if !removed.is_empty() {
                 for table in std::iter::once(of).chain(catalog.descendants(of)) {
                     Box::pin(table::share(caller, table.id)).await?;
@@ -222,10 +225,10 @@ fn referred(
 }
 
 /// The keys that the rows of a write refer to, and did not before.
-fn new_references(written: &Written, reference: &Reference) -> Result<Keys> {
+fn new_references(written: &Written, changes: &[Change], reference: &Reference) -> Result<Keys> {
     let values = |row: &Watched| row.of(&written.watched, &reference.columns);
     let mut keys = Keys::default();
-    for change in &written.changes {
+    for change in changes {
         if let Some(after) = change.after.as_ref().map(values)
             && change.before.as_ref().map(values).as_ref() != Some(&after)
         {
@@ -251,7 +254,11 @@ struct RemovedKey {
 }
 
 /// Keys that foreign keys refer to and that their rows have no more.
-fn removed(written: &Written, reference: &Reference) -> Result<Vec<RemovedKey>> {
+fn removed(
+    written: &Written,
+    changes: &[Change],
+    reference: &Reference,
+) -> Result<Vec<RemovedKey>> {
     let values = |row: &Option<Watched>| {
         let values = row
             .as_ref()?
@@ -259,9 +266,9 @@ fn removed(written: &Written, reference: &Reference) -> Result<Vec<RemovedKey>> 
         Some(values.into_iter().cloned().collect::<Vec<_>>())
     };
     let key = |values: &Vec<Value>| key::of_all(values);
-    let mut removed: HashMap<Vec<u8>, RemovedKey> = HashMap::new();
+    let mut removed: BTreeMap<Vec<u8>, RemovedKey> = BTreeMap::new();
     let mut there = BTreeSet::new();
-    for change in &written.changes {
+    for change in changes {
         if let Some(after) = &values(&change.after) {
             there.insert(key(after)?);
         }
@@ -289,11 +296,67 @@ fn removed(written: &Written, reference: &Reference) -> Result<Vec<RemovedKey>> 
             );
         }
     }
-    let removed = removed.into_iter().map(|(bytes, mut removed)| {
-        removed.is_there = there.contains(&bytes);
-        removed
-    });
-    Ok(removed.collect())
+    // A key comes after the key whose place it takes, so that actions in several chunks never meet a moved row again.
+    let mut ordered = Vec::with_capacity(removed.len());
+    while let Some(first) = removed.pop_first() {
+        let (start, mut next) = (ordered.len(), Some(first));
+        while let Some((bytes, mut own)) = next {
+            own.is_there = there.contains(&bytes);
+            let after = own
+                .after
+                .as_ref()
+                .filter(|after| !after.iter().any(Value::is_null));
+            next = after
+                .map(key)
+                .transpose()?
+                .and_then(|after| removed.remove_entry(&after));
+            ordered.push(own);
+        }
+        ordered[start..].reverse();
+    }
+    Ok(ordered)
+}
+
+/// Fails with 0A000 if keys move to other rows in a column on which a second foreign key acts. Its action would take the
+/// new values for old ones, and move the referencing rows again.
+fn refuse_second_action(
+    of: &Collection,
+    reference: &Reference,
+    removed: &[RemovedKey],
+) -> Result<()> {
+    let acts = |other: &&Reference| {
+        other.name != reference.name
+            && !matches!(
+                other.on_update,
+                ReferenceAction::NoAction | ReferenceAction::Restrict
+            )
+    };
+    for (at, column) in reference.columns.iter().enumerate() {
+        let moves = |own: &RemovedKey| {
+            own.is_there
+                && own.after.as_ref().is_some_and(|after| {
+                    after[at].is_null() || key::of(&after[at]) != key::of(&own.before[at])
+                })
+        };
+        if let Some(other) = of
+            .references
+            .iter()
+            .filter(acts)
+            .find(|other| other.columns.contains(column))
+            && removed.iter().any(moves)
+        {
+            let detail = format!(
+                "The constraints \"{}\" and \"{}\" of table \"{}\" share a column.",
+                reference.name, other.name, of.name
+            );
+            return Err(Failure::unsupported(
+                "shifting or exchanging keys under two ON UPDATE actions",
+            )
+            .with_detail(detail)
+            .with_hint("Change the keys to unused values first."));
+        }
+    }
+    Ok(())
 }
 
 /// Keys by what becomes of the rows that refer to them.
