@@ -96,8 +96,10 @@ const COLUMNS: &str = "SELECT a.attrelid, a.attnum, quote_ident(a.attname), \
      LEFT JOIN pg_collation l ON l.oid = a.attcollation AND l.collname <> 'default' \
      LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum \
      WHERE c.relkind IN ('r', 'p') AND NOT a.attisdropped ORDER BY a.attrelid, a.attnum";
+/// One row for each column. Only the first row of a view has its query, which is costly to print.
 const VIEWS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), \
-     quote_ident(a.attname), pg_get_viewdef(c.oid), c.relname, c.oid, \
+     quote_ident(a.attname), \
+     CASE WHEN a.attnum > min(a.attnum) OVER (PARTITION BY c.oid) THEN '' ELSE pg_get_viewdef(c.oid) END, c.relname, c.oid, \
      c.relkind, c.relispopulated, array_to_string(c.reloptions, ', '), \
      format_type(a.atttypid, a.atttypmod) || coalesce(' COLLATE ' || quote_ident(l.collname), '') \
      FROM pg_class c LEFT JOIN pg_attribute a ON a.attrelid = c.oid \
