@@ -102,7 +102,7 @@ impl MemoryPool {
         }
     }
 
-    fn free(&self) -> usize {
+    pub(crate) fn free(&self) -> usize {
         let own = self.room(self.used());
         self.parent.as_ref().map_or(own, |all| own.min(all.free()))
     }
@@ -112,6 +112,13 @@ impl MemoryPool {
         if let Some(parent) = &self.parent {
             parent.force(bytes);
         }
+    }
+
+    /// Counts bytes that are held already, whatever the limit says.
+    pub(crate) fn lend(self: &Arc<Self>, bytes: usize) -> Loan {
+        self.force(bytes);
+        let pool = self.clone();
+        Loan { pool, bytes }
     }
 
     /// Bytes that accounts have borrowed.
@@ -147,6 +154,18 @@ impl MemoryPool {
     }
 }
 
+/// Bytes of a pool that are in use without an account, until this is dropped.
+pub(crate) struct Loan {
+    pool: Arc<MemoryPool>,
+    bytes: usize,
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        self.pool.give(self.bytes);
+    }
+}
+
 /// Bytes held for one statement, on whatever thread. Charges beyond the limit fail with 53200.
 #[derive(Debug)]
 pub struct MemoryAccount {
@@ -157,6 +176,10 @@ pub struct MemoryAccount {
 }
 
 const POOL_IS_FULL: &str = "The running statements together have reached their memory limit.";
+
+pub(crate) fn pool_exhausted() -> Failure {
+    Failure::new(SqlState::OutOfMemory, "out of memory").with_detail(POOL_IS_FULL)
+}
 
 /// Whether a statement got 53200 within its own limit, so that it may succeed when others have ended.
 pub fn is_pool_exhausted(failure: &Failure) -> bool {

@@ -15,6 +15,8 @@
 //! of its credits. A failure and a dropped writer count as ends, so the reader can wait for the
 //! other streams and choose among several failures.
 
+pub mod memory;
+
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,6 +26,8 @@ use arrow::array::RecordBatch;
 use futures::task::AtomicWaker;
 use nodedb_types::{CommitTs, Failure, TxnId};
 
+use self::memory::Meter;
+use crate::account::Loan;
 use crate::flag::{Countdown, Queued, Waiting};
 use crate::plan::{LockWait, Locked, ScanReport, TextStatistics};
 use crate::wake::Wake;
@@ -131,20 +135,29 @@ pub fn open(
             worker,
             ended: false,
             left: false,
+            meter: None,
+            offered: None,
         },
-        ReplyReader { ring: rx, header },
+        ReplyReader {
+            ring: rx,
+            header,
+            _meter: None,
+        },
     )
 }
 
 /// The core's end.
 pub struct ReplyWriter {
-    ring: rtrb::Producer<Frame>,
+    ring: rtrb::Producer<(Frame, Option<Loan>)>,
     header: Arc<Header>,
     worker: u16,
     /// The last frame has been sent.
     ended: bool,
     /// See [`ReplyWriter::leave`].
     left: bool,
+    meter: Option<Arc<Meter>>,
+    /// The memory of the batch that waits for credit.
+    offered: Option<Loan>,
 }
 
 /// What becomes of a frame that was sent.
@@ -157,6 +170,14 @@ pub enum Sent {
 }
 
 impl ReplyWriter {
+    /// Counts a new stream and its batches until both ends are dropped. The stream must not be part of a [`Gathering`],
+    /// whose reader is not woken for a single batch.
+    pub fn meter(&mut self, reader: &mut ReplyReader, meter: Meter) {
+        assert!(self.header.gathering.is_none(), "it could wait for ever");
+        self.meter = Some(Arc::new(meter));
+        reader._meter = self.meter.clone();
+    }
+
     /// Puts a frame into the stream, or gives it back when there is no credit. The caller then
     /// tries again after the core's wake; the reader rings it when it has taken a frame.
     // The frame is handed back, and boxing it would cost every send an allocation.
@@ -164,13 +185,14 @@ impl ReplyWriter {
     pub fn try_send(&mut self, frame: Frame) -> Result<Sent, Frame> {
         let is_over = matches!(frame, Frame::End(_) | Frame::Failed(_));
         let is_failure = matches!(frame, Frame::Failed(_));
-        if let Err(rtrb::PushError::Full(frame)) = self.ring.push(frame) {
-            self.header.writer_waits.announce();
-            // The reader may have made room before it could see that somebody waits.
-            self.ring
-                .push(frame)
-                .map_err(|rtrb::PushError::Full(frame)| frame)?;
+        if self.offered.is_none() {
+            self.offered = self.meter.as_ref().and_then(|meter| meter.count(&frame));
         }
+        if !self.has_credit() {
+            return Err(frame);
+        }
+        let pushed = self.ring.push((frame, self.offered.take()));
+        assert!(pushed.is_ok(), "the ring had a slot and has one producer");
         let was_ended = self.ended;
         self.ended |= is_over;
         let Some(gathering) = &self.header.gathering else {
@@ -203,9 +225,20 @@ impl ReplyWriter {
         self.header.writer_gone.store(true, Ordering::Release);
     }
 
-    /// True when a frame would be taken now.
+    /// Whether a frame would be taken now. If not, the reader wakes the core when it takes the next frame.
     pub fn has_credit(&self) -> bool {
-        self.ring.slots() > 0
+        self.has_room() || {
+            self.header.writer_waits.announce();
+            // The reader may have made room before it could see that somebody waits.
+            self.has_room()
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        match &self.meter {
+            Some(meter) if self.offered.is_some() && meter.is_throttled() => !self.has_backlog(),
+            _ => !self.ring.is_full(),
+        }
     }
 
     /// Whether the reader was told of frames and has not taken them yet.
@@ -242,8 +275,9 @@ impl Drop for ReplyWriter {
 
 /// The reader's end: `Send`, so that it moves with its task.
 pub struct ReplyReader {
-    ring: rtrb::Consumer<Frame>,
+    ring: rtrb::Consumer<(Frame, Option<Loan>)>,
     header: Arc<Header>,
+    _meter: Option<Arc<Meter>>,
 }
 
 impl ReplyReader {
@@ -271,7 +305,7 @@ impl ReplyReader {
 
     /// A frame that is there already.
     pub fn take(&mut self) -> Option<Frame> {
-        let frame = self.ring.pop().ok()?;
+        let (frame, _) = self.ring.pop().ok()?;
         if self.header.writer_waits.take() {
             self.header.core.notify();
         }

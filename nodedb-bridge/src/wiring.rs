@@ -11,6 +11,7 @@ use nodedb_types::{CoreId, limits};
 
 use crate::event::{Emitted, LowMark};
 use crate::replica::ReplicaEnds;
+use crate::reply::memory::ReplyMemory;
 use crate::reply::{Doorbell, Pump, doorbells};
 use crate::request::Request;
 use crate::set_aside::SetAsideList;
@@ -49,6 +50,8 @@ pub struct WorkerEnds {
     pub requests: Vec<rtrb::Producer<Request>>,
     /// By core.
     pub core_wakes: Vec<Arc<Wake>>,
+    /// By core; all workers share it.
+    pub reply_memory: Vec<ReplyMemory>,
     pub pump: Pump,
     /// By core; only on worker 0.
     pub upcalls: Vec<rtrb::Consumer<Upcall>>,
@@ -74,6 +77,8 @@ pub struct Depths {
     pub streams: usize,
     pub upcalls: usize,
     pub events: usize,
+    /// The [`ReplyMemory`] of one core, in bytes.
+    pub reply_bytes: usize,
 }
 
 impl Default for Depths {
@@ -83,6 +88,7 @@ impl Default for Depths {
             streams: limits::STREAMS_PER_WORKER_MAX,
             upcalls: limits::REQUEST_RING,
             events: limits::EVENT_RING,
+            reply_bytes: limits::REPLY_MEMORY_BYTES_MIN,
         }
     }
 }
@@ -140,6 +146,7 @@ pub fn wire(
         });
     }
     let mut worker_ends = Vec::new();
+    let reply_memory = Vec::from_iter((0..cores).map(|_| ReplyMemory::new(depths.reply_bytes)));
     for (worker, wake) in worker_wakes.into_iter().enumerate() {
         let (pump, bells) = doorbells(cores as usize, depths.streams, wake);
         let mut requests = Vec::new();
@@ -153,6 +160,7 @@ pub fn wire(
             worker: worker as u16,
             requests,
             core_wakes: core_ends.iter().map(|c| c.wake.clone()).collect(),
+            reply_memory: reply_memory.clone(),
             pump,
             upcalls: if worker == 0 {
                 std::mem::take(&mut upcall_consumers)

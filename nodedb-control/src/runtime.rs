@@ -7,11 +7,15 @@ use std::future::Future;
 use std::pin::Pin;
 
 use futures::future::{Either, LocalBoxFuture, select};
+use nodedb_bridge::share::Claimant;
 
 /// Tasks and sleep. One per worker, never shared between threads.
 pub trait Runtime {
     /// Runs a task to its end on this thread, whatever becomes of the caller.
     fn spawn(&self, task: LocalBoxFuture<'static, ()>);
+
+    /// Counts the time of the calling task, and of the tasks that it spawns from now on, for this claimant (B2).
+    fn work_for(&self, _claimant: Claimant) {}
 
     /// Ready once the monotone clock (`TimeSource::monotonic_ns`) has reached `ns`.
     fn sleep_until(&self, ns: u64) -> LocalBoxFuture<'static, ()>;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use nodedb_bridge::share::Claimant;
+use nodedb_bridge::share::{Claimant, allowance};
 use nodedb_query::ByteLedger;
 use nodedb_types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use nodedb_types::{Failure, Result, SqlState};
@@ -56,11 +56,16 @@ impl Buffers {
 
     /// `alone_bytes_max`: the size up to which the node's only large buffer may exceed the limit.
     fn take(self: &Arc<Self>, bytes: usize, alone_bytes_max: usize) -> Result<Reservation> {
-        let capacity = |total| match total {
-            0 if bytes <= alone_bytes_max => usize::MAX,
-            _ => self.limit,
+        // An oversized buffer counts as the whole share of its role, so the other roles keep theirs.
+        let bytes = match bytes <= alone_bytes_max {
+            true => bytes.min(allowance(self.claimant, self.limit, 0, 0)),
+            false => bytes,
         };
-        if self.used.take(self.claimant, bytes, capacity).is_none() {
+        if self
+            .used
+            .take(self.claimant, bytes, |_| self.limit)
+            .is_none()
+        {
             return Err(Failure::new(SqlState::OutOfMemory, "out of memory")
                 .with_detail("Large messages of connections have used up their memory.")
                 .with_hint("Try again later, or start the server with more --memory."));
@@ -141,6 +146,17 @@ impl Counted {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_oversized_buffer_leaves_room_for_others() {
+        let buffers = Buffers::new(0);
+        let eve = buffers.of(Claimant::Role(nodedb_types::RoleId(100)));
+        let _held = eve
+            .reserve(2 * VALUE_BYTES_MAX)
+            .expect("it is the only one");
+        assert!(eve.reserve(UNCOUNTED_BYTES_MAX + 1).is_err());
+        assert!(buffers.reserve(VALUE_BYTES_MAX / 8).is_ok());
+    }
 
     #[test]
     fn only_large_buffers_are_limited() {

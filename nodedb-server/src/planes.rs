@@ -135,7 +135,7 @@ impl Planes {
         let clock = Arc::new(Clock::new(setup.time.clone()));
         clock.set_following(setup.is_replica);
         let snapshots = Snapshots::new(usize::from(layout.workers), clock.clone());
-        let depths = Depths::default();
+        let depths = depths(config, layout.cores);
         let no_rings = |e| cannot("cannot set up the rings", &e);
         let (mut core_ends, worker_ends, events) =
             wiring::wire(layout.cores, layout.workers, depths).map_err(no_rings)?;
@@ -384,9 +384,21 @@ pub(crate) fn random_word() -> Result<u64> {
     nodedb_control::random::random().map(u64::from_le_bytes)
 }
 
+/// The memory of all statements together, in bytes.
+fn statements_memory(config: &Config) -> usize {
+    usize::try_from(memory::of_node(config) / 4).unwrap_or(usize::MAX)
+}
+
+fn depths(config: &Config, cores: u16) -> Depths {
+    let of_core = statements_memory(config) / usize::from(cores);
+    Depths {
+        reply_bytes: of_core.max(limits::REPLY_MEMORY_BYTES_MIN),
+        ..Depths::default()
+    }
+}
+
 fn facts(config: &Config, shards: u16, key_seed: u64, layout: &Layout) -> NodeConfig {
-    // A quarter of the node's memory is the most that one statement may hold.
-    let memory = usize::try_from(memory::of_node(config) / 4).unwrap_or(usize::MAX);
+    let memory = statements_memory(config);
     NodeConfig {
         cores: layout.cores,
         shards,

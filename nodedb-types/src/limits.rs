@@ -149,6 +149,11 @@ pub const REQUEST_RING: usize = 1024;
 pub const REPLY_CREDITS: usize = 8;
 /// Streams that one worker has open at a time; each is in the doorbell ring at most once.
 pub const STREAMS_PER_WORKER_MAX: usize = 16_384;
+/// Open scans of ordinary roles on one core. The other streams of a worker suffice for one request of each connection.
+pub const SCANS_PER_CORE_MAX: usize = 6144;
+const _: () = assert!(SCANS_PER_CORE_MAX + CONNECTIONS_MAX < STREAMS_PER_WORKER_MAX);
+/// Least memory of one core for these scans and their unread rows, bytes.
+pub const REPLY_MEMORY_BYTES_MIN: usize = 64 << 20;
 /// Events that wait in a core's ring to the event plane.
 pub const EVENT_RING: usize = 4096;
 /// Connections of all protocols together whose clients have logged in, and likewise sessions.
@@ -208,6 +213,8 @@ pub const SORTED_EXPORT_SHARE: usize = 8;
 pub const CURSOR_SHARE_OF_SESSION: usize = 2;
 /// Cursors without HOLD and suspended portals of one session: each may keep a thread of the executor.
 pub const CURSORS_PER_SESSION_MAX: usize = 256;
+/// Bytes that each of these cursors and portals counts for, besides what its statement is charged with.
+pub const PAUSED_QUERY_BYTES: usize = 64 << 10;
 /// The longest payload of a notification, bytes, as in PostgreSQL.
 pub const NOTIFY_PAYLOAD_BYTES_MAX: usize = 7999;
 /// The notifications of one transaction, bytes. They are kept in memory until its commit. More fail with 54000.

@@ -43,7 +43,7 @@ impl Client {
         self.0.write_all(request.as_bytes()).await
     }
 
-    async fn read(&mut self) -> std::io::Result<Reply> {
+    pub async fn read(&mut self) -> std::io::Result<Reply> {
         let mut line = String::new();
         if self.0.read_line(&mut line).await? == 0 {
             return Err(std::io::ErrorKind::UnexpectedEof.into());

@@ -21,7 +21,8 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use nodedb_bridge::reply::{self, Gathering, Header, ReplyReader};
+use nodedb_bridge::reply::memory::ReplyMemory;
+use nodedb_bridge::reply::{self, Frame, Gathering, Header, ReplyReader};
 use nodedb_bridge::request::{Op, Request, Statement};
 use nodedb_bridge::schedule;
 use nodedb_bridge::wake::Wake;
@@ -64,6 +65,7 @@ struct CoreChannel {
     /// It was sent to others as well.
     is_apart: Cell<bool>,
     streams: RefCell<Streams>,
+    reply_memory: ReplyMemory,
 }
 
 /// Every stream that may still be open towards a core.
@@ -84,19 +86,20 @@ impl Streams {
 }
 
 impl Dispatcher {
-    /// `ends`: the worker's rings, of which the pump and the upcalls stay with the caller.
-    pub fn new(
-        worker: u16,
-        requests: Vec<rtrb::Producer<Request>>,
-        core_wakes: Vec<Arc<Wake>>,
+    /// Takes the request rings out of `ends`. The pump and the upcalls stay with the caller.
+    pub fn of_ends(
+        ends: &mut WorkerEnds,
         streams_max: usize,
         runtime: Rc<dyn Runtime>,
     ) -> Dispatcher {
-        assert_eq!(requests.len(), core_wakes.len(), "one wake per core");
+        let requests = std::mem::take(&mut ends.requests);
+        assert_eq!(requests.len(), ends.core_wakes.len(), "one wake per core");
         let channels = requests
             .into_iter()
-            .zip(core_wakes)
-            .map(|(requests, wake)| CoreChannel {
+            .zip(ends.core_wakes.clone())
+            .zip(ends.reply_memory.clone())
+            .map(|((requests, wake), reply_memory)| CoreChannel {
+                reply_memory,
                 requests: RefCell::new(requests),
                 wake,
                 owes_wake: Cell::new(false),
@@ -105,7 +108,7 @@ impl Dispatcher {
             })
             .collect();
         let inner = Rc::new(Inner {
-            worker,
+            worker: ends.worker,
             channels,
             streams_max,
             waiting: RefCell::default(),
@@ -150,21 +153,6 @@ impl Dispatcher {
                 .iter()
                 .for_each(|channel| channel.is_apart.set(true));
         }
-    }
-
-    /// Takes the request rings out of `ends`; what is left is the worker's pump and upcalls.
-    pub fn of_ends(
-        ends: &mut WorkerEnds,
-        streams_max: usize,
-        runtime: Rc<dyn Runtime>,
-    ) -> Dispatcher {
-        Dispatcher::new(
-            ends.worker,
-            std::mem::take(&mut ends.requests),
-            ends.core_wakes.clone(),
-            streams_max,
-            runtime,
-        )
     }
 
     pub fn cores(&self) -> u16 {
@@ -228,12 +216,24 @@ impl Dispatcher {
         if streams.headers.len() >= self.0.streams_max || requests.is_full() {
             return Err(op);
         }
-        let (writer, reader) = reply::open(
+        let (mut writer, mut reader) = reply::open(
             limits::REPLY_CREDITS,
             self.0.worker,
             channel.wake.clone(),
             gathering.cloned(),
         );
+        // Other requests end without a client's help, so they cannot pile up.
+        if matches!(op, Op::Query(_)) && gathering.is_none() {
+            match channel.reply_memory.admit(statement.account.claimant()) {
+                Ok(Some(meter)) => writer.meter(&mut reader, meter),
+                Ok(None) => {}
+                Err(failure) => {
+                    let sent = writer.try_send(Frame::Failed(failure));
+                    assert!(sent.is_ok(), "a new stream has credit");
+                    return Ok(reader);
+                }
+            }
+        }
         streams.headers.push(writer.header().clone());
         let pushed = requests.push(Request {
             statement: statement.clone(),

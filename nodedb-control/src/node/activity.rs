@@ -181,11 +181,11 @@ impl Activity {
             }
             _ => without_secrets(statement),
         };
-        let (code, detail) = (failure.sqlstate(), failure.detail());
+        let (code, detail) = (failure.sqlstate(), failure.detail().map(cut));
         let message = match (&shown, failure.code()) {
             // It quotes what stands there.
             (Cow::Owned(_), SqlState::SyntaxError) => "syntax error",
-            _ => failure.message(),
+            _ => cut(failure.message()),
         };
         if is_of_server(failure.code()) {
             tracing::error!(

@@ -67,7 +67,7 @@ impl Job {
     pub fn finish(&self, outcome: Result<(), &Failure>) {
         let state = match outcome {
             Ok(()) => JobState::Done,
-            Err(failure) => JobState::Failed(failure.message().to_owned()),
+            Err(failure) => JobState::Failed(super::activity::cut(failure.message()).to_owned()),
         };
         *self.state.lock().unwrap_or_else(PoisonError::into_inner) = state;
     }

@@ -246,6 +246,7 @@ impl Session {
             self.may_become(value)?;
             self.settings.set("role", "none")?;
         }
+        self.charge_settings(name.len() + value.len())?;
         self.settings.set(name, value)
     }
 

@@ -75,13 +75,17 @@ impl Session {
     }
 
     /// Fails unless this new session of a client may stay. It is registered already, so a statement that needs the
-    /// database for itself either sees it or is seen here.
+    /// database for itself, or that locks the role out, either sees it or is seen here.
     fn check_admitted(&self, role: &Role) -> Result<()> {
         let (node, id) = (&self.worker.node, self.worker.database());
         let (is_locked, catalog) = (
             node.relations.is_taken(locks::sessions_of(id)),
             node.catalogs.shared(),
         );
+        if !(catalog.role_by_id(role.id)).is_some_and(|now| now.has(Right::Login)) {
+            let message = format!("role \"{}\" is not permitted to log in", role.name);
+            return Err(Failure::new(SqlState::InvalidAuthorization, message));
+        }
         let database = catalog.database_named(&self.info.database)?;
         if is_locked || database.id != id || !database.allows_connections {
             let message = format!(

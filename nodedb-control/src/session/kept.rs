@@ -1,6 +1,6 @@
 //! Memory that a session keeps between its statements (law P5).
 //!
-//! Prepared statements, portals, the rows of cursors and savepoints are charged to the session's own account. It
+//! Prepared statements, portals, the rows of cursors, savepoints and settings are charged to the session's own account. It
 //! draws from a part of the statements' memory, so idle sessions cannot take all of it. Queries that are paused in
 //! a cursor or a portal share a second part.
 //!
@@ -16,6 +16,7 @@ use nodedb_bridge::share::Claimant;
 use nodedb_query::catalog::ResultColumn;
 use nodedb_types::limits::{
     CURSOR_SHARE_OF_SESSION, CURSORS_PER_SESSION_MAX, KEPT_SHARE_OF_SESSION, KEPT_SHARE_OF_TREES,
+    PAUSED_QUERY_BYTES, SETTINGS_BYTES_MAX,
 };
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
@@ -30,13 +31,17 @@ pub(super) struct Kept {
     pub statements: Arc<MemoryPool>,
     /// For the session's queries that can be paused.
     pub cursors: Arc<MemoryPool>,
-    paused: Paused,
+    /// Each [`Paused`] query is charged here.
+    paused: Arc<MemoryAccount>,
+    /// For the largest size that the settings have had.
+    settings: Charge,
     pub counted: Counted,
 }
 
-/// One of the queries that a session has paused; the clones are counted.
-#[derive(Clone, Default)]
-pub struct Paused(Rc<()>);
+/// Counts one query that a session has paused, until it is dropped.
+pub struct Paused {
+    _memory: Charge,
+}
 
 /// A prepared statement as a session keeps it.
 #[derive(Clone)]
@@ -92,11 +97,14 @@ impl Kept {
         let all = node.memory.limit();
         let account = MemoryAccount::of(node.kept.share_of(claimant), all / KEPT_SHARE_OF_SESSION);
         let statements = node.memory.share_of(claimant);
+        let cursors = statements.part(all / CURSOR_SHARE_OF_SESSION);
+        let account = Arc::new(account);
         Kept {
-            account: Arc::new(account),
-            cursors: statements.part(all / CURSOR_SHARE_OF_SESSION),
+            settings: Charge::new(account.clone()),
+            account,
+            paused: Arc::new(MemoryAccount::of(cursors.clone(), usize::MAX)),
+            cursors,
             statements,
-            paused: Paused::default(),
             counted,
         }
     }
@@ -121,14 +129,16 @@ impl Session {
         }
     }
 
-    /// Counts one more query that waits for its client. Fails with 54000 when there are too many.
+    /// Counts one more query that waits for its client. Fails with 54000 when there are too many, or with 53200.
     pub fn pause(&self) -> Result<Paused> {
-        if Rc::strong_count(&self.kept.paused.0) > CURSORS_PER_SESSION_MAX {
+        if self.kept.paused.used() >= CURSORS_PER_SESSION_MAX * PAUSED_QUERY_BYTES {
             let message =
                 format!("a session has at most {CURSORS_PER_SESSION_MAX} open cursors and portals");
             return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
         }
-        Ok(self.kept.paused.clone())
+        let mut _memory = Charge::new(self.kept.paused.clone());
+        _memory.add(PAUSED_QUERY_BYTES)?;
+        Ok(Paused { _memory })
     }
 
     /// Keeps a statement that was prepared from `text`, and charges `more` bytes with it. Fails with 53200 when not
@@ -162,6 +172,15 @@ impl Session {
         let again = again.ok_or_else(|| Failure::internal("a statement without a text"))?;
         again.check_shape(&evicted.parameters, evicted.columns.as_deref())?;
         Ok(again)
+    }
+
+    /// Charges the settings before they grow by `more` bytes. Fails with 53200.
+    pub(super) fn charge_settings(&mut self, more: usize) -> Result<()> {
+        // A transaction keeps the values for its rollback, and those that `SET LOCAL` has replaced.
+        const COPIES: usize = 3;
+        let bytes = COPIES * (self.settings.bytes() + more).min(SETTINGS_BYTES_MAX);
+        let charge = &mut self.kept.settings;
+        charge.add(bytes.saturating_sub(charge.bytes()))
     }
 
     /// Charges memory that the session keeps beyond the present statement. Fails with 53200 at its limit.

@@ -176,6 +176,7 @@ impl Session {
         let settings = Settings::new(&role.name, parameters)?;
         let node = &worker.node;
         let claimant = Claimant::of_role(role);
+        worker.runtime.work_for(claimant);
         let place = node.sessions.enter(claimant, secret, |id| {
             let (clock, logging) = (node.clock.clone(), node.facts.logging);
             Activity::new(
@@ -244,6 +245,7 @@ impl Session {
             inner: Rc::default(),
             is_pausing: false,
         };
+        session.charge_settings(0)?;
         session.settings_changed();
         session.check_role()?;
         Ok(session)

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use nodedb_query::TextSettings;
 use nodedb_query::catalog::{Setting, names_in, similar};
 use nodedb_types::datatype::table::regconfig::{Dictionary, REGCONFIG};
-use nodedb_types::limits::{SEARCH_PATH_BYTES_MAX, SETTINGS_BYTES_MAX};
+use nodedb_types::limits::{NAME_BYTES_MAX, SEARCH_PATH_BYTES_MAX, SETTINGS_BYTES_MAX};
 use nodedb_types::name::SearchPath;
 use nodedb_types::notice::Level;
 use nodedb_types::text::Style;
@@ -26,7 +26,7 @@ use crate::node::cluster::FollowerReads;
 use crate::node::recall::Accuracy;
 use crate::transaction::LockTimeouts;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
-use restrictions::{RESTRICTED_KINDS, TRUSTED_OWNERS, relation_kinds};
+use restrictions::{RESTRICTED_KINDS, TRUSTED_OWNERS, relation_kinds, role_names};
 
 /// PostgreSQL's release that we speak like, and our own.
 pub const SERVER_VERSION: &str = concat!("15.0 (NodeDB ", env!("CARGO_PKG_VERSION"), ")");
@@ -77,7 +77,7 @@ const fn setting(
 /// Every setting, sorted by lower-case name.
 #[rustfmt::skip]
 const TABLE: &[Definition] = &[
-    setting("application_name", "", true, Some(any), "Name of the client program."),
+    setting("application_name", "", true, Some(cut_as_name), "Name of the client program."),
     setting("bytea_output", "hex", false, Some(|v| only(v, &["hex", "escape"], &[])), "Output format of bytea."),
     setting("check_function_bodies", "on", false, Some(on_or_off), "Whether CREATE FUNCTION checks the body."),
     setting("client_encoding", "UTF8", true, Some(style::encoding), "Encoding of text on the wire."),
@@ -129,7 +129,7 @@ const TABLE: &[Definition] = &[
     setting("TimeZone", "UTC", true, Some(style::time_zone), "Time zone of the session."),
     setting("transaction_isolation", "read committed", false, None, "Isolation of the present transaction."),
     setting("transaction_read_only", "off", false, None, "Whether the present transaction is read-only."),
-    setting(TRUSTED_OWNERS, "*", false, Some(search_path), "Roles whose tables, views and routines a statement may use, beside superusers and its own role; * is all."),
+    setting(TRUSTED_OWNERS, "*", false, Some(role_names), "Roles whose tables, views and routines a statement may read, write or call, beside superusers and its own role; * is all."),
     setting(VECTOR_RECALL, "0.98", false, Some(recall), "Mean recall that nearest-neighbour searches aim at; 1 is exact."),
     setting("xmloption", "content", false, Some(|v| only(v, &["content", "document"], &[])), "For XML, which is kept as text."),
 ];
@@ -671,6 +671,10 @@ type Checked = std::result::Result<String, Refusal>;
 
 fn any(value: &str) -> Checked {
     Ok(value.to_owned())
+}
+
+fn cut_as_name(value: &str) -> Checked {
+    any(&value[..value.floor_char_boundary(NAME_BYTES_MAX)])
 }
 
 fn only(value: &str, supported: &[&str], known: &[&str]) -> Checked {

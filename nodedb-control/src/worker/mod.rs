@@ -4,17 +4,22 @@
 //! first worker only), and serves the sessions handed to it. Sessions never move between workers.
 //! An idle worker sleeps in epoll on its eventfd and its sockets.
 
+mod fairness;
 pub mod pool;
 mod pump;
 
+use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::clock::TimeSource;
+use nodedb_bridge::share::Claimant;
 
-use crate::node::polls::{Polls, Timed};
+use self::fairness::Fairness;
+use crate::node::polls::Polls;
 use crate::runtime::Runtime;
 
 pub use pump::pump;
@@ -25,18 +30,54 @@ pub use nodedb_types::limits::STACK_BYTES;
 pub struct TokioRuntime {
     time: Arc<dyn TimeSource>,
     polls: Arc<Polls>,
+    fairness: Rc<Fairness>,
 }
 
 impl TokioRuntime {
     pub fn new(time: Arc<dyn TimeSource>, polls: Arc<Polls>) -> Rc<TokioRuntime> {
-        Rc::new(TokioRuntime { time, polls })
+        let fairness = Rc::default();
+        Rc::new(TokioRuntime {
+            time,
+            polls,
+            fairness,
+        })
     }
 }
 
 impl Runtime for TokioRuntime {
-    fn spawn(&self, task: LocalBoxFuture<'static, ()>) {
+    fn spawn(&self, mut task: LocalBoxFuture<'static, ()>) {
         let (time, polls) = (self.time.clone(), self.polls.clone());
-        tokio::task::spawn_local(Timed::new(task, time, polls));
+        let fairness = self.fairness.clone();
+        let mut role = fairness.role.get();
+        tokio::task::spawn_local(poll_fn(move |cx| {
+            if role.is_some_and(|role| fairness.holds(role, cx.waker())) {
+                return Poll::Pending;
+            }
+            fairness.role.set(role);
+            let from_ns = time.monotonic_ns();
+            let polled = task.as_mut().poll(cx);
+            let until_ns = time.monotonic_ns();
+            polls.record(until_ns.saturating_sub(from_ns));
+            role = fairness.role.take();
+            if let Some(role) = role
+                && let Some(pause_ns) = fairness.count(role, from_ns, until_ns)
+            {
+                let fairness = fairness.clone();
+                tokio::task::spawn_local(async move {
+                    // reason: the role pauses for this time.
+                    tokio::time::sleep(Duration::from_nanos(pause_ns)).await;
+                    fairness.resume(role);
+                });
+            }
+            polled
+        }));
+    }
+
+    fn work_for(&self, claimant: Claimant) {
+        self.fairness.role.set(match claimant {
+            Claimant::Role(role) => Some(role),
+            Claimant::Superuser | Claimant::Address(_) => None,
+        });
     }
 
     fn sleep_until(&self, ns: u64) -> LocalBoxFuture<'static, ()> {

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
@@ -14,9 +15,14 @@ use serde::de::DeserializeOwned;
 use super::decoded::BodyMemory;
 use super::{BODY_BYTES_MAX, Server};
 use crate::buffers::{Buffers, Counted};
+use crate::login::Admitted;
 use crate::shared::Listening;
 
-/// A whole body. Fails with 54000 if it is too long, 53200 without memory, and 08P01 if the client stops sending.
+/// How often the credentials of a request are checked again while its body arrives.
+const LOGIN_CHECK: Duration = Duration::from_secs(1);
+
+/// A whole body. Fails with 54000 if it is too long, 53200 without memory, 08P01 if the client stops sending, and 28000
+/// if its credentials were revoked meanwhile.
 pub(super) struct Received(pub Result<Bytes>);
 
 impl FromRequest<Server> for Received {
@@ -24,7 +30,9 @@ impl FromRequest<Server> for Received {
 
     async fn from_request(request: Request, server: &Server) -> Result<Received, Infallible> {
         let buffers = buffers_of(&request, server);
-        Ok(Received(read(request, &buffers, BODY_BYTES_MAX).await))
+        Ok(Received(
+            read(request, server, &buffers, BODY_BYTES_MAX).await,
+        ))
     }
 }
 
@@ -53,7 +61,9 @@ pub(super) async fn json<T: DeserializeOwned>(
     }
     let refused = |failure: Failure| (super::status_of(failure.code()), failure);
     let buffers = buffers_of(&request, server);
-    let body = read(request, &buffers, bytes_max).await.map_err(refused)?;
+    let body = read(request, server, &buffers, bytes_max)
+        .await
+        .map_err(refused)?;
     let mut memory = BodyMemory::new(&body, &buffers);
     memory.count(&body).map_err(refused)?;
     let invalid = |why: &dyn std::fmt::Display| {
@@ -83,10 +93,30 @@ fn buffers_of(request: &Request, server: &Server) -> Arc<Buffers> {
     }
 }
 
-async fn read(request: Request, buffers: &Arc<Buffers>, bytes_max: usize) -> Result<Bytes> {
+async fn read(
+    request: Request,
+    server: &Server,
+    buffers: &Arc<Buffers>,
+    bytes_max: usize,
+) -> Result<Bytes> {
+    let login = request.extensions().get::<Admitted>().cloned();
     let mut chunks = request.into_body().into_data_stream();
     let (mut body, mut counted) = (Vec::new(), Counted::new(buffers));
-    while let Some(chunk) = chunks.next().await {
+    // The client decides how long its body takes, and it has no session yet that could be ended.
+    let check_login = || (login.as_ref()).map_or(Ok(()), |login| login.check(&server.node));
+    // reason: nothing announces that credentials are revoked.
+    let mut checks =
+        tokio::time::interval_at(tokio::time::Instant::now() + LOGIN_CHECK, LOGIN_CHECK);
+    loop {
+        let next = tokio::select! {
+            biased;
+            next = chunks.next() => next,
+            _ = checks.tick() => {
+                check_login()?;
+                continue;
+            }
+        };
+        let Some(chunk) = next else { break };
         let chunk = chunk.map_err(|_| incomplete())?;
         if body.len() + chunk.len() > bytes_max {
             return Err(too_long(bytes_max));
@@ -94,6 +124,7 @@ async fn read(request: Request, buffers: &Arc<Buffers>, bytes_max: usize) -> Res
         counted.resize(body.len() + chunk.len())?;
         body.extend_from_slice(&chunk);
     }
+    check_login()?;
     Ok(counted.attach(body))
 }
 

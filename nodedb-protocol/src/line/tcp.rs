@@ -154,8 +154,8 @@ async fn run(stream: Stream, worker: &Rc<Worker>, idle: &Cell<bool>) -> Result<(
 async fn known(node: &Node, incoming: &mut Incoming, origin: Origin) -> Result<Arc<Role>> {
     let certified = incoming.stream.certified();
     let certified = certified.as_deref();
-    let demand = login::demand(node, certified.unwrap_or(OWNER), origin, certified)?;
-    let line = match &demand {
+    let demand = || login::demand(node, certified.unwrap_or(OWNER), origin, certified);
+    let line = match &demand()? {
         // It may have nothing to write for a long time.
         Demand::Nothing(role) => {
             incoming.stream.admission.log_in(node, role)?;
@@ -168,7 +168,8 @@ async fn known(node: &Node, incoming: &mut Incoming, origin: Origin) -> Result<A
         }
     };
     let Some(line) = line else {
-        return match demand {
+        // The role may have changed during the wait.
+        return match demand()? {
             Demand::Nothing(role) => Ok(role),
             Demand::Password(_) => Err(Failure::new(
                 SqlState::InvalidAuthorization,

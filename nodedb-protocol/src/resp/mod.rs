@@ -119,13 +119,16 @@ async fn run(stream: &mut Stream, mut client: Client, idle: &Cell<bool>, buffers
     let (mut parser, mut buffer) = (Parser::default(), BytesMut::new());
     let mut out = Vec::new();
     let (mut counted, mut buffers) = (Counted::new(buffers), buffers.clone());
-    let begun = tokio::time::Instant::now();
+    let mut begun = tokio::time::Instant::now();
     let mut is_opening = true;
     let mut peak_bytes = 0;
     loop {
         if let Some(session) = client.session.as_ref().filter(|_| is_opening) {
             buffers = buffers.of(session.claimant());
             (counted, is_opening) = (Counted::new(&buffers), false);
+        } else if client.session.is_none() && !is_opening {
+            // After `RESET` it has no session that could be ended, so it must log in again in time.
+            (begun, is_opening) = (tokio::time::Instant::now(), true);
         }
         let limits = if client.is_known() { KNOWN } else { UNKNOWN };
         peak_bytes = peak_bytes.max(buffer.len());
@@ -155,7 +158,7 @@ async fn run(stream: &mut Stream, mut client: Client, idle: &Cell<bool>, buffers
             }
         } else if broken.is_none() {
             pubsub::receive(&mut client, &mut out, REPLIES_BYTES);
-            if !out.is_empty() && stream.write_all(&out).await.is_err() {
+            if !out.is_empty() && !send_all(stream, &out, &buffers).await {
                 return;
             }
             out.clear();
@@ -184,7 +187,7 @@ async fn run(stream: &mut Stream, mut client: Client, idle: &Cell<bool>, buffers
             client.close();
         }
         if (client.is_closing() || out.len() >= REPLIES_BYTES)
-            && !send_all(stream, std::mem::take(&mut out), &buffers).await
+            && !send_all(stream, &std::mem::take(&mut out), &buffers).await
         {
             return;
         }
@@ -235,7 +238,7 @@ impl Wire<'_> {
         loop {
             // It is not registered while it writes: a client that does not read would hold up those behind it.
             pubsub::receive(client, self.out, REPLIES_BYTES);
-            let is_sent = send_all(self.stream, std::mem::take(self.out), self.buffers).await;
+            let is_sent = send_all(self.stream, &std::mem::take(self.out), self.buffers).await;
             if !is_sent || self.stream.flush().await.is_err() || client.is_closing() {
                 return None;
             }
@@ -271,12 +274,12 @@ impl Wire<'_> {
 }
 
 /// Sends replies that may be large. Returns false if the connection ends: the client is gone, or they cannot be held.
-async fn send_all(stream: &mut Stream, replies: Vec<u8>, buffers: &Arc<Buffers>) -> bool {
+async fn send_all(stream: &mut Stream, replies: &[u8], buffers: &Arc<Buffers>) -> bool {
     let Ok(_counted) = buffers.reserve(replies.len()) else {
         // An error in their place would tell the client that a write has had no effect.
         return false;
     };
-    stream.write_all(&replies).await.is_ok()
+    stream.write_all(replies).await.is_ok()
 }
 
 /// The requests that have arrived, and what is wrong behind them. Of a client that is not known yet one at a time,

@@ -141,6 +141,7 @@ impl Machine {
             streams: 64,
             upcalls: 1,
             events: 4,
+            ..Depths::default()
         };
         let (mut core_ends, workers, events) = wire(cores, 1, depths).expect("rings");
         let raft_ends = self

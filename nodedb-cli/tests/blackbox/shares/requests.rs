@@ -154,15 +154,17 @@ async fn what_a_redis_client_holds_is_counted() {
             .await;
         assert!(is_out_of_memory(&reply), "{read}");
     }
-    let mut reply = client.ask("MULTI").await;
-    for _ in 0..40 {
-        if !is_out_of_memory(&reply) {
-            reply = client
-                .ask_long("ECHO", repeat_n("x".repeat(4 << 20), 1))
-                .await;
-        }
+    // The server disconnects the client, which may still be sending then.
+    let mut client = resp::Client::connect(&node.server).await;
+    client.ask("MULTI").await;
+    let (word, mut queued) = ("x".repeat(1 << 20), 0);
+    while client.send(&["ECHO", &word]).await.is_ok()
+        && (client.read().await).is_ok_and(|reply| !matches!(reply, Reply::Error(_)))
+    {
+        queued += 1;
+        assert!(queued < 160, "the queue is not counted");
     }
-    assert!(is_out_of_memory(&reply));
+    assert!(queued > 0);
 }
 
 #[tokio::test]
@@ -218,5 +220,34 @@ async fn cursors_and_lists_of_streams_are_not_for_everybody() {
         request(&node.server, what, &eve, b"")
             .await
             .refused(403, "42501");
+    }
+}
+
+#[tokio::test]
+async fn a_request_does_not_outlive_its_login() {
+    let node = Node::start("requests-parked").await;
+    let body = "SELECT 'answered'";
+    for revoke in ["ALTER ROLE eve PASSWORD 'new'", "ALTER ROLE eve NOLOGIN"] {
+        run(&node.root, "ALTER ROLE eve PASSWORD 'old'").await;
+        let mut parked = TcpStream::connect(node.server.http)
+            .await
+            .expect("connects");
+        let head = format!(
+            "POST /v1/query HTTP/1.1\r\nHost: {}\r\n{SQL}Authorization: Basic {}\r\nConnection: close\r\n\
+             Expect: 100-continue\r\nContent-Length: {}\r\n\r\n",
+            node.server.http,
+            STANDARD.encode("eve:old"),
+            body.len()
+        );
+        parked.write_all(head.as_bytes()).await.expect("sent");
+        // The server asks for the body after it has checked the credentials.
+        let mut asked = [0; "HTTP/1.1 100 Continue\r\n\r\n".len()];
+        parked.read_exact(&mut asked).await.expect("a reply");
+        assert!(asked.starts_with(b"HTTP/1.1 100"));
+        run(&node.root, revoke).await;
+        parked.write_all(body.as_bytes()).await.expect("sent");
+        let mut reply = String::new();
+        parked.read_to_string(&mut reply).await.expect("a reply");
+        assert!(reply.contains("28000"), "{revoke}: {reply}");
     }
 }

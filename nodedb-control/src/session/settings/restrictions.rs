@@ -12,6 +12,11 @@ pub(super) fn relation_kinds(value: &str) -> Checked {
     is_valid.then_some(kinds).ok_or(Refusal::Invalid)
 }
 
+pub(super) fn role_names(value: &str) -> Checked {
+    schemas(value).ok_or(Refusal::Invalid)?;
+    Ok(value.to_owned())
+}
+
 impl Settings {
     /// Whether `restrict_nonsystem_relation_kind` names views.
     pub fn restricts_views(&self) -> bool {

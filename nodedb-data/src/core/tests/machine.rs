@@ -84,6 +84,7 @@ impl Machine {
                 streams: 64,
                 upcalls: 1,
                 events: 64,
+                ..Depths::default()
             },
             history_bytes_max: 1 << 20,
             checkpoint_units: u64::MAX,

@@ -1,0 +1,91 @@
+//! Keeps the tasks of one role from taking all the time of a worker (B2).
+//!
+//! Tokio polls ready tasks in turn, so a role with many busy sessions makes each round long. A login needs several rounds.
+//!
+//! 1. A task works for the role of its session. It inherits the role of the task that has spawned it.
+//! 2. Long polls add to the debt of that role. Time in which the role has no long poll pays the debt off.
+//! 3. At [`DEBT_NS_MAX`] all tasks of the role pause, and the other tasks get many short rounds.
+//!
+//! Superusers never pause. A role that keeps a worker busy with long polls loses a ninth of that time.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::task::Waker;
+
+use nodedb_types::RoleId;
+
+/// Shorter polls are not counted, nanoseconds. The steps of ordinary statements are shorter.
+const LONG_POLL_NS: u64 = 250_000;
+/// The debt at which a role pauses, nanoseconds.
+const DEBT_NS_MAX: u64 = 50_000_000;
+/// A pause lasts as long as the debt divided by this.
+const DEBT_PER_PAUSE: u64 = 8;
+
+/// The debts and the paused tasks of one worker.
+#[derive(Default)]
+pub(super) struct Fairness {
+    /// The role of the task that is being polled. `None` for superusers, the node, and clients before their login.
+    pub role: Cell<Option<RoleId>>,
+    /// For each role with a debt, the time at which it is paid off.
+    paid_at_ns: RefCell<BTreeMap<RoleId, u64>>,
+    /// For each role that pauses, its ready tasks in their order.
+    paused: RefCell<BTreeMap<RoleId, Vec<Waker>>>,
+}
+
+impl Fairness {
+    /// Whether the role pauses. If so, [`Fairness::resume`] wakes the task.
+    pub fn holds(&self, role: RoleId, task: &Waker) -> bool {
+        let mut paused = self.paused.borrow_mut();
+        let tasks = paused.get_mut(&role);
+        tasks.map(|tasks| tasks.push(task.clone())).is_some()
+    }
+
+    /// Counts a poll. If the role begins a pause, returns its length in nanoseconds.
+    pub fn count(&self, role: RoleId, from_ns: u64, until_ns: u64) -> Option<u64> {
+        let poll_ns = until_ns.saturating_sub(from_ns);
+        if poll_ns < LONG_POLL_NS {
+            return None;
+        }
+        let mut paid_at_ns = self.paid_at_ns.borrow_mut();
+        paid_at_ns.retain(|_, at_ns| *at_ns > from_ns);
+        let debt_ns = paid_at_ns.remove(&role).map_or(0, |at_ns| at_ns - from_ns) + poll_ns;
+        if debt_ns < DEBT_NS_MAX {
+            paid_at_ns.insert(role, until_ns + debt_ns);
+            return None;
+        }
+        self.paused.borrow_mut().entry(role).or_default();
+        Some(debt_ns / DEBT_PER_PAUSE)
+    }
+
+    /// Ends the pause of a role.
+    pub fn resume(&self, role: RoleId) {
+        let tasks = self.paused.borrow_mut().remove(&role);
+        tasks.into_iter().flatten().for_each(Waker::wake);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: u64 = 1_000_000;
+    const EVE: RoleId = RoleId(100);
+
+    /// The first pause of a role that has a poll of a millisecond in each period.
+    fn first_pause(fairness: &Fairness, period_ns: u64) -> Option<u64> {
+        (0..1000).find_map(|at| fairness.count(EVE, at * period_ns, at * period_ns + MS))
+    }
+
+    #[test]
+    fn only_a_role_that_takes_most_of_the_time_pauses() {
+        assert_eq!(first_pause(&Fairness::default(), 2 * MS), None);
+        let fairness = Fairness::default();
+        assert_eq!(
+            first_pause(&fairness, MS),
+            Some(DEBT_NS_MAX / DEBT_PER_PAUSE)
+        );
+        assert!(fairness.holds(EVE, Waker::noop()) && !fairness.holds(RoleId(101), Waker::noop()));
+        fairness.resume(EVE);
+        assert!(!fairness.holds(EVE, Waker::noop()));
+    }
+}
