@@ -28,7 +28,7 @@ pub fn check_length(text: &str) -> Result<()> {
 /// 54001 when the tokens nest too deeply or chain too many operators.
 pub fn check_shape(tokens: &[TokenWithSpan]) -> Result<()> {
     let mut levels = vec![Level::default()];
-    let mut expects_name = false;
+    let (mut expects_name, mut is_qualified) = (false, false);
     // Each pair of brackets in `int[][3][]` makes the type one level deeper.
     let mut brackets = 0;
     for token in tokens {
@@ -41,6 +41,7 @@ pub fn check_shape(tokens: &[TokenWithSpan]) -> Result<()> {
             return Err(too_complex("is nested too deeply"));
         }
         let shape = match shape(&token.token) {
+            _ if is_qualified && matches!(token.token, Token::Word(_) | Token::Mul) => Shape::Leaf,
             // The parser takes these words for names where it expects an operand.
             Shape::Branch | Shape::End if expects_name || !innermost(&mut levels).is_case => {
                 Shape::Leaf
@@ -48,14 +49,21 @@ pub fn check_shape(tokens: &[TokenWithSpan]) -> Result<()> {
             other => other,
         };
         if !matches!(token.token, Token::Whitespace(_)) {
-            expects_name = shape == Shape::Operator || token.token == Token::Period;
+            // `at` is a common name of a column.
+            let is_at = matches!(&token.token, Token::Word(word) if word.keyword == Keyword::AT);
+            expects_name = shape == Shape::Operator && !is_at;
+            is_qualified = token.token == Token::Period;
         }
         match shape {
             Shape::Open | Shape::Case => {
-                levels.push(Level {
-                    is_case: shape == Shape::Case,
-                    operators: 0,
-                });
+                // `CASE` may be a name, so the run goes on until a `WHEN`.
+                let is_case = shape == Shape::Case;
+                let operators = if is_case {
+                    innermost(&mut levels).operators
+                } else {
+                    0
+                };
+                levels.push(Level { is_case, operators });
                 if levels.len() > LEVELS_MAX {
                     return Err(too_complex("is nested too deeply"));
                 }
@@ -205,6 +213,14 @@ mod tests {
             "t.when + then + ".repeat(STATEMENT_TERMS_MAX)
         ))
         .expect_err("a name ends no run");
+        let run = "1 + ".repeat(STATEMENT_TERMS_MAX - 1);
+        for name in ["t.case", "case"] {
+            check(&format!("SELECT {run} {name} + {run} 1")).expect_err("a name begins no run");
+        }
+        for value in ["t.at", "at", "t.*"] {
+            let list = format!("CASE WHEN true THEN {value} END, ").repeat(LEVELS_MAX);
+            check(&format!("SELECT {list} 1")).expect("each CASE ends");
+        }
         let cases = "CASE WHEN true THEN ".repeat(LEVELS_MAX);
         check(&format!("SELECT {cases}")).expect_err("too deep");
     }

@@ -45,9 +45,19 @@ pub fn stored_expression(expression: &Expr) -> Result<String> {
     verified(expression, parse::expression)
 }
 
-/// The same for the query of a view.
+/// The query of a view as the catalog stores it. Fails like [`stored_expression`].
 pub fn stored_query(query: &ast::Query) -> Result<String> {
     verified(query, parse::query)
+}
+
+/// The statement of a schedule as the catalog stores it. Fails like [`stored_expression`].
+pub fn stored_statement(statement: &parse::Statement) -> Result<String> {
+    verified(statement, |text| {
+        match <[_; 1]>::try_from(parse::parse(text)?) {
+            Ok([only]) => Ok(only.statement),
+            Err(_) => Err(Failure::internal("the text is not one statement")),
+        }
+    })
 }
 
 fn verified<T: Print + PartialEq>(tree: &T, parse: fn(&str) -> Result<T>) -> Result<String> {

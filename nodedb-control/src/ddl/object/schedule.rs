@@ -99,7 +99,7 @@ fn define(ddl: &DdlContext, name: RelationName, new: &CreateSchedule) -> Result<
         timeout_us: None,
         history: SCHEDULE_HISTORY,
         search_path: path.join(", "),
-        statement: print::text(&new.statement),
+        statement: print::stored_statement(&new.statement)?,
     };
     for (name, value) in &new.options {
         set_option(ddl, &mut schedule, name, value)?;
