@@ -31,8 +31,9 @@ const FREE_UNITS: u32 = 50;
 /// Values up to this length move out of line last.
 const KEPT_BYTES: usize = 8 << 10;
 
-/// The columns of a row that may move out of line: long ones without an index first, the longest first.
-fn candidates(table: &Table, row: &RowView<'_>) -> Result<Vec<usize>> {
+/// The columns of a row that may move out of line: long ones without an index first, the longest first. With
+/// `keeps_indexed`, short ones without an index also come before those with an index.
+fn candidates(table: &Table, row: &RowView<'_>, keeps_indexed: bool) -> Result<Vec<usize>> {
     let (indexes, mut all) = (table.indexes(), Vec::new());
     for (at, column) in table.collection().columns.iter().enumerate() {
         let physical = column.data_type.physical();
@@ -46,6 +47,7 @@ fn candidates(table: &Table, row: &RowView<'_>) -> Result<Vec<usize>> {
                 .any(|index| index.definition.columns.contains(&at));
             // Short values stay in the row as long as possible, so that they can be indexed later.
             all.push((
+                keeps_indexed && is_indexed,
                 value.len() <= KEPT_BYTES,
                 is_indexed,
                 Reverse(value.len()),
@@ -76,8 +78,13 @@ impl State {
         row: &[u8],
     ) -> Result<Vec<u8>> {
         let room = room_to_end(&table.collection(), row)?;
-        let (stub, values) = stub::split(row, &candidates(table, &RowView::new(row)?)?, room)?;
-        transaction.check_row(table, &stub)?;
+        let split = |keeps_indexed| {
+            let candidates = candidates(table, &RowView::new(row)?, keeps_indexed)?;
+            let (stub, values) = stub::split(row, &candidates, room)?;
+            transaction.check_row(table, &stub).map(|()| (stub, values))
+        };
+        // A value that its index refuses out of line may stay if short ones move, such as defaults of added columns.
+        let (stub, values) = split(false).or_else(|failure| split(true).map_err(|_| failure))?;
         let mut left: usize = values.iter().map(|value| value.len()).sum();
         let reservation = table.log.borrow_mut().reserve(left);
         self.spend_large(units_of(1, 4 * stub.len())).await;

@@ -14,7 +14,9 @@ use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::reply::Frame;
 use nodedb_types::row::RowView;
 use nodedb_types::schema::IndexState;
-use nodedb_types::{Failure, Index, IndexId, Result, ShardId, SqlState, Surrogate, threshold};
+use nodedb_types::{
+    Collection, Failure, Index, IndexId, Result, ShardId, SqlState, Surrogate, threshold,
+};
 
 use super::commit::{Draft, RECORDS_BYTES_MAX, WorkKind};
 use super::executor::first_of;
@@ -44,7 +46,7 @@ impl State {
     /// Answers `Op::Schema`.
     pub async fn schema(&self, step: SchemaStep, reply: &Reply) -> Result<()> {
         let record = match step {
-            SchemaStep::CreateCollection(collection) => SchemaRecord::Collection(collection),
+            SchemaStep::CreateCollection(collection) => return self.define(collection).await,
             SchemaStep::DropCollection(id) => SchemaRecord::DropCollection(id),
             SchemaStep::AddIndex(index) => {
                 self.check_index(&index)?;
@@ -92,6 +94,27 @@ impl State {
             }
         };
         self.log_schema(record).await
+    }
+
+    /// Creates a collection, or gives it another definition. On a full disk that fails, but another definition still takes
+    /// effect in memory: it may undo a change that was rolled back. The next start corrects the logged definition.
+    async fn define(&self, collection: Arc<Collection>) -> Result<()> {
+        let (id, record) = (collection.id, SchemaRecord::Collection(collection));
+        let logged = self.log_schema(record.clone()).await;
+        if logged
+            .as_ref()
+            .is_err_and(|failure| failure.code() == SqlState::DiskFull)
+        {
+            let known = self
+                .shards
+                .values()
+                .filter(|shard| shard.table(id).is_some());
+            let shards: Vec<ShardId> = known.map(|shard| shard.id).collect();
+            if !shards.is_empty() {
+                self.apply_schema(&shards, &record)?;
+            }
+        }
+        logged
     }
 
     /// Waits until the work that is now logged or prepared, and in one of these phases, is applied or aborted.

@@ -1,9 +1,9 @@
 //! `CHECK CLUSTER`: hashes all rows at one entry of the Raft log. No later entry is applied meanwhile.
 
 use nodedb_bridge::replica::{Digest, FromCore};
-use nodedb_types::Result;
 use nodedb_types::row::RowView;
 use nodedb_types::row::stub::{is_stub, with_place};
+use nodedb_types::{Failure, Result};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Replication;
@@ -18,6 +18,16 @@ const PIECE: usize = 128;
 /// Units for a row, and the bytes of it that cost one more.
 const ROW_UNITS: u32 = 10;
 const HASH_BYTES_PER_UNIT: usize = 512;
+
+/// The hash of the inline values of a row. NULLs do not count: a row group pads a row from before an `ADD COLUMN` with
+/// them, and each node forms its own row groups.
+fn hash_cells(row: &[u8], seed: u64) -> Result<u64> {
+    let view = RowView::new(row)?.inline();
+    (0..view.columns()).try_fold(seed, |hash, at| {
+        let of_value = |bytes| xxh3_64_with_seed(bytes, hash.wrapping_add(at as u64));
+        Ok(view.column_bytes(at)?.map_or(hash, of_value))
+    })
+}
 
 impl State {
     pub(super) async fn send_digests(&self, replication: &Replication, index: u64) -> Result<()> {
@@ -56,14 +66,10 @@ impl State {
                         // Not the commit timestamp: a columnar row forgets it.
                         let seed = xxh3_64_with_seed(version.key, surrogate.get().into());
                         let stub = is_stub(version.row).then(|| (version.row.to_vec(), seed));
-                        (
-                            xxh3_64_with_seed(version.row, seed),
-                            version.row.len(),
-                            stub,
-                        )
+                        Ok((hash_cells(version.row, seed)?, version.row.len(), stub))
                     })
                 });
-                let Ok(Some((mut hash, bytes, stub))) = read.await else {
+                let Ok(Some(Ok::<_, Failure>((mut hash, bytes, stub)))) = read.await else {
                     continue;
                 };
                 if let Some((stub, seed)) = stub {
@@ -95,5 +101,22 @@ impl State {
             .await?;
         }
         Ok(hash)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nulls_at_the_end_of_a_row_do_not_count() {
+        let hash = |cells: &[Option<&[u8]>]| {
+            let row = nodedb_types::row::of_cells(cells).expect("a row");
+            hash_cells(&row, 1).expect("a hash")
+        };
+        let (value, empty) = (Some(&b"a"[..]), Some(&b""[..]));
+        assert_eq!(hash(&[value]), hash(&[value, None]));
+        assert_ne!(hash(&[value]), hash(&[None, value]));
+        assert_ne!(hash(&[value]), hash(&[value, empty]));
     }
 }
