@@ -134,7 +134,7 @@ INSERT INTO pairs (key, value) VALUES ('a', 'b')
 CREATE COLLECTION documents
 CREATE ARRAY grid DIMS (x INT [0..9], y INT [-2..2]) ATTRS (n INT) TILE_EXTENTS (2, 2) WITH (dense = true)
 INSERT INTO grid VALUES (1, 1, 1)
-CREATE TABLE versioned (a int, k int GENERATED ALWAYS AS (a + 1) STORED PRIMARY KEY, t regclass, n small) WITH SYSTEM VERSIONING
+CREATE TABLE versioned (a int, k int GENERATED ALWAYS AS (a + 1) STORED PRIMARY KEY, t text, n small) WITH SYSTEM VERSIONING
 INSERT INTO versioned (a, t) VALUES (1, 'base'), (2, 'base')
 UPDATE versioned SET a = 5 WHERE a = 2
 CREATE VIEW past AS SELECT a FROM versioned FOR SYSTEM_TIME ALL

@@ -5,7 +5,8 @@
 //! emptied or rebuilt in between, and the dump fails.
 //!
 //! What comes first is what later statements need: sequences, routines, tables with their keys and checks,
-//! rows, indexes, foreign keys, change streams. Owners and privileges come last.
+//! rows, indexes, foreign keys, change streams. Owners and privileges come last. Retention follows even these,
+//! so that it deletes nothing during the load.
 
 mod access;
 mod events;
@@ -14,6 +15,7 @@ mod history;
 mod models;
 mod routines;
 mod schema;
+mod script;
 mod search_path;
 mod storage;
 mod sync;
@@ -35,6 +37,7 @@ use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 use crate::login;
 use crate::shell::Exit;
 use schema::{Schema, Table};
+use script::Script;
 
 /// The server over PostgreSQL's protocol.
 pub const URL: &str = "postgres://nodedb@127.0.0.1:6432/nodedb";
@@ -173,6 +176,7 @@ async fn set_aside(client: &Client, tables: &[Table], versioned: &[String]) -> V
 
 /// The exit code tells whether rows are missing.
 async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exit> {
+    let out = &mut Script::to(out);
     ask(client, SETTINGS).await?;
     // A role that does not see all rows is told so, and does not dump a part of them.
     ask(client, "SET row_security = off").await?;
@@ -185,16 +189,18 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     let schema = Schema::read(client, dump).await?;
     let synced = sync::read(client, dump).await?;
     let models = models::read(client, dump).await?;
-    writeln!(out, "-- NodeDB dump\n\nSET client_encoding = 'UTF8';")?;
-    writeln!(out, "{}", search_path::initial(dump))?;
+    out.comment("NodeDB dump")?;
+    writeln!(out, "\nSET client_encoding = 'UTF8';")?;
+    out.append(&search_path::initial(dump)?)?;
     // A quoted body may name what comes later. It also gives definitions the room and the time that are kept for loads.
     writeln!(out, "SET check_function_bodies = off;\n")?;
-    out.write_all(models.definitions.as_bytes())?;
-    out.write_all(schema.before.as_bytes())?;
+    out.append(&models.definitions)?;
+    out.append(&schema.before)?;
     let lost = set_aside(client, &schema.tables, &history::tables(client).await?).await;
     for name in &lost {
         // Escaped, because a name can have a line break.
-        writeln!(out, "-- INCOMPLETE: the rows of {name:?} are missing\n")?;
+        out.comment(&format!("INCOMPLETE: the rows of {name:?} are missing"))?;
+        writeln!(out)?;
     }
     let readable = || schema.tables.iter().filter(|own| !lost.contains(&own.name));
     ask(client, "BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
@@ -205,10 +211,11 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
         copy(client, table, out).await?;
     }
     history::write(client, dump, &schema.tables, &lost, out).await?;
-    let periods = history::periods(client, dump, &schema.tables).await?;
+    // The unquoted body of a routine may need a period.
+    out.append(&history::periods(client, dump, &schema.tables).await?)?;
     let events = events::read(client, dump).await?;
-    out.write_all(events.topics.as_bytes())?;
-    out.write_all(schema.derived.as_bytes())?;
+    out.append(&events.topics)?;
+    out.append(&schema.derived)?;
     for table in readable().filter(is_late) {
         copy(client, table, out).await?;
     }
@@ -226,15 +233,17 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
             position.text(1)
         )?;
     }
-    out.write_all(schema.after.as_bytes())?;
-    out.write_all(periods.as_bytes())?;
-    out.write_all(models.embeddings.as_bytes())?;
-    out.write_all(synced.as_bytes())?;
-    out.write_all(events.consumers.as_bytes())?;
+    out.append(&schema.after)?;
+    out.append(&models.embeddings)?;
+    out.append(&synced)?;
+    out.append(&events.consumers)?;
+    out.append(&events.retention)?;
+    out.append(&schema.retention)?;
     if Schema::read(client, dump).await? != schema {
         bail!("the schema has changed while it was dumped\n  run it again");
     }
-    writeln!(out, "\n-- end of the dump")?;
+    writeln!(out)?;
+    out.comment("end of the dump")?;
     out.flush()?;
     Ok(match lost.is_empty() {
         true => Exit::Good,
@@ -243,7 +252,7 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
 }
 
 /// Writes the rows of a table.
-async fn copy(client: &Client, table: &Table, out: &mut impl Write) -> Result<()> {
+async fn copy(client: &Client, table: &Table, out: &mut Script<impl Write>) -> Result<()> {
     let target = match table.columns.join(", ") {
         none if none.is_empty() => table.name.clone(),
         columns => format!("{} ({columns})", table.name),
@@ -256,7 +265,7 @@ async fn copy_rows(
     client: &Client,
     source: &str,
     target: &str,
-    out: &mut impl Write,
+    out: &mut Script<impl Write>,
 ) -> Result<()> {
     let rows = client.copy_out(&format!("COPY {source} TO STDOUT")).await;
     let mut rows = std::pin::pin!(rows.map_err(|e| anyhow!(told(&e)))?);
@@ -265,15 +274,15 @@ async fn copy_rows(
         if bytes == 0 {
             writeln!(out, "COPY {target} FROM stdin;")?;
         }
-        out.write_all(&piece)?;
+        out.copy_data(&piece)?;
         bytes += piece.len();
         if bytes >= COPY_BYTES && piece.ends_with(b"\n") {
-            writeln!(out, "\\.\n")?;
+            out.end_copy()?;
             bytes = 0;
         }
     }
     if bytes > 0 {
-        writeln!(out, "\\.\n")?;
+        out.end_copy()?;
     }
     Ok(())
 }
@@ -305,21 +314,6 @@ pub async fn ask(client: &Client, sql: &str) -> Result<Vec<Row>> {
         _ => None,
     };
     Ok(answer.into_iter().filter_map(row).collect())
-}
-
-/// The same for rows with SQL that users wrote, in these fields. Fails if `ndb load` would split a statement inside
-/// of it: the rest would run as a statement of its own, with the rights of the role that loads.
-async fn ask_definitions(client: &Client, sql: &str, fields: &[usize]) -> Result<Vec<Row>> {
-    let rows = ask(client, sql).await?;
-    for text in rows
-        .iter()
-        .flat_map(|row| fields.iter().map(|at| row.text(*at)))
-    {
-        if !crate::split::is_self_contained(text.trim_end_matches(';')) {
-            bail!("this definition cannot be written as one statement; replace it:\n  {text}");
-        }
-    }
-    Ok(rows)
 }
 
 /// A text as SQL reads it.

@@ -115,6 +115,8 @@ pub fn first_boundary(text: &str, stops_at_backslash: bool) -> Option<Token<'_>>
 #[derive(Default)]
 struct Body<'t> {
     last: &'t [u8],
+    /// How many words it has seen.
+    words: usize,
     is_routine: bool,
     /// The `END`s that are still to come.
     depth: usize,
@@ -124,7 +126,8 @@ impl<'t> Body<'t> {
     fn see(&mut self, word: &'t [u8]) {
         let last = std::mem::replace(&mut self.last, word);
         let is = |word: &[u8], one: &str| word.eq_ignore_ascii_case(one.as_bytes());
-        if is(last, "create") || is(last, "replace") {
+        self.words += 1;
+        if self.words == 2 && is(last, "create") || self.words == 4 && is(last, "replace") {
             self.is_routine |= is(word, "function") || is(word, "procedure");
         } else if self.depth > 0 {
             self.depth += usize::from(is(word, "case") || is(word, "begin"));
@@ -133,12 +136,6 @@ impl<'t> Body<'t> {
             self.depth += 1;
         }
     }
-}
-
-/// Whether a piece of a statement neither ends it nor leaves a quote, a comment or a parenthesis open.
-pub fn is_self_contained(piece: &str) -> bool {
-    let statement = format!("{piece}\n;");
-    end_of_statement(&statement) == Some(statement.len())
 }
 
 /// True when there is nothing but blanks and comments.

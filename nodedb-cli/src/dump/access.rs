@@ -2,8 +2,6 @@
 //!
 //! Nothing is written for an object that the superuser `nodedb` owns and that has no grants: that is the default.
 
-use std::fmt::Write;
-
 use anyhow::{Context, Result};
 use nodedb_types::access::{Access, Grant, ObjectKind, Privileges};
 use nodedb_types::acl::{self, AclItem};
@@ -12,7 +10,7 @@ use nodedb_types::{RoleId, name::PUBLIC};
 use tokio_postgres::Client;
 
 use super::routines::Routines;
-use super::{Dump, Row, ask, ask_definitions, literal, quoted};
+use super::{Dump, Row, Script, ask, literal, quoted};
 
 /// Kind, name as SQL reads it, owner, privileges, and whether a table or a column gives it its owner.
 const RELATIONS: &str = "SELECT c.relkind, quote_ident(n.nspname) || '.' || quote_ident(c.relname) AS name, \
@@ -39,9 +37,11 @@ const ROUTINES: &str = "SELECT p.oid, CASE p.prokind WHEN 'p' THEN 'PROCEDURE ' 
      FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
      LEFT JOIN pg_description d ON d.objoid = p.oid AND d.classoid = 1255 \
      WHERE n.nspname <> 'pg_catalog' ORDER BY 2";
+/// Earlier releases kept those of a dropped schema. Without their schema they would apply to all.
 const DEFAULTS: &str = "SELECT pg_get_userbyid(d.defaclrole), quote_ident(n.nspname), d.defaclobjtype, \
      array_to_string(d.defaclacl, E'\\n') \
-     FROM pg_default_acl d LEFT JOIN pg_namespace n ON n.oid = d.defaclnamespace ORDER BY 1, 2, 3";
+     FROM pg_default_acl d LEFT JOIN pg_namespace n ON n.oid = d.defaclnamespace \
+     WHERE d.defaclnamespace = 0 OR n.nspname !~ '^pg_temp' ORDER BY 1, 2, 3";
 
 /// Tables whose rows policies guard, and whether they do so for the owner as well.
 const GUARDED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), c.relforcerowsecurity, \
@@ -65,7 +65,7 @@ pub async fn write(
     dump: &Dump,
     has: impl Fn(&str) -> bool,
     routines: &Routines,
-    out: &mut String,
+    out: &mut Script,
 ) -> Result<()> {
     let schemas = ask(client, SCHEMAS).await?;
     let relations = ask(client, RELATIONS).await?;
@@ -129,7 +129,7 @@ pub async fn write(
     Ok(())
 }
 
-fn write_routine(routine: &Row, dump: &Dump, out: &mut String) -> Result<()> {
+fn write_routine(routine: &Row, dump: &Dump, out: &mut Script) -> Result<()> {
     let (object, owner) = (routine.text(1), routine.text(2));
     if let Some(comment) = routine.field(4) {
         writeln!(out, "\nCOMMENT ON {object} IS {};", literal(comment))?;
@@ -151,7 +151,7 @@ pub fn write_model(
     owner: &str,
     acl: Option<&str>,
     dump: &Dump,
-    out: &mut String,
+    out: &mut Script,
 ) -> Result<()> {
     if !dump.no_owner && owner != OWNER {
         writeln!(out, "\nALTER {object} OWNER TO {};", quoted(owner))?;
@@ -168,9 +168,9 @@ pub async fn write_policies(
     client: &Client,
     has: impl Fn(&str) -> bool,
     is_foreign: impl Fn(&str) -> bool,
-    out: &mut String,
+    out: &mut Script,
 ) -> Result<()> {
-    let mut policies = ask_definitions(client, POLICIES, &[4, 5]).await?;
+    let mut policies = ask(client, POLICIES).await?;
     policies.retain(|policy| has(policy.text(0)));
     let is_same = |a: &Row, b: &Row| (a.text(0), a.text(1)) == (b.text(0), b.text(1));
     for policy in policies.chunk_by(is_same) {
@@ -186,26 +186,23 @@ pub async fn write_policies(
             "RESTRICTIVE"
         };
         let (table, name, command) = (one.text(0), one.text(1), one.text(3));
-        write!(
-            out,
-            "\nCREATE POLICY {name} ON {table} AS {how} FOR {command} TO {to}"
-        )?;
+        let mut text = format!("CREATE POLICY {name} ON {table} AS {how} FOR {command} TO {to}");
         for (at, word) in [(4, "USING"), (5, "WITH CHECK")] {
             match one.field(at) {
                 Some(condition) if is_foreign(condition) => {
                     eprintln!("replaced by false: {word} of policy {name} on {table}");
-                    write!(out, " {word} (false)")?;
+                    text += &format!(" {word} (false)");
                 }
-                Some(condition) => write!(out, " {word} ({condition})")?,
+                Some(condition) => text += &format!(" {word} ({condition})"),
                 None => {}
             }
         }
-        writeln!(out, ";")?;
+        writeln!(out, "\n{text};")?;
     }
     Ok(())
 }
 
-fn write_owners(schemas: &[Row], relations: &[&Row], out: &mut String) -> Result<()> {
+fn write_owners(schemas: &[Row], relations: &[&Row], out: &mut Script) -> Result<()> {
     for schema in schemas.iter().filter(|schema| schema.text(2) != OWNER) {
         let (name, owner) = (schema.text(1), quoted(schema.text(2)));
         writeln!(out, "\nALTER SCHEMA {name} OWNER TO {owner};")?;
@@ -225,7 +222,7 @@ fn write_owners(schemas: &[Row], relations: &[&Row], out: &mut String) -> Result
     Ok(())
 }
 
-fn write_schemas(schemas: &[Row], out: &mut String) -> Result<()> {
+fn write_schemas(schemas: &[Row], out: &mut Script) -> Result<()> {
     for schema in schemas {
         let access = match schema.text(0) {
             PUBLIC => Access::of_public_schema(),
@@ -294,7 +291,7 @@ impl On {
         known: &[AclItem],
         owner: &str,
         list: Option<&str>,
-        out: &mut String,
+        out: &mut Script,
     ) -> Result<()> {
         let Some(list) = list else {
             return Ok(());
@@ -354,7 +351,7 @@ fn grants(item: &AclItem, list: impl Fn(Privileges) -> String) -> Vec<(String, S
     some.map(|(what, to)| (list(what), to)).collect()
 }
 
-fn write_default(default: &Row, out: &mut String) -> Result<()> {
+fn write_default(default: &Row, out: &mut Script) -> Result<()> {
     let (kind, word) = match default.text(2) {
         "S" => (ObjectKind::Sequence, "SEQUENCES"),
         "f" => (ObjectKind::Routine, "FUNCTIONS"),
@@ -407,8 +404,11 @@ mod tests {
             object: "TABLE t".to_owned(),
             column: column.map(str::to_owned),
         };
-        let mut out = String::new();
-        on.write(&known, "ada", Some(list), &mut out).expect(list);
+        let (mut script, mut out) = (Script::default(), Vec::new());
+        on.write(&known, "ada", Some(list), &mut script)
+            .expect(list);
+        Script::to(&mut out).append(&script).expect(list);
+        let out = String::from_utf8(out).expect(list);
         let lines = out.lines().filter(|line| !line.is_empty());
         lines.map(str::to_owned).collect()
     }

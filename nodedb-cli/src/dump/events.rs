@@ -3,17 +3,15 @@
 //! A topic is dumped as a table, and becomes a topic after its rows. Offsets and the positions of groups are read at the
 //! snapshot of these rows. A change stream begins anew when it is loaded, and so do its groups.
 
-use std::fmt::Write;
-
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, ask, ask_definitions, literal, quoted};
+use super::{Dump, Script, ask, literal, quoted};
 
-/// The name, and what stands in `WITH (…)`.
+/// The name, what stands in `WITH (…)`, and the options of retention.
 const TOPICS: &str = "SELECT quote_ident(t.schema_name) || '.' || quote_ident(t.name), concat_ws(', ', \
-     'partitions = ' || t.partitions, 'retention = ' || quote_literal(t.retention::text), \
-     'retention_bytes = ' || t.retention_bytes, 'next_offsets = ' || quote_literal(p.offsets)) \
+     'partitions = ' || t.partitions, 'next_offsets = ' || quote_literal(p.offsets)), concat_ws(', ', \
+     'retention = ' || quote_literal(t.retention::text), 'retention_bytes = ' || t.retention_bytes) \
      FROM pg_catalog.ndb_topics t JOIN (SELECT schema_name, topic, \
      string_agg(next_offset::text, ',' ORDER BY partition) AS offsets FROM pg_catalog.ndb_topic_partitions GROUP BY 1, 2) p \
      ON p.schema_name = t.schema_name AND p.topic = t.name ORDER BY 1";
@@ -32,8 +30,10 @@ const PAUSED_WEBHOOKS: &str =
 /// The statements that follow the rows of tables, and those that follow all other definitions.
 #[derive(Default)]
 pub struct Events {
-    pub topics: String,
-    pub consumers: String,
+    pub topics: Script,
+    pub consumers: Script,
+    /// Follows the consumers, whose positions may be those of expired messages.
+    pub retention: Script,
 }
 
 pub async fn read(client: &Client, dump: &Dump) -> Result<Events> {
@@ -48,10 +48,14 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Events> {
             topic.text(0),
             topic.text(1)
         )?;
+        let [name, options] = [0, 2].map(|at| topic.text(at));
+        if !options.is_empty() {
+            writeln!(out.retention, "ALTER TOPIC {name} SET ({options});\n")?;
+        }
     }
     write_groups(client, dump, &mut out.consumers).await?;
     write_webhooks(client, dump, &mut out.consumers).await?;
-    for schedule in ask_definitions(client, SCHEDULES, &[3]).await? {
+    for schedule in ask(client, SCHEDULES).await? {
         let [name, timing, options, statement] = [0, 1, 2, 3].map(|at| schedule.text(at));
         if dump.no_owner {
             // It would run by itself, with the rights of the role that loads the dump.
@@ -70,7 +74,7 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Events> {
 }
 
 /// Only a superuser can read their secrets. Like a schedule, a webhook is not given to another role.
-async fn write_webhooks(client: &Client, dump: &Dump, out: &mut String) -> Result<()> {
+async fn write_webhooks(client: &Client, dump: &Dump, out: &mut Script) -> Result<()> {
     let is_superuser = ask(client, "SHOW is_superuser")
         .await?
         .iter()
@@ -92,15 +96,14 @@ async fn write_webhooks(client: &Client, dump: &Dump, out: &mut String) -> Resul
         let (kind, source) = (webhook.text(1).to_uppercase(), source.join("."));
         let [url, secret] = [4, 9].map(|at| literal(webhook.text(at)));
         let [size, attempts, timeout] = [6, 7, 8].map(|at| webhook.text(at));
+        writeln!(out, "BEGIN;")?;
         writeln!(
             out,
-            "BEGIN;\nCREATE WEBHOOK {name} ON {kind} {source} URL {url} SECRET {secret}"
+            "CREATE WEBHOOK {name} ON {kind} {source} URL {url} SECRET {secret}\n    \
+             WITH (batch_size = {size}, max_attempts = {attempts}, timeout_ms = {timeout});"
         )?;
-        writeln!(
-            out,
-            "    WITH (batch_size = {size}, max_attempts = {attempts}, timeout_ms = {timeout});"
-        )?;
-        writeln!(out, "ALTER WEBHOOK {name} OWNER TO {owner};\nCOMMIT;\n")?;
+        writeln!(out, "ALTER WEBHOOK {name} OWNER TO {owner};")?;
+        writeln!(out, "COMMIT;\n")?;
         if paused.iter().any(|row| row.text(0) == webhook.text(0)) {
             writeln!(out, "ALTER CONSUMER {name} (webhook) PAUSE;\n")?;
         }
@@ -108,7 +111,7 @@ async fn write_webhooks(client: &Client, dump: &Dump, out: &mut String) -> Resul
     Ok(())
 }
 
-async fn write_groups(client: &Client, dump: &Dump, out: &mut String) -> Result<()> {
+async fn write_groups(client: &Client, dump: &Dump, out: &mut Script) -> Result<()> {
     for group in ask(client, GROUPS)
         .await?
         .chunk_by(|a, b| a.text(0) == b.text(0))

@@ -1,11 +1,9 @@
 //! The extensions of a dump. They come before everything that may use them.
 
-use std::fmt::Write;
-
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, ask, literal};
+use super::{Dump, Script, ask, literal};
 
 /// Name, schema, whether the comment was changed, and the comment. Every new database has `plpgsql`.
 const EXTENSIONS: &str = "SELECT quote_ident(e.extname), quote_ident(n.nspname), \
@@ -15,7 +13,7 @@ const EXTENSIONS: &str = "SELECT quote_ident(e.extname), quote_ident(n.nspname),
      LEFT JOIN pg_description d ON d.objoid = e.oid AND d.classoid = 3079 \
      WHERE e.extname <> 'plpgsql' ORDER BY 1";
 
-pub(super) async fn write(client: &Client, dump: &Dump, out: &mut String) -> Result<()> {
+pub(super) async fn write(client: &Client, dump: &Dump, out: &mut Script) -> Result<()> {
     for extension in ask(client, EXTENSIONS).await? {
         let (name, schema) = (extension.text(0), extension.text(1));
         // They do not come with PostgreSQL, and tables with their types are left out too.

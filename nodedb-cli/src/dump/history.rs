@@ -9,7 +9,7 @@ use anyhow::Result;
 use tokio_postgres::Client;
 
 use super::schema::Table;
-use super::{Dump, ask, copy_rows, literal};
+use super::{Dump, Script, ask, copy_rows, literal};
 
 const TABLE: &str = "quote_ident(schema_name) || '.' || quote_ident(table_name)";
 const OWN_COLUMNS: [(&str, &str); 6] = [
@@ -35,7 +35,7 @@ pub async fn write(
     dump: &Dump,
     tables: &[Table],
     lost: &[String],
-    out: &mut impl Write,
+    out: &mut Script<impl Write>,
 ) -> Result<()> {
     let find = |name: &str| tables.iter().find(|table| table.name == name);
     let versioned =
@@ -87,17 +87,18 @@ pub async fn write(
 }
 
 /// Makes periods of their check constraints, once these exist.
-pub async fn periods(client: &Client, dump: &Dump, tables: &[Table]) -> Result<String> {
+pub async fn periods(client: &Client, dump: &Dump, tables: &[Table]) -> Result<Script> {
     let query = format!(
         "SELECT {TABLE}, quote_ident(period_name), quote_ident(start_column), quote_ident(end_column) FROM pg_catalog.ndb_periods ORDER BY 1"
     );
-    let mut out = String::new();
+    let mut out: Script = Script::default();
     for row in ask(client, &query).await?.iter().filter(|_| !dump.postgres) {
         let [table, name, start, end] = [0, 1, 2, 3].map(|at| row.text(at));
         if tables.iter().any(|known| known.name == table) {
-            out += &format!(
-                "ALTER TABLE {table} DROP CONSTRAINT {name}, ADD PERIOD FOR {name} ({start}, {end});\n\n"
-            );
+            writeln!(
+                out,
+                "ALTER TABLE {table} DROP CONSTRAINT {name}, ADD PERIOD FOR {name} ({start}, {end});\n"
+            )?;
         }
     }
     Ok(out)

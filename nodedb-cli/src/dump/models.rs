@@ -2,12 +2,10 @@
 //!
 //! Models come first, since a materialized view can call one. The clauses come last, so that the load keeps the vectors.
 
-use std::fmt::Write;
-
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, access, ask, literal, quoted};
+use super::{Dump, Script, access, ask, literal, quoted};
 
 /// The columns of `SHOW MODELS WITH SECRETS` that are options.
 const OPTIONS: [(usize, &str); 8] = [
@@ -27,8 +25,8 @@ const EMBEDDINGS: &str = "SELECT quote_ident(e.schema_name) || '.' || quote_iden
 
 #[derive(Default)]
 pub struct Models {
-    pub definitions: String,
-    pub embeddings: String,
+    pub definitions: Script,
+    pub embeddings: Script,
 }
 
 /// Only a superuser can read the keys. For other roles the columns become plain ones.

@@ -1,12 +1,11 @@
 //! Functions and procedures. Each is written as soon as the tables, views and routines that it requires are.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
 
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, Row, ask, ask_definitions};
+use super::{Dump, Row, Script, ask};
 
 /// OID, definition, the name as a call has it, and for a `SECURITY DEFINER` routine the statement that gives it its owner.
 const ROUTINES: &str = "SELECT p.oid, pg_get_functiondef(p.oid), quote_ident(p.proname), CASE WHEN p.prosecdef THEN \
@@ -22,7 +21,7 @@ pub struct Routines {
     /// OIDs of tables, views and routines.
     written: BTreeSet<String>,
     has_owners: bool,
-    /// The histories and the indexes of all tables are written.
+    /// The histories, periods and indexes of all tables are written.
     has_indexes: bool,
 }
 
@@ -40,7 +39,7 @@ fn may_call(sql: &str, routine: &Row) -> bool {
 impl Routines {
     pub async fn read(client: &Client, dump: &Dump) -> Result<Routines> {
         Ok(Routines {
-            waiting: ask_definitions(client, ROUTINES, &[1]).await?,
+            waiting: ask(client, ROUTINES).await?,
             dependencies: ask(client, DEPENDENCIES).await?,
             written: BTreeSet::new(),
             has_owners: !dump.no_owner,
@@ -71,25 +70,30 @@ impl Routines {
     }
 
     /// Writes those that have only waited for this table or view.
-    pub fn after(&mut self, relation: &str, out: &mut String) -> Result<()> {
+    pub fn after(&mut self, relation: &str, out: &mut Script) -> Result<()> {
         self.written.insert(relation.to_owned());
         self.write_ready(out)
     }
 
-    /// Writes those that have only waited for the histories and the indexes of tables.
-    pub fn after_indexes(&mut self, out: &mut String) -> Result<()> {
+    /// Writes those that have only waited for the histories, periods and indexes of tables.
+    pub fn after_indexes(&mut self, out: &mut Script) -> Result<()> {
         self.has_indexes = true;
         self.write_ready(out)
     }
 
     /// Writes the routines whose requirements are all written.
-    pub fn write_ready(&mut self, out: &mut String) -> Result<()> {
+    pub fn write_ready(&mut self, out: &mut Script) -> Result<()> {
         while let Some(at) = self.waiting.iter().position(|r| self.is_ready(r)) {
             let routine = self.waiting.remove(at);
-            let definition = routine.text(1).trim_end();
+            let definition = routine.text(1).trim_end().trim_end_matches(';');
             match routine.field(3).filter(|_| self.has_owners) {
                 // Nobody may call it with the rights of the role that loads, also not if the load fails later (S3).
-                Some(owner) => writeln!(out, "BEGIN;\n{definition};\n{owner};\nCOMMIT;\n")?,
+                Some(owner) => {
+                    for statement in ["BEGIN", definition, owner] {
+                        writeln!(out, "{statement};")?;
+                    }
+                    writeln!(out, "COMMIT;\n")?;
+                }
                 None => writeln!(out, "{definition};\n")?,
             }
             self.written.insert(routine.text(0).to_owned());
@@ -102,6 +106,7 @@ impl Routines {
         let mut required = self.dependencies.iter().filter(|edge| edge.text(0) == oid);
         let signs = [
             "ON CONFLICT",
+            "PORTION OF",
             "SYSTEM_TIME",
             "diff(",
             "row_start",

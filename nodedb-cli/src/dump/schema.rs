@@ -1,7 +1,6 @@
 //! Everything of a database but its rows, as SQL made from `pg_catalog`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
 
 use anyhow::{Result, bail};
 use nodedb_types::datatype::Registry;
@@ -9,7 +8,7 @@ use nodedb_types::schema::POINT_ID;
 use tokio_postgres::Client;
 
 use super::routines::Routines;
-use super::{Dump, Row, access, ask, ask_definitions, literal, quoted, search_path};
+use super::{Dump, Row, Script, access, ask, literal, quoted, search_path};
 
 /// Names of types that PostgreSQL has only by extensions begin so.
 const FOREIGN_TYPES: [&str; 7] = [
@@ -38,13 +37,15 @@ pub struct Table {
 /// What comes before the rows and after them.
 #[derive(PartialEq)]
 pub struct Schema {
-    pub before: String,
+    pub before: Script,
     pub tables: Vec<Table>,
     /// With their schema, as SQL reads them.
     pub sequences: Vec<String>,
     /// The views and indexes, and the routines that need them.
-    pub derived: String,
-    pub after: String,
+    pub derived: Script,
+    pub after: Script,
+    /// Sets the retention of time series. It would delete an expired row before a foreign key protects it.
+    pub retention: Script,
 }
 
 /// The column of the fields of documents.
@@ -61,6 +62,7 @@ struct Definitions {
     indexes: Vec<Row>,
     /// Each column of each, after those that it may read. A property graph has one row.
     views: Vec<Row>,
+    instead_triggers: Vec<Row>,
     streams: Vec<Row>,
     /// What stands in `WITH (…)` of tables that have options, each with its table's OID.
     engines: Vec<Row>,
@@ -84,10 +86,12 @@ const TABLES: &str = "SELECT c.oid, \
      (SELECT inhparent FROM pg_inherits WHERE inhrelid = c.oid), pg_get_expr(c.relpartbound, c.oid), c.relpersistence FROM pg_class c \
      JOIN pg_namespace n ON n.oid = c.relnamespace \
      WHERE c.relkind IN ('r', 'p') AND n.nspname <> 'pg_catalog' AND c.relpersistence <> 't' ORDER BY c.oid";
-/// Who is audited is said later.
-const ENGINES: &str = "SELECT c.oid, (SELECT string_agg(split_part(o, '=', 1) || ' = ' || \
+/// OID, the options that a table is created with, and its retention. Who is audited is said later.
+const ENGINES: &str = "SELECT c.oid, (SELECT string_agg(CASE WHEN o LIKE 'toast.%' \
+     THEN 'toast.' || quote_ident(split_part(substr(o, 7), '=', 1)) ELSE quote_ident(split_part(o, '=', 1)) END || ' = ' || \
      quote_literal(substr(o, strpos(o, '=') + 1)), ', ') FROM unnest(c.reloptions) o \
-     WHERE o <> 'audit=true' AND split_part(o, '=', 1) NOT IN ('dimensions', 'tile_index')) FROM pg_class c \
+     WHERE o <> 'audit=true' AND split_part(o, '=', 1) NOT IN ('dimensions', 'tile_index', 'retention')), \
+     (SELECT min(substr(o, strpos(o, '=') + 1)) FROM unnest(c.reloptions) o WHERE o LIKE 'retention=%') FROM pg_class c \
      WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND c.reloptions IS NOT NULL";
 const COLUMNS: &str = "SELECT a.attrelid, a.attnum, quote_ident(a.attname), \
      format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity, d.adbin, \
@@ -119,7 +123,7 @@ const STREAMS: &str = "SELECT name, relid, retention_bytes, columns, filter, sna
 /// The last column says whether it is added after the rows. A check with a `regclass` may name any relation.
 const CONSTRAINTS: &str = "SELECT conrelid, contype, quote_ident(conname), \
      pg_get_constraintdef(oid), conindid, confrelid, contype = 'f' OR NOT convalidated \
-     OR contype = 'c' AND pg_get_constraintdef(oid) ILIKE '%regclass%' FROM pg_constraint \
+     OR contype = 'c' AND pg_get_constraintdef(oid) ~* 'regclass|::regproc' FROM pg_constraint \
      ORDER BY conrelid, contype DESC, conname";
 /// An index that has become invalid is still a part of the schema. One that some partitions lack is left out.
 const INDEXES: &str = "SELECT indrelid, indexrelid, pg_get_indexdef(indexrelid), c.relname FROM pg_index \
@@ -154,20 +158,7 @@ const COMMENTS: &str = "SELECT coalesce(i.indrelid, c.oid), CASE \
 
 impl Schema {
     pub async fn read(client: &Client, dump: &Dump) -> Result<Schema> {
-        let mut all = Definitions {
-            sequences: ask(client, SEQUENCES).await?,
-            tables: ask_definitions(client, TABLES, &[4, 6]).await?,
-            columns: ask_definitions(client, COLUMNS, &[6]).await?,
-            constraints: ask_definitions(client, CONSTRAINTS, &[3]).await?,
-            indexes: ask_definitions(client, INDEXES, &[2]).await?,
-            views: ask_definitions(client, VIEWS, &[2]).await?,
-            streams: ask_definitions(client, STREAMS, &[4]).await?,
-            engines: ask(client, ENGINES).await?,
-            comments: ask(client, COMMENTS).await?,
-            is_for_postgres: dump.postgres,
-        };
-        all.views
-            .extend(ask_definitions(client, GRAPHS, &[2]).await?);
+        let mut all = Definitions::read(client, dump).await?;
         let dependencies = ask(client, VIEW_DEPENDENCIES).await?;
         let mut routines = Routines::read(client, dump).await?;
         let views = all.views.chunk_by(|a, b| a.text(0) == b.text(0));
@@ -182,30 +173,26 @@ impl Schema {
         all.take_tile_indexes();
         all.refuse_shadowed(&ask(client, SHADOWED).await?)?;
         let name = |sequence: &Row| sequence.text(0).to_owned();
-        let mut before = String::new();
+        let mut before: Script = Script::default();
         for schema in ask(client, SCHEMAS).await? {
             writeln!(before, "CREATE SCHEMA {};\n", schema.text(0))?;
         }
         super::extension::write(client, dump, &mut before).await?;
         let types = super::types::read(client, dump).await?;
-        before.push_str(&types.definitions);
+        before.append(&types.definitions)?;
         all.write_sequences(&mut before)?;
         routines.write_ready(&mut before)?;
-        before.push_str(&types.constraints);
-        let defaults = all.take_calling_defaults(&routines);
-        let (mut tables, mut after) = (Vec::new(), String::new());
-        for table in &all.tables {
-            let written = all.write_table(table, &mut before)?;
-            // The rows of a partitioned table are those of its partitions.
-            tables.extend(table.field(4).is_none().then_some(written));
-            // The body of a routine may search the table. Other indexes are built after the rows are loaded.
-            let out = match routines.require(table.text(0)) {
-                true => &mut before,
-                false => &mut after,
+        let mut defaults = all.take_calling_defaults(&routines)?;
+        for (expression, statement) in &types.constraints {
+            let out = match needs_relation(expression, &routines) {
+                true => &mut defaults,
+                false => &mut before,
             };
-            all.write_text_indexes(table.text(0), out)?;
-            routines.after(table.text(0), &mut before)?;
+            writeln!(out, "{statement};\n")?;
         }
+        all.postpone_calling_checks(&routines);
+        let tables = all.write_tables(&mut routines, &mut before)?;
+        let mut after: Script = Script::default();
         all.write_owners(&mut before)?;
         all.write_late_defaults(&mut before)?;
         // Foreign keys and `ON CONFLICT` may refer to what only an index keeps unique.
@@ -214,17 +201,19 @@ impl Schema {
                 .iter()
                 .any(|table| table.text(0) == index.text(0))
                 && !routines.is_missing_for(index.text(2))
+                // Its condition may name any object.
+                && !(index.text(2).contains(" WHERE ") && needs_relation(index.text(2), &routines))
         };
         let (early, late): (Vec<_>, Vec<_>) =
             all.other_indexes().partition(|index| is_early(index));
-        after.extend(early.iter().map(|index| format!("\n{};\n", index.text(2))));
+        write_indexes(early, &mut after)?;
         routines.after_indexes(&mut after)?;
         all.write_views(&mut routines, &postponed, &mut after)?;
-        after.extend(defaults);
+        after.append(&defaults)?;
         for name in routines.left_out() {
             eprintln!("left out: function {name}");
         }
-        after.extend(late.iter().map(|index| format!("\n{};\n", index.text(2))));
+        write_indexes(late, &mut after)?;
         let derived = std::mem::take(&mut after);
         all.write_references(&mut after)?;
         all.write_partitions(&mut after)?;
@@ -238,24 +227,67 @@ impl Schema {
         access::write_policies(client, |name| all.has(name), is_foreign, &mut after).await?;
         access::write(client, dump, |name| all.has(name), &routines, &mut after).await?;
         // Last, because a refresh needs the privileges of the view's owner.
-        after += &search_path::with_public(client, dump, all.refreshes(&dependencies)?).await?;
-        after.push_str(&types.owners);
+        let refreshes = all.refreshes(&dependencies)?;
+        after.append(&search_path::with_public(client, dump, refreshes).await?)?;
+        after.append(&types.owners)?;
         for graph in all.views.iter().filter(|v| is_graph(v) && !dump.no_owner) {
             let (name, owner) = (graph.text(0), graph.text(1));
             writeln!(after, "\nALTER PROPERTY GRAPH {name} OWNER TO {owner};")?;
         }
-        after.push_str(&async_triggers);
+        after.append(&async_triggers)?;
         Ok(Schema {
             before,
             tables,
             sequences: all.sequences.iter().map(name).collect(),
             derived,
             after,
+            retention: all.retention()?,
         })
     }
 }
 
 impl Definitions {
+    async fn read(client: &Client, dump: &Dump) -> Result<Definitions> {
+        let mut all = Definitions {
+            sequences: ask(client, SEQUENCES).await?,
+            tables: ask(client, TABLES).await?,
+            columns: ask(client, COLUMNS).await?,
+            constraints: ask(client, CONSTRAINTS).await?,
+            indexes: ask(client, INDEXES).await?,
+            views: ask(client, VIEWS).await?,
+            instead_triggers: ask(client, super::triggers::INSTEAD).await?,
+            streams: ask(client, STREAMS).await?,
+            engines: ask(client, ENGINES).await?,
+            comments: ask(client, COMMENTS).await?,
+            is_for_postgres: dump.postgres,
+        };
+        all.views.extend(ask(client, GRAPHS).await?);
+        Ok(all)
+    }
+
+    /// Writes the tables, each after the routines that it calls, and their full-text indexes. Returns those that have rows.
+    fn write_tables(&self, routines: &mut Routines, before: &mut Script) -> Result<Vec<Table>> {
+        let (mut tables, mut text_indexes) = (Vec::new(), Script::default());
+        let mut waiting = Vec::from_iter(&self.tables);
+        while !waiting.is_empty() {
+            let ready = waiting.iter().position(|own| self.is_ready(own, routines));
+            let table = waiting.remove(ready.unwrap_or(0));
+            let written = self.write_table(table, before)?;
+            // The rows of a partitioned table are those of its partitions.
+            tables.extend(table.field(4).is_none().then_some(written));
+            // The body of a routine may search the table.
+            let out = match routines.require(table.text(0)) {
+                true => &mut *before,
+                false => &mut text_indexes,
+            };
+            self.write_text_indexes(table.text(0), out)?;
+            routines.after(table.text(0), before)?;
+        }
+        // A large row keeps a text inline only for an index that exists. Other indexes are built after the rows are loaded.
+        before.append(&text_indexes)?;
+        Ok(tables)
+    }
+
     /// Whether there is a relation of this name, as SQL reads it.
     fn has(&self, name: &str) -> bool {
         let tables = self.tables.iter().map(|table| table.text(2));
@@ -298,7 +330,9 @@ impl Definitions {
         names.insert("array_cells".to_owned());
         self.views.retain(|view| {
             let mut reads = dependencies.iter().filter(|e| e.text(0) == view.text(4));
-            let is_foreign = is_graph(view)
+            // Only the first row of a view has its query.
+            let is_foreign = left.contains(view.text(4))
+                || is_graph(view)
                 || reads.any(|edge| left.contains(edge.text(1)))
                 || mentions(view.text(2), &names);
             if is_foreign {
@@ -363,7 +397,7 @@ impl Definitions {
     }
 
     /// Those that no identity column makes.
-    fn write_sequences(&self, out: &mut String) -> Result<()> {
+    fn write_sequences(&self, out: &mut Script) -> Result<()> {
         for sequence in self.sequences.iter().filter(|s| s.text(10) != "i") {
             let (name, data_type) = (sequence.text(0), sequence.text(1));
             let options = sequence_options(sequence);
@@ -372,7 +406,7 @@ impl Definitions {
         Ok(())
     }
 
-    fn write_table(&self, table: &Row, out: &mut String) -> Result<Table> {
+    fn write_table(&self, table: &Row, out: &mut Script) -> Result<Table> {
         let (oid, name) = (table.text(0), table.text(2).to_owned());
         let columns = self.columns.iter().filter(|column| column.text(0) == oid);
         let columns: Vec<&Row> = columns.collect();
@@ -468,28 +502,58 @@ impl Definitions {
     }
 
     /// Removes the defaults that call routines which follow a table, or that name a relation other than a sequence. Returns statements that set them.
-    fn take_calling_defaults(&mut self, routines: &Routines) -> Vec<String> {
-        let mut statements = Vec::new();
+    fn take_calling_defaults(&mut self, routines: &Routines) -> Result<Script> {
+        let mut statements: Script = Script::default();
         for column in &mut self.columns {
-            let default = column.text(6).to_lowercase();
-            let names_relation =
-                default.matches("regclass").count() > default.matches("nextval(").count();
             if column.text(7).is_empty()
-                && (names_relation || routines.is_missing_for(column.text(6)))
+                && needs_relation(column.text(6), routines)
                 && let Some(table) = self.tables.iter().find(|t| t.text(0) == column.text(0))
             {
                 let (of, name, default) = (table.text(2), column.text(2), column.text(6));
-                statements.push(format!(
-                    "\nALTER TABLE {of} ALTER COLUMN {name} SET DEFAULT {default};\n"
-                ));
+                writeln!(
+                    statements,
+                    "\nALTER TABLE {of} ALTER COLUMN {name} SET DEFAULT {default};"
+                )?;
                 column.0[6] = None;
             }
         }
-        statements
+        Ok(statements)
+    }
+
+    /// Adds the checks that call routines which follow a table after the rows, like foreign keys.
+    fn postpone_calling_checks(&mut self, routines: &Routines) {
+        for constraint in &mut self.constraints {
+            if constraint.text(1) == "c" && routines.is_missing_for(constraint.text(3)) {
+                constraint.0[6] = Some("t".to_owned());
+            }
+        }
+    }
+
+    /// Whether the routines are written that a table's generated columns, constraints and partition key call.
+    fn is_ready(&self, table: &Row, routines: &Routines) -> bool {
+        let is_own = |row: &&Row| row.text(0) == table.text(0);
+        let columns = self.columns.iter().filter(is_own).map(|c| c.text(6));
+        let constraints = self.constraints.iter().filter(is_own);
+        let constraints = constraints.filter(|c| c.text(6) != "t").map(|c| c.text(3));
+        let mut expressions = columns.chain(constraints).chain(table.field(4));
+        !expressions.any(|expression| routines.is_missing_for(expression))
+    }
+
+    fn retention(&self) -> Result<Script> {
+        let mut out: Script = Script::default();
+        for options in self.engines.iter().filter(|_| !self.is_for_postgres) {
+            if let Some(retention) = options.field(2).map(literal)
+                && let Some(table) = self.tables.iter().find(|t| t.text(0) == options.text(0))
+            {
+                let name = table.text(2);
+                writeln!(out, "ALTER TABLE {name} SET (retention = {retention});\n")?;
+            }
+        }
+        Ok(out)
     }
 
     /// The defaults that [`Definitions::column`] has left out.
-    fn write_late_defaults(&self, out: &mut String) -> Result<()> {
+    fn write_late_defaults(&self, out: &mut Script) -> Result<()> {
         for column in self.columns.iter().filter(|c| self.needs_identity(c)) {
             if let Some(table) = self.tables.iter().find(|t| t.text(0) == column.text(0)) {
                 let (of, name, default) = (table.text(2), column.text(2), column.text(6));
@@ -503,7 +567,7 @@ impl Definitions {
     }
 
     /// Which sequences go with a column.
-    fn write_owners(&self, out: &mut String) -> Result<()> {
+    fn write_owners(&self, out: &mut Script) -> Result<()> {
         for sequence in self.sequences.iter().filter(|s| s.text(10) == "a") {
             let table = self.tables.iter().find(|t| t.text(0) == sequence.text(8));
             let is_owner =
@@ -517,12 +581,9 @@ impl Definitions {
     }
 
     /// The full-text indexes of a table or materialized view. A view that searches it needs them.
-    fn write_text_indexes(&self, relation: &str, out: &mut String) -> Result<()> {
+    fn write_text_indexes(&self, relation: &str, out: &mut Script) -> Result<()> {
         let own = self.indexes.iter().filter(|i| i.text(0) == relation);
-        for index in own.filter(|index| is_text_index(index)) {
-            writeln!(out, "\n{};", index.text(2))?;
-        }
-        Ok(())
+        write_indexes(own.filter(|index| is_text_index(index)), out)
     }
 
     /// The other indexes that no constraint makes.
@@ -534,7 +595,7 @@ impl Definitions {
         self.indexes.iter().filter(is_left)
     }
 
-    fn write_references(&self, out: &mut String) -> Result<()> {
+    fn write_references(&self, out: &mut Script) -> Result<()> {
         for key in self.constraints.iter().filter(|c| c.text(6) == "t") {
             if let Some(table) = self.tables.iter().find(|t| t.text(0) == key.text(0)) {
                 let (of, name, text) = (table.text(2), key.text(2), key.text(3));
@@ -545,7 +606,7 @@ impl Definitions {
     }
 
     /// Until here partitions are tables of their own, so each keeps the names of its indexes and constraints.
-    fn write_partitions(&self, out: &mut String) -> Result<()> {
+    fn write_partitions(&self, out: &mut Script) -> Result<()> {
         for table in &self.tables {
             if let Some(parent) = self
                 .tables
@@ -569,9 +630,9 @@ impl Definitions {
         &self,
         routines: &mut Routines,
         postponed: &BTreeSet<String>,
-        out: &mut String,
+        out: &mut Script,
     ) -> Result<()> {
-        let mut replacements = String::new();
+        let mut replacements: Script = Script::default();
         for of_view in self.views.chunk_by(|a, b| a.text(0) == b.text(0)) {
             if is_graph(&of_view[0]) {
                 // Its indexes are written with the others.
@@ -607,19 +668,23 @@ impl Definitions {
                 writeln!(out, "\nCREATE {definition};")?;
             }
             self.write_text_indexes(of_view[0].text(4), out)?;
+            let triggers = self.instead_triggers.iter();
+            for trigger in triggers.filter(|own| own.text(0) == of_view[0].text(4)) {
+                writeln!(out, "\n{};", trigger.text(1))?;
+            }
             routines.after(of_view[0].text(4), out)?;
-            let has_retention = |table: &Row| table.text(1).contains("retention");
+            let has_retention = |table: &Row| table.field(2).is_some();
             if of_view[0].text(7) == INCREMENTAL && self.engines.iter().any(has_retention) {
                 eprintln!("left out: the frozen buckets of {name}, if it has any");
             }
         }
-        out.push_str(&replacements);
-        Ok(())
+        out.append(&replacements)
     }
 
     /// The statements that fill the materialized views that have data, unless they read one that has none.
-    fn refreshes(&self, dependencies: &[Row]) -> Result<String> {
-        let (mut unreadable, mut refreshes) = (BTreeSet::new(), String::new());
+    fn refreshes(&self, dependencies: &[Row]) -> Result<Script> {
+        let mut refreshes: Script = Script::default();
+        let mut unreadable = BTreeSet::new();
         for of_view in self.views.chunk_by(|a, b| a.text(0) == b.text(0)) {
             let (view, oid) = (&of_view[0], of_view[0].text(4));
             let mut reads = dependencies.iter().filter(|edge| edge.text(0) == oid);
@@ -632,7 +697,7 @@ impl Definitions {
         Ok(refreshes)
     }
 
-    fn write_comments(&self, out: &mut String) -> Result<()> {
+    fn write_comments(&self, out: &mut Script) -> Result<()> {
         for comment in &self.comments {
             let (what, text) = (comment.text(1), literal(comment.text(2)));
             writeln!(out, "\nCOMMENT ON {what} IS {text};")?;
@@ -640,7 +705,7 @@ impl Definitions {
         Ok(())
     }
 
-    fn write_streams(&self, out: &mut String) -> Result<()> {
+    fn write_streams(&self, out: &mut Script) -> Result<()> {
         // The catalog lists the tables of a stream together.
         for stream in self.streams.chunk_by(|a, b| a.text(0) == b.text(0)) {
             let captured = |row: &Row| {
@@ -677,6 +742,19 @@ impl Definitions {
         }
         Ok(())
     }
+}
+
+/// Whether an expression names a routine or a relation other than a sequence, or calls a routine that is not written yet.
+fn needs_relation(expression: &str, routines: &Routines) -> bool {
+    let lowered = expression.to_lowercase();
+    lowered.matches("regclass").count() > lowered.matches("nextval(").count()
+        || lowered.contains("::regproc")
+        || routines.is_missing_for(expression)
+}
+
+fn write_indexes<'r>(indexes: impl IntoIterator<Item = &'r Row>, out: &mut Script) -> Result<()> {
+    let mut indexes = indexes.into_iter();
+    indexes.try_for_each(|index| writeln!(out, "\n{};", index.text(2)))
 }
 
 /// Removes the edges by which a view needs itself through a function. Returns the OIDs of these views.

@@ -6,9 +6,9 @@
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, ask, literal};
+use super::{Dump, Script, ask, literal};
 
-const EMPTY: &str = "SET search_path = '';\n";
+const EMPTY: &str = "SET search_path = '';";
 /// Puts `public` into PostgreSQL's path, unless a role with fewer rights than the loading one has or can create objects there.
 const PUBLIC_IF_SAFE: &str = "DO $$ DECLARE other name := (SELECT r.rolname FROM pg_roles r, pg_namespace n
     WHERE n.nspname = 'public' AND r.rolname !~ '^pg_' AND NOT pg_has_role(r.oid, current_user, 'MEMBER')
@@ -17,31 +17,40 @@ const PUBLIC_IF_SAFE: &str = "DO $$ DECLARE other name := (SELECT r.rolname FROM
         UNION SELECT typowner, typnamespace FROM pg_type)) LIMIT 1); BEGIN
     IF other IS NULL THEN PERFORM set_config('search_path', 'public', false); ELSE
     RAISE WARNING 'schema public is not searched, because role % has or can create objects in it', other
-    USING HINT = 'If an operator or a function is not found, load the dump as the owner of a new database, with no CREATE on public for others.'; END IF; END $$;
-";
+    USING HINT = 'If an operator or a function is not found, load the dump as the owner of a new database, with no CREATE on public for others.'; END IF; END $$;";
 /// The owners of relations and routines, as a list of names.
 const OWNERS: &str = "SELECT string_agg(quote_ident(rolname), ', ' ORDER BY rolname) FROM pg_roles WHERE oid IN (\
     SELECT relowner FROM pg_class WHERE relpersistence <> 't' UNION SELECT proowner FROM pg_proc p \
     JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname NOT LIKE 'pg\\_%')";
 
 /// The statements that set the path at the beginning of a dump.
-pub(super) fn initial(dump: &Dump) -> String {
-    EMPTY.to_owned() + if dump.postgres { PUBLIC_IF_SAFE } else { "" }
+pub(super) fn initial(dump: &Dump) -> Result<Script> {
+    let mut out: Script = Script::default();
+    writeln!(out, "{EMPTY}")?;
+    if dump.postgres {
+        writeln!(out, "{PUBLIC_IF_SAFE}")?;
+    }
+    writeln!(out)?;
+    Ok(out)
 }
 
 /// Surrounds statements so that they search `public`, but fail if they use an object of a role that owns nothing in the dump.
 pub(super) async fn with_public(
     client: &Client,
     dump: &Dump,
-    statements: String,
-) -> Result<String> {
+    statements: Script,
+) -> Result<Script> {
     if dump.postgres || statements.is_empty() {
         return Ok(statements);
     }
     let found = ask(client, OWNERS).await?;
     let owners = found.first().filter(|_| !dump.no_owner);
     let owners = literal(owners.map_or("", |row| row.text(0)));
-    Ok(format!(
-        "\nSET trusted_owners = {owners};\nSET search_path = public;\n{statements}{EMPTY}RESET trusted_owners;\n"
-    ))
+    let mut out: Script = Script::default();
+    writeln!(out, "\nSET trusted_owners = {owners};")?;
+    writeln!(out, "SET search_path = public;")?;
+    out.append(&statements)?;
+    writeln!(out, "{EMPTY}")?;
+    writeln!(out, "RESET trusted_owners;")?;
+    Ok(out)
 }

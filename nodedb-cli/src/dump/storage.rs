@@ -1,11 +1,9 @@
 //! The settings of tables and indexes that only the catalog shows, and that their definitions lack.
 
-use std::fmt::Write;
-
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, ask, ask_definitions, literal};
+use super::{Dump, Script, ask, literal, quoted};
 
 /// The relations with `REPLICA IDENTITY FULL` or `NOTHING`.
 const IDENTITIES: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), c.relreplident \
@@ -30,7 +28,7 @@ pub async fn write(
     client: &Client,
     dump: &Dump,
     is_dumped: impl Fn(&str) -> bool,
-    out: &mut String,
+    out: &mut Script,
 ) -> Result<()> {
     if dump.postgres {
         return Ok(());
@@ -51,7 +49,7 @@ pub async fn write(
             row.text(0)
         )?;
     }
-    for index in ask_definitions(client, UNFINISHED, &[0]).await? {
+    for index in ask(client, UNFINISHED).await? {
         writeln!(out, "\n{};", index.text(0))?;
     }
     for row in ask(client, INDEXES).await? {
@@ -72,7 +70,8 @@ pub async fn write(
         {
             writeln!(
                 out,
-                "\nALTER INDEX {schema}.{index} SET ({name} = {});",
+                "\nALTER INDEX {schema}.{index} SET ({} = {});",
+                quoted(name),
                 literal(value)
             )?;
         }

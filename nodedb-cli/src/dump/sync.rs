@@ -2,18 +2,16 @@
 //!
 //! Stamps, conflicts and subscriptions are the state of one database, and are left out.
 
-use std::fmt::Write;
-
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, ask, literal};
+use super::{Dump, Script, ask, literal};
 
 const TABLES: &str = "SELECT quote_ident(schema_name) || '.' || quote_ident(table_name), retention, counters \
      FROM pg_catalog.ndb_synced_tables ORDER BY 1";
 
-pub async fn read(client: &Client, dump: &Dump) -> Result<String> {
-    let mut out = String::new();
+pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
+    let mut out: Script = Script::default();
     if dump.postgres {
         return Ok(out);
     }

@@ -1,19 +1,21 @@
 //! The triggers of a dump, with their states and comments.
 
-use std::fmt::Write;
-
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, ask_definitions, literal};
+use super::{Dump, Script, ask, literal};
 
-/// The table or view, the name, the definition, the state, the comment and the owner of the table. Last, whether it is the copy
-/// that a partition has; these follow their originals.
+/// The table or view, the name, the definition, the state, the comment and the owner of the table. Then whether it is the copy
+/// that a partition has; these follow their originals. Last, whether it is in [`INSTEAD`].
 const TRIGGERS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), quote_ident(t.tgname), \
      pg_get_triggerdef(t.oid), t.tgenabled, obj_description(t.oid, 'pg_trigger'), \
-     quote_ident(pg_get_userbyid(c.relowner)), t.tgparentid <> 0 \
+     quote_ident(pg_get_userbyid(c.relowner)), t.tgparentid <> 0, (t.tgtype & 64) <> 0 \
      FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
      ORDER BY 7, cardinality(partition_ancestors(c.oid)), 1, 2";
+
+/// The OID of the view and the definition of each `INSTEAD OF` trigger. It follows its view at once, because the unquoted body
+/// of a routine may write the view.
+pub const INSTEAD: &str = "SELECT tgrelid, pg_get_triggerdef(oid) FROM pg_trigger WHERE (tgtype & 64) <> 0 ORDER BY tgname";
 
 /// `is_dumped`: whether the dump has the relation of this name.
 ///
@@ -23,10 +25,10 @@ pub async fn write(
     client: &Client,
     dump: &Dump,
     is_dumped: impl Fn(&str) -> bool,
-    early: &mut String,
-) -> Result<String> {
-    let mut late = String::new();
-    for trigger in ask_definitions(client, TRIGGERS, &[2])
+    early: &mut Script,
+) -> Result<Script> {
+    let mut late: Script = Script::default();
+    for trigger in ask(client, TRIGGERS)
         .await?
         .iter()
         .filter(|row| is_dumped(row.text(0)))
@@ -37,12 +39,14 @@ pub async fn write(
         let out = if is_async { &mut late } else { &mut *early };
         let is_copy = trigger.text(6) == "t";
         match (is_async, dump.no_owner) {
-            _ if is_copy => {}
+            _ if is_copy || trigger.text(7) == "t" => {}
             (false, _) => writeln!(out, "{definition};\n")?,
-            (true, false) => writeln!(
-                out,
-                "BEGIN;\nALTER TABLE {table} OWNER TO {owner};\n{definition};\nCOMMIT;\n"
-            )?,
+            (true, false) => {
+                writeln!(out, "BEGIN;")?;
+                writeln!(out, "ALTER TABLE {table} OWNER TO {owner};")?;
+                writeln!(out, "{definition};")?;
+                writeln!(out, "COMMIT;\n")?;
+            }
             (true, true) => {
                 eprintln!("left out: async trigger {name} on {table}");
                 continue;

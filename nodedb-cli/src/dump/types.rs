@@ -1,12 +1,11 @@
 //! Enums, composite types and domains, as SQL.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
 
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, Row, ask, ask_definitions, literal};
+use super::{Dump, Row, Script, ask, literal};
 
 /// OID, name, kind, base type, NOT NULL, default, owner, comment, and the OID of the base type.
 const TYPES: &str = "SELECT t.oid, quote_ident(n.nspname) || '.' || quote_ident(t.typname), t.typtype, \
@@ -27,11 +26,12 @@ const CHECKS: &str = "SELECT contypid, quote_ident(conname), pg_get_constraintde
 #[derive(Default)]
 pub struct Types {
     /// They come before the tables.
-    pub definitions: String,
-    /// The defaults and constraints of domains, which can name any type or function.
-    pub constraints: String,
+    pub definitions: Script,
+    /// The defaults and constraints of domains, which can name any type, function or relation. Each has its expression, and
+    /// the statement that adds it.
+    pub constraints: Vec<(String, String)>,
     /// They come after the roles.
-    pub owners: String,
+    pub owners: Script,
 }
 
 fn of<'a>(rows: &'a [Row], own: &'a Row) -> impl Iterator<Item = &'a Row> {
@@ -39,13 +39,13 @@ fn of<'a>(rows: &'a [Row], own: &'a Row) -> impl Iterator<Item = &'a Row> {
 }
 
 pub async fn read(client: &Client, dump: &Dump) -> Result<Types> {
-    let mut left = ask_definitions(client, TYPES, &[5]).await?;
+    let mut left = ask(client, TYPES).await?;
     let mut out = Types::default();
     if left.is_empty() {
         return Ok(out);
     }
     let (labels, attributes) = (ask(client, LABELS).await?, ask(client, ATTRIBUTES).await?);
-    let checks = ask_definitions(client, CHECKS, &[2]).await?;
+    let checks = ask(client, CHECKS).await?;
     while !left.is_empty() {
         // ADD ATTRIBUTE can make a type need a younger one. An array's OID is one above that of its elements.
         let oids: BTreeSet<u64> = left
@@ -83,18 +83,13 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Types> {
             )?;
         }
         if !own.text(5).is_empty() {
-            writeln!(
-                out.constraints,
-                "ALTER DOMAIN {name} SET DEFAULT {};\n",
-                own.text(5)
-            )?;
+            let statement = format!("ALTER DOMAIN {name} SET DEFAULT {}", own.text(5));
+            out.constraints.push((own.text(5).to_owned(), statement));
         }
         for check in of(&checks, &own) {
             let (constraint, text) = (check.text(1), super::schema::plain(check.text(2)));
-            writeln!(
-                out.constraints,
-                "ALTER DOMAIN {name} ADD CONSTRAINT {constraint} {text};\n"
-            )?;
+            let statement = format!("ALTER DOMAIN {name} ADD CONSTRAINT {constraint} {text}");
+            out.constraints.push((text, statement));
         }
         if !dump.no_owner && own.text(6) != nodedb_types::role::OWNER {
             writeln!(

@@ -380,3 +380,36 @@ async fn a_full_disk_refuses_writes_and_loses_nothing() {
     );
     assert!(full >= rounds && again >= rounds - full_starts, "{said}");
 }
+
+#[tokio::test]
+async fn a_schema_change_is_rolled_back_on_a_full_disk() {
+    let disk = match SmallDisk::mount() {
+        Ok(disk) => disk,
+        Err(reason) => return skip("full_disk", &reason),
+    };
+    let outside = Folder::new("disk-undo");
+    let server = start(&disk, &outside.path().join("stderr"), 1);
+    let (client, other) = (server.connect().await, server.connect().await);
+    for sql in [
+        "CREATE TABLE pad (t text); CREATE TABLE k (id int PRIMARY KEY, e timestamptz) WITH (engine = 'kv')",
+        "INSERT INTO k VALUES (1, '2001-01-01')",
+        "BEGIN; ALTER TABLE k RENAME e TO expires_at",
+    ] {
+        client.batch_execute(sql).await.expect(sql);
+    }
+    let filler = Filler::start(&disk);
+    let pad = "INSERT INTO pad SELECT repeat('x', 100000) FROM generate_series(1, 4)";
+    let mut refusals = 0;
+    // A checkpoint can free some space again.
+    while refusals < STATEMENTS {
+        let is_refused = other.batch_execute(pad).await.is_err();
+        refusals = if is_refused { refusals + 1 } else { 0 };
+    }
+    client.batch_execute("ROLLBACK").await.expect("a rollback");
+    drop(filler);
+    until_ready(&server, true).await;
+    // With the other name, the row has expired and is replaced.
+    let again = client.batch_execute("INSERT INTO k VALUES (1)").await;
+    let error = again.expect_err("a duplicate");
+    assert_eq!(error.code(), Some(&SqlState::UNIQUE_VIOLATION));
+}

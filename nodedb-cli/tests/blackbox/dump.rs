@@ -167,7 +167,7 @@ async fn a_dump_is_loaded_to_the_last_byte() {
     assert_eq!(done.status.code(), Some(3));
     let said = text(&done.stderr);
     assert!(
-        said.contains("1.sql:6: ") && said.contains("already exists"),
+        said.contains("1.sql:8: ") && said.contains("already exists"),
         "{said}"
     );
 }
@@ -344,6 +344,108 @@ async fn a_load_goes_on_after_a_view_that_cannot_be_refreshed() {
         "{done:?}"
     );
     assert_eq!(texts(&to.connect().await, "TABLE later").await.len(), 1);
+}
+
+#[tokio::test]
+async fn a_stopped_view_is_loaded_and_retention_comes_last() {
+    let folders = ["stopped-from", "stopped-to"].map(Folder::new);
+    let [from, to] = folders
+        .each_ref()
+        .map(|folder| crate::resp::start(folder, 1));
+    let client = from.connect().await;
+    for sql in [
+        "CREATE FUNCTION f(int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT $1 + 1'",
+        "CREATE TABLE t (a int) WITH (toast.autovacuum_enabled = off); INSERT INTO t VALUES (1)",
+        "CREATE MATERIALIZED VIEW v WITH (incremental) AS SELECT f(a) FROM t",
+        "CREATE OR REPLACE FUNCTION f(int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN $1 + 2; END'",
+        "CREATE TABLE series (id int PRIMARY KEY) WITH (engine = 'timeseries', retention = '1 minute')",
+        "CREATE TABLE r (id int REFERENCES series)",
+        "INSERT INTO series VALUES (1, now() - interval '1 day'); INSERT INTO r VALUES (1)",
+        "CREATE TOPIC news WITH (retention = '1 day'); CREATE CONSUMER GROUP readers ON TOPIC news",
+    ] {
+        client.batch_execute(sql).await.expect(sql);
+    }
+    let files = folders.each_ref().map(|own| own.path().join("1.sql"));
+    for (server, command, at) in [(&from, "dump", 0), (&to, "load", 0), (&to, "dump", 1)] {
+        let done = ndb(server, command, &files[at]);
+        assert!(done.status.success(), "{}", text(&done.stderr));
+    }
+    let [one, two] = files.map(|path| std::fs::read_to_string(path).expect("a dump"));
+    assert_eq!(one, two);
+    let (_, last) = one.rsplit_once("ALTER CONSUMER GROUP").expect("a group");
+    let counts = [&*one, last].map(|part| part.matches("retention").count());
+    assert_eq!(counts, [2, 2], "{one}");
+}
+
+#[tokio::test]
+async fn a_definition_that_a_load_has_made_large_can_be_changed() {
+    let folder = Folder::new("large-definition");
+    let server = crate::resp::start(&folder, 1);
+    let client = server.connect().await;
+    let default = "x".repeat(nodedb_types::limits::DEFINITION_BYTES_MAX);
+    let load = format!(
+        "SET check_function_bodies = off; CREATE TABLE t (a int, b text DEFAULT '{default}'); RESET check_function_bodies"
+    );
+    client.batch_execute(&load).await.expect("a load");
+    for sql in ["TRUNCATE t", "ALTER TABLE t DROP a"] {
+        client.batch_execute(sql).await.expect(sql);
+    }
+    let grown = client.batch_execute("ALTER TABLE t ADD c int").await;
+    let error = grown.expect_err("it grows");
+    assert_eq!(error.code().map(|code| code.code()), Some("54000"));
+}
+
+#[tokio::test]
+async fn rows_and_definitions_follow_what_they_need() {
+    let folders = ["indexed-from", "indexed-to"].map(Folder::new);
+    let [from, to] = folders
+        .each_ref()
+        .map(|folder| crate::resp::start(folder, 1));
+    let sql = "CREATE TABLE t (body text, raw text); CREATE INDEX ON t USING fulltext (body);
+        INSERT INTO t VALUES (repeat('ab ', 100000), repeat('c', 250000));
+        CREATE TABLE checked (x int); CREATE TABLE computed (x int); CREATE TABLE z (x int);
+        CREATE FUNCTION f(z) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT 1';
+        CREATE DOMAIN calling AS int DEFAULT f(NULL) CHECK (VALUE > f(NULL));
+        CREATE DOMAIN naming AS bigint DEFAULT 'z'::regclass::oid;
+        ALTER TABLE checked ADD CHECK (x > f(NULL));
+        CREATE TYPE e AS ENUM ('a'); CREATE VIEW named AS SELECT 'e'::regtype::oid AS x;
+        CREATE TABLE names (x oid DEFAULT 'f'::regproc CHECK (x <> 'e'::regtype::oid));
+        CREATE INDEX ON names (x) WHERE x <> 'named'::regclass::oid;
+        CREATE TABLE valid (a date, b date, PERIOD FOR p (a, b));
+        CREATE FUNCTION cut() RETURNS void BEGIN ATOMIC DELETE FROM valid FOR PORTION OF p FROM '2020-01-01' TO '2021-01-01'; END;
+        CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+        CREATE TRIGGER skip INSTEAD OF INSERT ON named FOR EACH ROW EXECUTE FUNCTION skip();
+        CREATE FUNCTION put() RETURNS void BEGIN ATOMIC INSERT INTO named VALUES (1); END;
+        ALTER TABLE computed ADD g int GENERATED ALWAYS AS (x + f(NULL)) STORED";
+    from.connect().await.batch_execute(sql).await.expect(sql);
+    let file = folders[0].path().join("1.sql");
+    for (server, command) in [(&from, "dump"), (&to, "load")] {
+        let done = ndb(server, command, &file);
+        assert!(done.status.success(), "{}", text(&done.stderr));
+    }
+}
+
+#[tokio::test]
+async fn a_template_is_copied_at_one_snapshot() {
+    let folder = Folder::new("template-retention");
+    let server = crate::resp::start(&folder, 1);
+    let client = server.connect().await;
+    // Retention deletes rows of the last table and of the first while the one between them is copied.
+    for sql in [
+        "CREATE TABLE c (id int); CREATE TABLE filler AS SELECT generate_series(1, 100000) AS n",
+        "CREATE TABLE p (id int PRIMARY KEY) WITH (engine = 'timeseries', retention = '1 second')",
+        "ALTER TABLE c ADD FOREIGN KEY (id) REFERENCES p ON DELETE CASCADE",
+        "INSERT INTO p SELECT n, now() + (n - 10) * interval '0.1 s' FROM generate_series(1, 600) n; INSERT INTO c SELECT id FROM p",
+        "CREATE DATABASE copied TEMPLATE nodedb",
+    ] {
+        client.batch_execute(sql).await.expect(sql);
+    }
+    let url = format!("postgres://test@{}/copied", server.pg);
+    let connected = tokio_postgres::connect(&url, tokio_postgres::NoTls).await;
+    let (copied, connection) = connected.expect("a session");
+    tokio::spawn(connection);
+    let orphans = texts(&copied, "SELECT id FROM c EXCEPT SELECT id FROM p").await;
+    assert!(orphans.is_empty(), "{orphans:?}");
 }
 
 fn first_difference(one: &str, two: &str) -> Option<(String, String)> {

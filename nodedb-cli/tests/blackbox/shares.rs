@@ -400,7 +400,7 @@ async fn the_state_of_idle_sessions_counts_for_their_role() {
         };
         assert_eq!(refusal, "53200", "{statement}");
         run(&node.root, "SELECT * FROM pg_stat_activity ORDER BY pid").await;
-        let path = "SELECT set_config('search_path', repeat('a,', 100000) || 'b', false)";
+        let path = "SELECT set_config('search_path', repeat('a,', 10000) || 'b', false)";
         assert_eq!(code(&node.eve, path).await, "22023");
     }
 }
@@ -411,7 +411,7 @@ async fn a_role_cannot_fill_its_own_definition() {
     let (salt, key) = ("AAAA".repeat(1000), STANDARD.encode([0; 32]));
     for change in [
         format!("PASSWORD 'SCRAM-SHA-256$1:{salt}${key}:{key}'"),
-        format!("SET application_name = '{}'", "x".repeat(300_000)),
+        format!("SET app.note = '{}'", "x".repeat(300_000)),
     ] {
         assert_eq!(
             code(&node.eve, &format!("ALTER ROLE eve {change}")).await,
@@ -491,4 +491,94 @@ async fn recursion_ends_before_the_stack_does() {
     let server = Server::launch(command.stderr(Stdio::null())).expect("starts");
     let statement = format!("SELECT {}'1'", "INTERVAL ".repeat(200_000));
     assert_eq!(code(&server.connect().await, &statement).await, "54001");
+}
+
+#[tokio::test]
+async fn unread_rows_count_for_their_role() {
+    let node = Node::start("shares-unread").await;
+    let table = "CREATE TABLE t AS SELECT repeat('x', 60000) AS pad FROM generate_series(1, 60); GRANT SELECT ON t TO PUBLIC";
+    run(&node.root, table).await;
+    let (mut sessions, mut refusal) = (Vec::new(), "00000".to_owned());
+    while refusal == "00000" {
+        assert!(sessions.len() < 100, "the rows are not counted");
+        // So few cursors of one session take nothing from the memory of statements.
+        let cursors = "BEGIN; DECLARE a CURSOR FOR TABLE t; DECLARE b CURSOR FOR TABLE t; DECLARE c CURSOR FOR TABLE t";
+        let eve = node.connect("eve").await;
+        refusal = code(&eve, cursors).await;
+        sessions.push(eve);
+    }
+    assert_eq!(refusal, "53200");
+    // Other roles still scan, and so do the cursors that are open.
+    let bob = node.connect("bob").await;
+    for (client, sql) in [
+        (&node.root, "TABLE t"),
+        (&bob, "TABLE t"),
+        (&sessions[0], "FETCH ALL a"),
+    ] {
+        assert_eq!(client.query(sql, &[]).await.expect(sql).len(), 60);
+    }
+}
+
+#[tokio::test]
+async fn a_superuser_logs_in_beside_many_long_steps() {
+    let node = Node::start("shares-steps").await;
+    run(
+        &node.root,
+        "ALTER ROLE nodedb PASSWORD 'pw'; ALTER ROLE eve PASSWORD 'pw'",
+    )
+    .await;
+    let columns = Vec::from_iter((0..1000).map(|at| format!("''1e131000''::numeric AS a{at}")));
+    let endless = format!(
+        "DO $$ BEGIN LOOP BEGIN EXECUTE 'CREATE TEMP VIEW v AS SELECT {}'; DROP VIEW v; \
+         EXCEPTION WHEN OTHERS THEN END; END LOOP; END $$",
+        columns.join(", ")
+    );
+    let mut sessions = Vec::new();
+    for _ in 0..30 {
+        sessions.push(postgres(node.server.pg, "eve", "pw").await.expect("eve"));
+    }
+    let busy = futures::future::join_all(sessions.iter().map(|eve| eve.batch_execute(&endless)));
+    let ending = async {
+        let others = "FROM pg_stat_activity WHERE usename = 'eve' AND query LIKE 'DO%'";
+        while count(&node.root, &format!("SELECT count(*) {others}")).await < 30 {}
+        let root = postgres(node.server.pg, "nodedb", "pw")
+            .await
+            .expect("a login");
+        run(&root, &format!("SELECT pg_terminate_backend(pid) {others}")).await;
+    };
+    futures::join!(busy, ending);
+}
+
+#[tokio::test]
+async fn settings_count_for_their_role() {
+    let node = Node::start("shares-settings").await;
+    let (mut sessions, mut refusal) = (Vec::new(), "00000".to_owned());
+    while refusal == "00000" {
+        assert!(sessions.len() < 100, "the settings are not counted");
+        let eve = node.connect("eve").await;
+        refusal = code(
+            &eve,
+            "SELECT set_config('a.b', repeat('x', 500000), false) IS NULL",
+        )
+        .await;
+        sessions.push(eve);
+    }
+    assert_eq!(refusal, "53200");
+}
+
+#[tokio::test]
+async fn what_a_transaction_defers_is_counted() {
+    let node = Node::start("shares-deferred").await;
+    let tables = "CREATE TABLE p (a text PRIMARY KEY); CREATE TABLE t (a text CONSTRAINT c REFERENCES p INITIALLY DEFERRED); \
+        INSERT INTO t SELECT NULL FROM generate_series(1, 500)";
+    run(&node.eve, tables).await;
+    run(&node.eve, "BEGIN").await;
+    let (update, mut rounds) = ("UPDATE t SET a = repeat('x', 900) || random()", 0..200);
+    let refusal = loop {
+        rounds.next().expect("the checks are not counted");
+        if let Err(error) = node.eve.batch_execute(update).await {
+            break code_of(&error);
+        }
+    };
+    assert_eq!(refusal, "53200");
 }

@@ -180,3 +180,27 @@ async fn a_pulled_document_is_the_same_when_it_is_pushed() {
         "set": {"pushed": {"\u0024serde_json::private::RawValue": "1"}}}]}"#;
     post("push", raw.to_owned()).await.refused(400, "22023");
 }
+
+#[tokio::test]
+async fn pulled_rows_keep_exclusion_constraints_and_leave_foreign_keys_unvalidated() {
+    let folder = Folder::new("sync-rules");
+    let (home, away) = (start(&folder, "home"), start(&folder, "away"));
+    let (server, replica) = (home.connect().await, away.connect().await);
+    let rows = "CREATE TABLE t (id int PRIMARY KEY, u int, p int) WITH (sync = true);
+        INSERT INTO t VALUES (1, 5, 7), (2, 5, 7)";
+    run(&server, rows).await;
+    let tables = format!(
+        "CREATE TABLE parent (id int PRIMARY KEY);
+        CREATE TABLE t (id int PRIMARY KEY, u int UNIQUE DEFERRABLE INITIALLY DEFERRED, p int REFERENCES parent);
+        CREATE TABLE earlier (id int REFERENCES t);
+        CREATE SUBSCRIPTION s CONNECTION 'http://{}' FOR TABLE t;
+        CREATE TABLE later (id int REFERENCES t)",
+        home.http
+    );
+    run(&replica, &tables).await;
+    while value(&replica, "SELECT count(*) FROM t").await == "0" {}
+    assert_eq!(value(&replica, "SELECT count(*) FROM t").await, "1");
+    run(&replica, "DROP SUBSCRIPTION s").await;
+    let unvalidated = "SELECT count(*) FROM pg_constraint WHERE NOT convalidated";
+    assert_eq!(value(&replica, unvalidated).await, "3");
+}

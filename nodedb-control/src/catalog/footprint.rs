@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use nodedb_types::limits::{DEFINITION_BYTES_MIN, DEFINITION_COPIES};
 use nodedb_types::role::Right;
-use nodedb_types::{DatabaseId, Result, RoleId, Value, budget};
+use nodedb_types::{Collection, CollectionId, DatabaseId, Index, Result, RoleId, Value, budget};
 
 use super::object::Object;
 use super::pending::Change;
@@ -134,6 +134,55 @@ fn definitions(catalog: &Snapshot) -> impl Iterator<Item = Change> {
         .chain(catalog.all_objects().cloned().map(Change::PutObject))
         .chain(catalog.all_streams().cloned().map(Change::ChangeStream))
         .chain((catalog.all_namespaces().into_iter()).map(Change::MakeNamespace))
+}
+
+/// The definition in `before` that a change replaces, as the change that would make it.
+pub fn replaced(before: &Snapshot, change: &Change) -> Option<Change> {
+    use Change::{ChangeCollection, ChangeIndex, MakeCollection, MakeIndex, PutObject};
+    let is_earlier = |old: &Change| match (old, change) {
+        (MakeCollection(old), MakeCollection(new) | ChangeCollection(new)) => {
+            old.first_id() == new.first_id()
+        }
+        // A table rewrite gives it another id.
+        (MakeIndex(old), MakeIndex(new) | ChangeIndex(new)) => {
+            old.id == new.id || old.name == new.name
+        }
+        (PutObject(old), PutObject(new)) => old.header().id == new.header().id,
+        (Change::MakeNamespace(old), Change::MakeNamespace(new)) => old.id == new.id,
+        _ => false,
+    };
+    match change {
+        Change::MakeRole(new) => before.role_by_id(new.id).map(Change::MakeRole),
+        _ => definitions(before).find(is_earlier),
+    }
+}
+
+/// A change without the parts that a dump does not have: ids that a table rewrite replaces, and dropped columns. The
+/// result is only fit for measuring.
+pub fn as_dumped(change: &Change) -> Change {
+    const NO_ID: CollectionId = CollectionId(0);
+    match change {
+        Change::MakeCollection(table) | Change::ChangeCollection(table) => {
+            let mut table = Collection::clone(table);
+            table.key.clear();
+            table
+                .columns
+                .retain(|own| !own.is_hidden || own.is_generated);
+            table.references.iter_mut().for_each(|key| key.to = NO_ID);
+            table.properties.first_id = None;
+            if let Some(versioning) = &mut table.properties.versioning {
+                versioning.history = NO_ID;
+            }
+            Change::MakeCollection(Arc::new(table))
+        }
+        Change::MakeIndex(index) | Change::ChangeIndex(index) => {
+            let mut index = Index::clone(index);
+            index.unique.iter_mut().for_each(|own| own.entries = NO_ID);
+            index.properties.history = None;
+            Change::MakeIndex(Arc::new(index))
+        }
+        other => other.clone(),
+    }
 }
 
 /// The owner of the definition that a change makes. Indexes and streams belong to the owner of their table.

@@ -70,6 +70,11 @@ pub fn apply(collection: &mut Collection, is_new: bool) -> Result<()> {
             default: Some(default),
             ..Column::new(EXPIRES_AT, DataType::TimestampTz)
         }),
+        Some(at) if collection.columns[at].is_generated => {
+            let message =
+                format!("{TTL} cannot be set, because {EXPIRES_AT} is a generated column");
+            return Err(Failure::new(SqlState::InvalidTableDefinition, message));
+        }
         Some(at) if collection.columns[at].data_type.unrounded() == DataType::TimestampTz => {
             collection.columns[at].default = Some(default);
         }
@@ -81,9 +86,9 @@ pub fn apply(collection: &mut Collection, is_new: bool) -> Result<()> {
     Ok(())
 }
 
-/// The same when the options of these names were changed.
-pub fn change(collection: &mut Collection, names: &[String]) -> Result<()> {
-    if names.iter().any(|name| name == TTL)
+/// Gives `expires_at` the default that a table's changed options say. Only a default that `ttl` has set in `old` is removed.
+pub fn change(collection: &mut Collection, old: &Collection) -> Result<()> {
+    if old.options.iter().any(|(name, _)| name == TTL)
         && let Some(column) = collection.expiry()
     {
         collection.columns[column].default = None;

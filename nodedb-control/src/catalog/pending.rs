@@ -230,18 +230,27 @@ impl Pending {
         events
     }
 
-    /// The published tables whose row policies it changes.
-    pub fn tables_with_other_policies(&self, published: &Published) -> Vec<CollectionId> {
+    /// Whether a plan from before it may show rows that it hides: it changes privileges, policies, views or routines.
+    /// New objects and temporary objects are in no other session's plan.
+    pub fn may_restrict(&self, published: &Published) -> bool {
         let changes = self.changes.borrow();
-        let changed = changes.iter().filter_map(|(_, change)| match change {
-            Change::ChangeCollection(new) => {
-                let has_others =
-                    published.load().collection_by_id(new.id)?.policies != new.policies;
-                has_others.then_some(new.id)
+        let old = std::cell::LazyCell::new(|| published.load());
+        changes.iter().any(|(_, change)| match change {
+            Change::ChangeCollection(new) => old.collection_by_id(new.id).is_some_and(|old| {
+                let is_same = old.access == new.access
+                    && old.policies == new.policies
+                    && old.properties == new.properties;
+                !is_same && !new.name.is_temporary()
+            }),
+            Change::PutObject(object) | Change::DropObject(object) => {
+                let header = object.header();
+                old.object(header.kind, header.name).is_some() && !header.name.is_temporary()
             }
-            _ => None,
-        });
-        changed.collect()
+            Change::MakeRole(role) => old.role_by_id(role.id).is_some(),
+            Change::MakeNamespace(schema) => old.has_namespace(&schema.name),
+            Change::DropRole(_) => true,
+            _ => false,
+        })
     }
 
     /// Whether a role was created, changed or dropped.

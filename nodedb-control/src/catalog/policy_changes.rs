@@ -1,7 +1,7 @@
-//! Keeps a plan from reading rows that were committed under other row policies than it knows.
+//! Keeps a plan from reading rows that were committed under other policies, privileges or views than it knows.
 //!
-//! Readers take no table locks, and a commit's rows are visible a moment before its catalog is published. So a commit
-//! announces the tables whose policies it changes. A statement notes the [`Epoch`] before it checks its plan against the
+//! Readers take no table locks, and a commit's rows are visible a moment before its catalog is published. So a commit that
+//! changes such rules announces the tables that it has locked. A statement notes the [`Epoch`] before it checks its plan against the
 //! catalog, and asks again after it has taken a snapshot. If one of its tables was announced meanwhile, it waits for
 //! that commit and is planned again.
 

@@ -275,7 +275,7 @@ pub(super) async fn delete(
     stop: &mut Stop,
 ) -> Result<Vec<Failure>> {
     match address {
-        Address::Schema(name) => namespace::delete(ddl, name).await?,
+        Address::Schema(name) => namespace::delete(ddl, name, stop).await?,
         Address::Table(name) => change::delete_table(ddl, name).await?,
         Address::Sequence(name) => sequence::delete(ddl, name).await?,
         Address::Object(kind, name) => object::delete(ddl, *kind, name).await?,

@@ -318,6 +318,7 @@ pub async fn create_collection(
             ddl.may_refer(&to, &reference.to_columns)?;
         }
     }
+    super::table::sync::invalidate_references(&mut collection, &ddl.catalog());
     let worker = ddl.worker();
     let own = collection.id;
     collection.id = object::new_id(ddl, stop).await?;

@@ -143,7 +143,7 @@ fn check_may(ddl: &DdlContext, catalog: &Snapshot, subject: &Subject) -> Result<
     };
     match name.0.is_empty() {
         true => Ok(()),
-        false => ddl.may_drop(&catalog.relation(&name)?),
+        false => ddl.owns_relation(&catalog.relation(&name)?),
     }
 }
 
@@ -224,7 +224,7 @@ async fn of_index(
     let index = catalog
         .index(name)
         .ok_or_else(|| absent(&catalog, name, "index"))?;
-    ddl.may_drop(name)?;
+    ddl.owns_relation(name)?;
     let mut changed = Index::clone(index);
     set(&mut changed.comments, what, text);
     ddl.replace_index(changed).await

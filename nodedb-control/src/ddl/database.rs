@@ -340,8 +340,11 @@ async fn create(
         }
     }
     let catalogs = &ddl.worker().node.catalogs;
-    if catalogs.shared().all_databases().count() >= DATABASES_MAX {
-        let message = format!("a node has at most {DATABASES_MAX} databases");
+    let shared = catalogs.shared();
+    let owners = shared.all_databases().map(|known| known.access.owner);
+    if super::quota::room(ddl, DATABASES_MAX, owners, new.access.owner) == 0 {
+        let message =
+            format!("a node has at most {DATABASES_MAX} databases, and one role its share of them");
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
     }
     take_name(ddl, name, stop).await?;
@@ -469,7 +472,7 @@ async fn drop(ddl: &DdlContext, name: &str, is_forced: bool, stop: &mut Stop) ->
         ddl.delete(system::OBJECTS, key).await?;
     }
     for schema in catalog.all_namespaces() {
-        super::namespace::delete(owner, &schema.name).await?;
+        super::namespace::delete(owner, &schema.name, stop).await?;
     }
     for id in [NamespaceId::PUBLIC, NamespaceId::DATABASE] {
         ddl.delete(system::NAMESPACES, ddl.row_key(id.0)).await?;

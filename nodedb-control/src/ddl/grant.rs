@@ -81,8 +81,17 @@ impl DdlContext {
         }
     }
 
-    /// The same for a relation that is to be dropped, which the owner of its schema may do as well.
+    /// Fails with 42501 unless the role owns a relation or its schema.
     pub fn may_drop(&self, name: &RelationName) -> Result<()> {
+        let schema = self.catalog().schema(name.schema());
+        match schema.is_some_and(|schema| schema.access.is_owned_by(&self.who())) {
+            true => Ok(()),
+            false => self.owns_relation(name),
+        }
+    }
+
+    /// Fails with 42501 if a relation exists and belongs to another role. An index belongs to the owner of its table.
+    pub(super) fn owns_relation(&self, name: &RelationName) -> Result<()> {
         // Temporary tables go with the session, whatever its role is by then.
         if Some(name.schema()) == self.caller.info.path.temporary.as_deref() {
             return Ok(());
@@ -101,14 +110,7 @@ impl DdlContext {
             let table = catalog.index(name).and_then(of);
             table.map(|table| (&table.access, "index"))
         };
-        let Some((access, kind)) = found else {
-            return Ok(());
-        };
-        let schema = catalog.schema(name.schema());
-        match schema.is_some_and(|schema| schema.access.is_owned_by(&self.who())) {
-            true => Ok(()),
-            false => self.owns(access, kind, name),
-        }
+        found.map_or(Ok(()), |(access, kind)| self.owns(access, kind, name))
     }
 
     /// Fails with 42501 unless the role may make something in a schema.
@@ -248,8 +250,13 @@ pub(super) async fn change<T>(
     stop: &mut Stop,
 ) -> Result<T> {
     // Before the lock, so that a role without rights cannot block others.
-    if let Some(mut now) = access_of(&ddl.catalog(), object) {
-        change(&mut now)?;
+    if let Some(before) = access_of(&ddl.catalog(), object) {
+        let mut after = before.clone();
+        let done = change(&mut after)?;
+        // A `GRANT` without the right to it only warns.
+        if after == before && !before.is_owned_by(&ddl.who()) {
+            return Ok(done);
+        }
     }
     match object {
         Object::Table(name) => {

@@ -135,11 +135,12 @@ pub(super) async fn lock(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Resul
     Ok(ddl.catalog().has_namespace(name))
 }
 
-/// Deletes a locked schema that is empty.
-pub(super) async fn delete(ddl: &DdlContext, name: &str) -> Result<()> {
+/// Deletes a locked schema that is empty, and the default privileges in it.
+pub(super) async fn delete(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Result<()> {
     let Some(namespace) = ddl.catalog().schema(name) else {
         return Ok(());
     };
+    move_defaults(ddl, namespace.id, None, stop).await?;
     if name == PUBLIC {
         write(
             ddl,
@@ -165,6 +166,10 @@ pub(super) async fn describe(
     text: Option<String>,
     stop: &mut Stop,
 ) -> Result<()> {
+    // Also before the lock, so that a role without rights cannot block others.
+    if let Some(namespace) = ddl.catalog().schema(name) {
+        ddl.owns(&namespace.access, "schema", name)?;
+    }
     let describe = |namespace: &mut Namespace| {
         ddl.owns(&namespace.access, "schema", name)?;
         comment::set(&mut namespace.comments, Described::Object, text);
@@ -215,8 +220,20 @@ pub async fn rename(ddl: &DdlContext, name: &str, to: String, stop: &mut Stop) -
         Ok(new.id)
     };
     let new = redefine(ddl, &to, keep, stop).await?;
+    move_defaults(ddl, old.id, Some(new), stop).await?;
+    delete(ddl, name, stop).await?;
+    Ok(Outcome::Done)
+}
+
+/// Moves the default privileges of all roles in a locked schema to another one. Without one, it removes them.
+async fn move_defaults(
+    ddl: &DdlContext,
+    from: NamespaceId,
+    to: Option<NamespaceId>,
+    stop: &mut Stop,
+) -> Result<()> {
     let is_in_old =
-        |grant: &DefaultGrant| (grant.database, grant.schema) == (ddl.database(), Some(old.id));
+        |grant: &DefaultGrant| (grant.database, grant.schema) == (ddl.database(), Some(from));
     for known in ddl
         .catalog()
         .all_roles()
@@ -225,13 +242,14 @@ pub async fn rename(ddl: &DdlContext, name: &str, to: String, stop: &mut Stop) -
     {
         let mut role = role::held(ddl, &known.name, |_| Ok(()), stop).await?;
         role.defaults
+            .retain(|grant| to.is_some() || !is_in_old(grant));
+        role.defaults
             .iter_mut()
             .filter(|grant| is_in_old(grant))
-            .for_each(|grant| grant.schema = Some(new));
+            .for_each(|grant| grant.schema = to);
         role::write(ddl, role).await?;
     }
-    delete(ddl, name).await?;
-    Ok(Outcome::Done)
+    Ok(())
 }
 
 /// An id that no schema of this database has. There are few ids, so the counter wraps around and skips those in use.

@@ -60,7 +60,7 @@ pub async fn check_statement(
     if !is_loading {
         changes
             .iter()
-            .try_for_each(|change| check_size(ddl, change))?;
+            .try_for_each(|change| check_size(ddl, before, change))?;
     }
     if ddl.caller.limits.claimant() == Claimant::Superuser {
         // It may have given definitions to other roles.
@@ -71,10 +71,18 @@ pub async fn check_statement(
     check(&ddl.caller, before.clone(), open.catalog(), &changes).await
 }
 
-/// Fails with 54000 if a change makes a definition that leaves no room in its row for a dump and a load (C1).
-fn check_size(ddl: &DdlContext, change: &Change) -> Result<()> {
+/// Fails with 54000 if a change makes a definition that leaves no room in its row for a dump and a load (C1). A load may
+/// have made it that large, so it may keep the size that it has in `before`.
+fn check_size(ddl: &DdlContext, before: &Snapshot, change: &Change) -> Result<()> {
     let most = DEFINITION_BYTES_MIN + DEFINITION_COPIES * DEFINITION_BYTES_MAX;
-    if ddl.worker().node.footprints.of_change(change)? <= most {
+    let footprints = &ddl.worker().node.footprints;
+    if footprints.of_change(change)? <= most {
+        return Ok(());
+    }
+    let dumped = |change: &Change| footprints.of_change(&footprint::as_dumped(change));
+    if let Some(old) = footprint::replaced(before, change)
+        && dumped(change)? <= dumped(&old)?
+    {
         return Ok(());
     }
     let message = format!("the definition is larger than {DEFINITION_BYTES_MAX} bytes");

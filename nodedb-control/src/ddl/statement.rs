@@ -55,7 +55,7 @@ pub async fn run(ddl: &DdlContext, statement: SchemaStatement, stop: &mut Stop) 
         }
         SchemaStatement::CreateView(new) => Box::pin(view::create(ddl, &new, stop)).await,
         SchemaStatement::CreateMaterializedView(new) => {
-            let made = Box::pin(materialized::create(ddl, &new, stop)).await;
+            let made = Box::pin(materialized::create(ddl, &new, false, stop)).await;
             made.map(|(outcome, _)| outcome)
         }
         SchemaStatement::Refresh(view) => Box::pin(materialized::refresh(ddl, &view, stop)).await,

@@ -161,7 +161,7 @@ fn shape(
         let (caller, node) = (&by.caller, &by.caller.worker.node);
         let text = type_use::qualified(
             &now.along(&caller.info.path, caller.info.role),
-            &print::text(condition),
+            &print::stored_expression(condition)?,
         );
         // `ALTER DOMAIN` could make the filter fail for events that are logged already.
         let is_domain = |id| {
@@ -415,6 +415,29 @@ pub(super) fn check_unfiltered(
     let message = format!(
         "cannot change column {column} because the filter of change stream {stream} reads it"
     );
+    Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+        .with_hint("Drop the change stream first."))
+}
+
+/// Fails with 2BP01 if the column list of a stream has only this column left. No statement describes an empty list (C1).
+pub(super) fn check_others_are_listed(
+    catalog: &Snapshot,
+    table: &Collection,
+    column: usize,
+) -> Result<()> {
+    let has_no_other = |stream: &&Arc<Stream>| {
+        let listed = stream.options.columns.as_ref();
+        listed.is_some_and(|listed| {
+            let kept = table.kept().filter(|at| listed.contains(at));
+            kept.eq([column])
+        })
+    };
+    let Some(stream) = catalog.streams_of(table.id).find(has_no_other) else {
+        return Ok(());
+    };
+    let (column, stream) = (&table.columns[column].name, stream.shown_name());
+    let message =
+        format!("cannot drop column {column} because change stream {stream} shows no other");
     Err(Failure::new(SqlState::DependentObjectsStillExist, message)
         .with_hint("Drop the change stream first."))
 }

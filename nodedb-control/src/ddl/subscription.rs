@@ -120,6 +120,11 @@ async fn create(
                 .transpose()?,
         });
         ddl.replace(changed).await?;
+        // Storing a definition again makes its foreign keys to this table `NOT VALID`.
+        for (of, _) in ddl.catalog().references_to(table.id) {
+            let of = ddl.lock_exclusive(of.id, stop).await?;
+            ddl.replace(Collection::clone(&of)).await?;
+        }
         let any_row = sql!("SELECT 1 FROM {} LIMIT 1", Sql::relation(&table.name));
         if RunAs::owner_of(&table)
             .first_row(&ddl.reader(), &any_row)

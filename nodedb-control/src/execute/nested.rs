@@ -71,6 +71,16 @@ impl RunAs {
         }
     }
 
+    /// A role with all rows of a table that the statement has locked.
+    pub fn role_with(role: RoleId, table: &RelationName) -> RunAs {
+        RunAs {
+            role,
+            tables: vec![table.clone()],
+            owned: None,
+            is_trial: false,
+        }
+    }
+
     /// The owner of a table, with all rows of that table. PostgreSQL enforces foreign keys in this way.
     pub fn owner_of(table: &Collection) -> RunAs {
         RunAs {

@@ -48,7 +48,7 @@ impl Row {
         ]
     }
 
-    fn read(values: &[Value]) -> Result<Row> {
+    pub fn read(values: &[Value]) -> Result<Row> {
         let [
             _,
             commit_ts,
@@ -85,6 +85,11 @@ pub enum Edit {
         letters: u32,
     },
     MoveTo(Position),
+    /// Gives one of the position's offsets at least this value, and locks the row.
+    Raise {
+        offset: usize,
+        to: i64,
+    },
     Pause(bool),
     /// So many dead letters are deleted.
     Forget(u32),
@@ -116,6 +121,11 @@ impl RowRewrite for Edit {
                 row.letters += letters;
             }
             Edit::MoveTo(to) => row.position = to.clone(),
+            Edit::Raise { offset, to } => {
+                if let Some(value) = row.position.offsets.get_mut(*offset) {
+                    *value = (*value).max(*to);
+                }
+            }
             Edit::Pause(is_paused) => row.is_paused = *is_paused,
             Edit::Forget(letters) => row.letters = row.letters.saturating_sub(*letters),
         }

@@ -33,8 +33,8 @@ const SWEEP_AGAIN_NS: u64 = 1_000_000_000;
 /// reported. On a full disk it retries; after other failures the next startup removes the object.
 pub async fn sweep(worker: &Rc<Worker>, step: SchemaStep) {
     let full = |swept: Result<()>| swept.is_err_and(|f| f.code() == SqlState::DiskFull);
-    // An old definition must not be applied after a newer one. An unused column or event does no harm, and the next startup
-    // corrects it.
+    // An old definition must not be applied after a newer one. The cores have it in memory even if they could not log it,
+    // and an unused event does no harm. The next startup corrects both.
     let can_wait = !matches!(
         step,
         SchemaStep::CreateCollection(_) | SchemaStep::SetEmit { .. }

@@ -7,7 +7,7 @@ use nodedb_bridge::plan::{
     Direction, KeyList, OnConflict, Order, Output, OutputColumn, RowAction, RowWrite, SetExpr,
     SetQuery, Source, WriteBatch,
 };
-use nodedb_bridge::request::Op;
+use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::{CollectionId, DataType, Failure, Result, ShardId, Value, arrow_map, key, row};
 
 use crate::catalog::system;
@@ -186,6 +186,19 @@ pub async fn get(worker: &Worker, id: CollectionId, key: &Value) -> Result<Optio
     Ok(rows.into_iter().next())
 }
 
+/// The row with this key, as a statement sees it.
+pub async fn get_in(
+    worker: &Worker,
+    statement: &Arc<Statement>,
+    id: CollectionId,
+    key: &Value,
+) -> Result<Option<Vec<Value>>> {
+    let keys = with_keys(worker, std::slice::from_ref(key))?;
+    let columns = first_columns(id, usize::MAX);
+    let rows = read_in(worker, statement, id, Some(keys), &columns, None).await?;
+    Ok(rows.into_iter().next())
+}
+
 /// The first `width` columns of rows for which a condition holds, as of now.
 pub async fn read(
     worker: &Worker,
@@ -211,6 +224,17 @@ async fn read_columns(
 ) -> Result<Vec<Vec<Value>>> {
     let snapshot = worker.slot.acquire();
     let statement = worker.system_statement(snapshot.snapshot());
+    read_in(worker, &statement, id, condition, columns, limit).await
+}
+
+async fn read_in(
+    worker: &Worker,
+    statement: &Arc<Statement>,
+    id: CollectionId,
+    condition: Option<Source>,
+    columns: &[(OutputColumn, DataType)],
+    limit: Option<u64>,
+) -> Result<Vec<Vec<Value>>> {
     let query = SetQuery {
         collection: id,
         shard: Some(ShardId::CATALOG),
@@ -227,7 +251,7 @@ async fn read_columns(
     let op = Op::Query(Arc::new(query));
     let reader = worker
         .dispatcher
-        .send_to(ShardId::CATALOG, &statement, op)
+        .send_to(ShardId::CATALOG, statement, op)
         .await;
     let mut rows = Vec::new();
     for batch in worker.dispatcher.batches(reader).await? {

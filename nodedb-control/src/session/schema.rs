@@ -328,9 +328,9 @@ impl Session {
         limits: &Deadline,
     ) -> Result<Execution> {
         let rows = Rc::new(Cell::new(None));
-        let counted = rows.clone();
+        let (counted, is_loading) = (rows.clone(), self.is_loading());
         let task = move |ddl, mut stop| async move {
-            let (made, rows) = materialized::create(&ddl, &view, &mut stop).await?;
+            let (made, rows) = materialized::create(&ddl, &view, is_loading, &mut stop).await?;
             counted.set(rows);
             Ok(made)
         };

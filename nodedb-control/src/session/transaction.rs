@@ -247,7 +247,7 @@ impl Session {
         let isolation = modes.isolation.unwrap_or(self.settings.isolation());
         let read_only = self.settings.is_read_only();
         self.block = Block {
-            open: Some(Transaction::new(&self.worker, isolation)),
+            open: Some(Transaction::block(&self.worker, isolation, self.account())),
             is_read_only: modes.is_read_only.unwrap_or(read_only),
             isolation,
             is_deferrable: modes
@@ -645,11 +645,10 @@ impl Session {
             }
         }
         let names = &with_those_of_partitions(&catalog, names);
-        if let Some(command) = self.caller([].into(), limits).command {
-            command
-                .open
-                .deferred
-                .set_mode(command.within.command, names, are_deferred);
+        let caller = self.caller([].into(), limits);
+        if let Some(command) = &caller.command {
+            let deferred = &command.open.deferred;
+            deferred.set_mode(&caller, command.within.command, names, are_deferred)?;
         }
         Box::pin(self.run_deferred(false, limits)).await
     }

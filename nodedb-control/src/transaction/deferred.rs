@@ -3,10 +3,12 @@
 //! This module keeps the queue and decides when a check is due. The write pipeline supplies the checks
 //! ([`DeferredCheck`]). A check that has passed stays in the queue while `ROLLBACK TO` can undo the reason why it passed.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState};
@@ -17,6 +19,9 @@ use super::{Command, StatementContext, Transaction};
 pub trait DeferredCheck {
     /// Whether it reads or checks rows of this table.
     fn concerns(&self, table: CollectionId) -> bool;
+
+    /// About how much memory it takes, bytes.
+    fn bytes(&self) -> usize;
 
     /// Whether it is a trigger, which needs the call channel.
     fn calls_routine(&self) -> bool {
@@ -38,6 +43,7 @@ struct Mode {
     /// Empty for `ALL`.
     names: Vec<String>,
     are_deferred: bool,
+    _memory: Charge,
 }
 
 struct Entry {
@@ -46,6 +52,7 @@ struct Entry {
     command: CommandNumber,
     /// The `SET CONSTRAINTS` in which it passed.
     passed_in: Option<CommandNumber>,
+    _memory: Charge,
 }
 
 /// The deferred checks of a transaction.
@@ -58,6 +65,8 @@ pub struct Deferred {
     pub(crate) replay: super::replay::Replay,
     entries: RefCell<Vec<Entry>>,
     modes: RefCell<Vec<Mode>>,
+    /// All entries and modes are charged here: the account of the first statement that has added one.
+    account: OnceCell<Arc<MemoryAccount>>,
     /// The calls of [`run_due`] in progress. A trigger can run `SET CONSTRAINTS` itself.
     running: Rc<()>,
     /// The tables with async triggers that it has written, each with the first statement that did.
@@ -71,13 +80,31 @@ impl Deferred {
         self.entries.borrow().is_empty()
     }
 
-    /// Queues a check for the statement with this number.
-    pub(crate) fn push(&self, command: CommandNumber, check: Rc<dyn DeferredCheck>) {
+    fn charge(&self, caller: &StatementContext, bytes: usize) -> Result<Charge> {
+        let mut memory = Charge::new(self.account.get_or_init(|| caller.account()).clone());
+        memory.add(bytes).map_err(|failure| {
+            failure.with_hint(
+                "Run the deferred checks earlier with SET CONSTRAINTS ALL IMMEDIATE, or commit.",
+            )
+        })?;
+        Ok(memory)
+    }
+
+    /// Queues a check for the statement with this number. Fails with 53200.
+    pub(crate) fn push(
+        &self,
+        caller: &StatementContext,
+        command: CommandNumber,
+        check: Rc<dyn DeferredCheck>,
+    ) -> Result<()> {
+        let _memory = self.charge(caller, size_of::<Entry>() + check.bytes())?;
         self.entries.borrow_mut().push(Entry {
             check,
             command,
             passed_in: None,
+            _memory,
         });
+        Ok(())
     }
 
     /// Whether a trigger waits in the queue.
@@ -88,13 +115,23 @@ impl Deferred {
             .any(|entry| entry.passed_in.is_none() && entry.check.calls_routine())
     }
 
-    /// `SET CONSTRAINTS` as the statement with this number. No names mean all constraints.
-    pub(crate) fn set_mode(&self, command: CommandNumber, names: &[String], are_deferred: bool) {
+    /// `SET CONSTRAINTS` as the statement with this number. No names mean all constraints. Fails with 53200.
+    pub(crate) fn set_mode(
+        &self,
+        caller: &StatementContext,
+        command: CommandNumber,
+        names: &[String],
+        are_deferred: bool,
+    ) -> Result<()> {
+        let bytes = names.iter().map(|name| size_of::<String>() + name.len());
+        let _memory = self.charge(caller, size_of::<Mode>() + bytes.sum::<usize>())?;
         self.modes.borrow_mut().push(Mode {
             command,
             names: names.to_vec(),
             are_deferred,
+            _memory,
         });
+        Ok(())
     }
 
     /// Whether a foreign key or a constraint trigger is deferred at present.

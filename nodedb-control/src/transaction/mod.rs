@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::clock::SnapshotGuard;
 use nodedb_bridge::plan::{
     CommandNumber, Expected, Finish, Outcome, SchemaStep, StagedRow, TransactionRef, Undo, Validate,
@@ -187,6 +188,17 @@ impl Transaction {
             advisory: RefCell::default(),
             is_audited: Cell::new(false),
         })
+    }
+
+    /// A transaction block of a session, whose read set is charged to `account`.
+    pub fn block(
+        worker: &Rc<Worker>,
+        isolation: Isolation,
+        account: Arc<MemoryAccount>,
+    ) -> Rc<Transaction> {
+        let open = Transaction::new(worker, isolation);
+        open.reads.charge_to(account);
+        open
     }
 
     /// The catalog as its statements see it.
@@ -528,7 +540,7 @@ impl Transaction {
             let node = &open.worker.node;
             let announced =
                 stream_history::announce(&node.stream_commits, &node.clock, &open.schema);
-            let tables = open.schema.tables_with_other_policies(&open.worker.catalog);
+            let tables = open.restricted_tables();
             let policies = (!tables.is_empty()).then(|| node.policy_changes.announce(Some(tables)));
             let (ticket, session) = (open.ticket(), (by.session, open.worker.database()));
             let committed = two_phase::end(by, open.id, shards, check, is_small).await;
@@ -552,6 +564,16 @@ impl Transaction {
             committed.map(drop)
         };
         two_phase::unhindered(caller, Box::pin(task)).await
+    }
+
+    /// The tables in which an older plan could see rows that this transaction both writes and hides. It has locked every
+    /// table that it writes.
+    fn restricted_tables(&self) -> Vec<CollectionId> {
+        if !self.schema.may_restrict(&self.worker.catalog) {
+            return Vec::new();
+        }
+        let locks = self.relations.borrow();
+        locks.iter().map(|(_, held)| held.collection()).collect()
     }
 
     /// Its place among the commits that publish notifications, if it has any.

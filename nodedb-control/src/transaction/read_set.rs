@@ -2,8 +2,10 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
 use std::sync::Arc;
 
+use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::{KeyList, SetExpr, SetQuery, Source};
 use nodedb_types::{CollectionId, IndexId, ShardId, threshold};
 
@@ -15,6 +17,25 @@ type RowKey = (ShardId, Box<[u8]>);
 const READS_MAX: usize = 10_000;
 /// Keys in the lists of a query that count as one more read.
 const KEYS_PER_READ: usize = 16;
+/// A query above this size counts as a read of its whole collection, bytes.
+const QUERY_BYTES_MAX: usize = 1 << 20;
+
+/// About how much memory a query takes. `None` above [`QUERY_BYTES_MAX`].
+fn bytes_of(query: &SetQuery) -> Option<usize> {
+    /// Expressions are opaque here, but their debug text has all their constants.
+    struct Length(usize);
+    impl Write for Length {
+        fn write_str(&mut self, text: &str) -> std::fmt::Result {
+            self.0 += text.len();
+            (self.0 <= QUERY_BYTES_MAX)
+                .then_some(())
+                .ok_or(std::fmt::Error)
+        }
+    }
+    let mut length = Length(size_of::<SetQuery>());
+    write!(length, "{query:?}").ok()?;
+    Some(length.0)
+}
 
 #[derive(Default)]
 pub struct Reads(RefCell<All>);
@@ -25,22 +46,27 @@ struct All {
     sets: Vec<Arc<SetQuery>>,
     whole: BTreeSet<CollectionId>,
     count: usize,
+    /// Set in a transaction block, which can grow for as long as its client likes.
+    account: Option<Arc<MemoryAccount>>,
+    memory: Option<Charge>,
 }
 
 impl All {
-    /// Makes room for one more read of a collection; false when all of it counts as read.
-    fn count(&mut self, collection: CollectionId) -> bool {
+    /// Makes room for one more read of a collection, of so many bytes. Returns false if all of the collection counts as read.
+    fn count(&mut self, collection: CollectionId, bytes: usize) -> bool {
         if collection.is_system() || self.whole.contains(&collection) {
             return false;
         }
         self.count += 1;
-        if self.count > threshold(READS_MAX, 2) {
+        let fits = (self.memory.as_mut()).is_none_or(|memory| memory.add(bytes).is_ok());
+        if !fits || self.count > threshold(READS_MAX, 2) {
             let keys = std::mem::take(&mut self.keys).into_keys();
             self.whole.extend(keys);
             let sets = std::mem::take(&mut self.sets);
             self.whole.extend(sets.iter().map(|query| query.collection));
             self.whole.insert(collection);
             self.count = 0;
+            self.memory = self.account.clone().map(Charge::new);
             return false;
         }
         true
@@ -48,6 +74,13 @@ impl All {
 }
 
 impl Reads {
+    /// Charges the reads from now on. Those that do not fit count as reads of whole collections.
+    pub fn charge_to(&self, account: Arc<MemoryAccount>) {
+        let mut all = self.0.borrow_mut();
+        all.memory = Some(Charge::new(account.clone()));
+        all.account = Some(account);
+    }
+
     pub fn note_keys<'a>(
         &self,
         collection: CollectionId,
@@ -55,7 +88,7 @@ impl Reads {
     ) {
         let mut all = self.0.borrow_mut();
         for (shard, key) in keys {
-            if all.count(collection) {
+            if all.count(collection, size_of::<RowKey>() + key.len()) {
                 let known = all.keys.entry(collection).or_default();
                 known.insert((shard, key.into()));
             }
@@ -64,10 +97,15 @@ impl Reads {
 
     pub fn note_set(&self, query: &Arc<SetQuery>) {
         let mut all = self.0.borrow_mut();
-        if !query.collection.is_system() && !all.whole.contains(&query.collection) {
-            all.count += query.sources.iter().map(Source::key_count).sum::<usize>() / KEYS_PER_READ;
+        if query.collection.is_system() || all.whole.contains(&query.collection) {
+            return;
         }
-        if all.count(query.collection) {
+        let Some(bytes) = bytes_of(query) else {
+            all.whole.insert(query.collection);
+            return;
+        };
+        all.count += query.sources.iter().map(Source::key_count).sum::<usize>() / KEYS_PER_READ;
+        if all.count(query.collection, bytes) {
             all.sets.push(query.clone());
         }
     }
@@ -124,6 +162,17 @@ impl Reads {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reads_beyond_the_memory_become_whole_collections() {
+        let (reads, account) = (Reads::default(), Arc::new(MemoryAccount::new(1500)));
+        reads.charge_to(account.clone());
+        reads.note_keys(CollectionId(2000), [(ShardId(0), &[1; 1000][..])]);
+        assert!(account.used() > 1000);
+        reads.note_keys(CollectionId(2000), [(ShardId(0), &[2; 1000][..])]);
+        assert_eq!(account.used(), 0);
+        assert!(reads.take(4).iter().all(|query| query.set == SetExpr::All));
+    }
 
     #[test]
     fn many_reads_become_whole_collections() {

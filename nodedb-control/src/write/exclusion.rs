@@ -23,6 +23,7 @@ use nodedb_types::{
 
 use super::staged::write_system;
 use super::tracked::Written;
+use super::trigger::row_bytes;
 use crate::catalog::system;
 use crate::execute::nested::{RunAs, as_stored};
 use crate::persist::{parts, store};
@@ -39,10 +40,12 @@ pub(super) struct Check {
     index: IndexId,
     /// The values of each in the index's columns.
     rows: Vec<Vec<Value>>,
+    /// It runs at the end of the statement even if the constraint is deferred.
+    is_immediate: bool,
 }
 
 /// The checks that a write needs.
-pub(super) fn checks(command: &Command, written: &Written) -> Vec<Check> {
+pub(super) fn checks(command: &Command, written: &Written, is_immediate: bool) -> Vec<Check> {
     let catalog = command.open.catalog();
     let indexes = catalog
         .indexes_of(written.collection.id)
@@ -67,6 +70,7 @@ pub(super) fn checks(command: &Command, written: &Written) -> Vec<Check> {
             table: written.collection.id,
             index: index.id,
             rows: new.collect(),
+            is_immediate,
         }
     };
     indexes
@@ -81,11 +85,8 @@ pub(super) async fn check_or_defer(
     command: &Command,
     check: Check,
 ) -> Result<()> {
-    if !check.run(caller, command, false).await? {
-        command
-            .open
-            .deferred
-            .push(command.within.command, Rc::new(check));
+    if !check.run(caller, command, check.is_immediate).await? {
+        (command.open.deferred).push(caller, command.within.command, Rc::new(check))?;
     }
     Ok(())
 }
@@ -93,6 +94,10 @@ pub(super) async fn check_or_defer(
 impl DeferredCheck for Check {
     fn concerns(&self, table: CollectionId) -> bool {
         self.table == table
+    }
+
+    fn bytes(&self) -> usize {
+        size_of::<Check>() + self.rows.iter().map(|row| row_bytes(row)).sum::<usize>()
     }
 
     fn run<'a>(

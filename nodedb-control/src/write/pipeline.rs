@@ -266,6 +266,7 @@ impl Pipeline {
     /// Stages 3 to 7.
     pub async fn finish(mut self, caller: &StatementContext, command: &Command) -> Result<()> {
         let (mut checks, mut exclusions) = (Vec::new(), Vec::new());
+        let mut actions = foreign_key::Actions::default();
         while let Some(written) = self.queue.pop_front() {
             let table = &written.collection;
             command
@@ -280,20 +281,22 @@ impl Pipeline {
                     .await?;
             }
             if !written.changes.is_empty()
-                && !sync::is_pulled(caller, table)
                 && !written
                     .triggers
                     .as_deref()
                     .is_some_and(Triggers::are_instead)
             {
-                exclusions.extend(exclusion::checks(command, &written));
-                for changes in written.steps() {
+                // A pulled row that conflicts is left out, which only an immediate check allows.
+                let is_pulled = sync::is_pulled(caller, table);
+                exclusions.extend(exclusion::checks(command, &written, is_pulled));
+                for changes in written.steps().filter(|_| !is_pulled) {
                     foreign_key::enforce(
                         caller,
                         command,
                         &written,
                         changes,
                         &mut checks,
+                        &mut actions,
                         &mut self,
                     )
                     .await?;

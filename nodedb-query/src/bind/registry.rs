@@ -48,8 +48,9 @@ impl Binder<'_> {
     pub(super) fn registered_cast(&mut self, e: &ast::Expr, name: &str) -> Result<Expr> {
         let bound = self.expr(e)?;
         if let Some(registry) = Registry::named(name) {
-            if registry == Registry::Relation {
-                self.note_relation_literal(e);
+            match registry {
+                Registry::Relation => self.note_relation_literal(e),
+                _ => self.note_object_literal(registry, e),
             }
             return self.registered(bound, registry, true);
         }
@@ -110,6 +111,8 @@ impl Binder<'_> {
         registry: Registry,
         must_exist: bool,
     ) -> Result<Expr> {
+        // The name is looked up whenever the text is bound, so no stored value may be computed from it (C1).
+        self.definition.has_passing_constants |= matches!(e, Expr::Unknown(Unknown::Text(..)));
         let oid = match (type_of(&e), e) {
             (_, Expr::Unknown(Unknown::Text(name, position)))
                 if registry == Registry::Relation && name != "-" =>

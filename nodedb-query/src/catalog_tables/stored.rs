@@ -13,7 +13,8 @@ use sqlparser::ast::{self, Expr};
 use sqlparser::tokenizer::Location;
 
 use super::{Snapshot, qualified, relation_name};
-use crate::bind::{BindContext, CallSite};
+use crate::bind::{BindContext, CallSite, catalog_type, literal_with_public};
+use crate::catalog::CatalogType;
 use crate::extension::Package;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -187,6 +188,17 @@ impl Snapshot {
                 ),
             }
         }
+        Edits::default().text_with(&tree, &mut |part| {
+            if let Expr::Cast {
+                expr, data_type, ..
+            } = part
+                && let Some(CatalogType::Registered(registry)) = catalog_type(data_type)
+                && let Some((at, text)) = literal_with_public(&*self.catalog, registry, expr)
+            {
+                edits.operands.insert(at, text);
+            }
+            None
+        });
         edits.text(&tree)
     }
 

@@ -201,7 +201,7 @@ fn one_role_has_a_share_of_runs_and_settings_across_databases() {
             }
             let value = "x".repeat(200_000);
             let set = format!("ALTER ROLE eve IN DATABASE d{at} SET app.big = '{value}'");
-            assert_eq!(ask(&inside, &set).await, if at < 2 { "" } else { "54000" });
+            assert_eq!(ask(&inside, &set).await, if at == 0 { "" } else { "54000" });
         }
         until(&admin, runs, "24").await;
         let tick = "CREATE SCHEDULE tick EVERY '1 second' AS INSERT INTO ticks VALUES (1)";
@@ -248,5 +248,40 @@ fn an_undo_keeps_earlier_writes_and_their_locks() {
             ask(&second, "SET lock_timeout = 1; INSERT INTO d VALUES (1, 2)").await,
             "55P03"
         );
+    });
+}
+
+#[test]
+fn an_old_view_does_not_show_the_rows_that_were_committed_with_the_new_one() {
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    block_on(async {
+        let (owner, _) = connect(&node, "nodedb").await;
+        let (reader, _) = connect(&node, "nodedb").await;
+        let (watcher, _) = connect(&node, "nodedb").await;
+        run(
+            &owner,
+            "CREATE TABLE t (k int PRIMARY KEY, v text); INSERT INTO t VALUES (1, '')",
+        )
+        .await;
+        let pid = ask(&reader, "SET deadlock_timeout = 1; SELECT pg_backend_pid()").await;
+        for read in [
+            "SELECT v FROM w FOR UPDATE",
+            "UPDATE w SET v = v RETURNING v",
+        ] {
+            run(
+                &owner,
+                "CREATE OR REPLACE VIEW w AS TABLE t; UPDATE t SET v = 'open'",
+            )
+            .await;
+            let narrow = "BEGIN; CREATE OR REPLACE VIEW w AS SELECT * FROM t WHERE v <> 'secret'; UPDATE t SET v = 'secret'";
+            run(&owner, narrow).await;
+            let commit = async {
+                let waits = format!("SELECT cardinality(pg_blocking_pids({pid})) > 0");
+                until(&watcher, &waits, "t").await;
+                run(&owner, "COMMIT").await;
+            };
+            assert_eq!(futures::join!(ask(&reader, read), commit).0, "", "{read}");
+        }
     });
 }

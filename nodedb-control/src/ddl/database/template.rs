@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch};
 use nodedb_bridge::plan::{OnConflict, OutputColumn, RowAction, RowWrite};
+use nodedb_bridge::request::Statement;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::role::DefaultGrant;
@@ -50,7 +51,7 @@ pub(super) async fn copy(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop)
     match template.public() {
         Some(public) if *public == Namespace::public() => {}
         Some(public) => put_schema(ddl, public).await?,
-        None => namespace::delete(ddl, PUBLIC).await?,
+        None => namespace::delete(ddl, PUBLIC, stop).await?,
     }
     for schema in template.all_namespaces() {
         let name = RelationName::new(&schema.name, "");
@@ -77,6 +78,8 @@ pub(super) async fn copy(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop)
         .filter(|table| !table.name.is_temporary())
         .collect();
     let mut copies = BTreeMap::new();
+    // One snapshot for all tables: the template has no clients, but retention goes on deleting its rows.
+    let (statement, _snapshot) = ddl.reader().snapshot();
     for table in &tables {
         let mut new = Collection::clone(table);
         new.properties.first_id = Some(table.first_id());
@@ -84,10 +87,12 @@ pub(super) async fn copy(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop)
             versioning.history = object::new_id(ddl, stop).await?;
         }
         let new = rewrite::create_hidden(ddl, new, stop).await?;
-        stop.unless(copy_rows(ddl, table, &new)).await??;
+        stop.unless(copy_rows(ddl, &statement, table, &new))
+            .await??;
         if let (Some(old), Some(new)) = (table.history(), new.history()) {
             history::create(ddl, &new).await?;
-            stop.unless(copy_rows(ddl, &old, &new)).await??;
+            stop.unless(copy_rows(ddl, &statement, &old, &new))
+                .await??;
         }
         copies.insert(table.id, new);
     }
@@ -168,7 +173,12 @@ async fn copy_default_privileges(
     Ok(())
 }
 
-async fn copy_rows(ddl: &DdlContext, old: &Collection, new: &Collection) -> Result<()> {
+async fn copy_rows(
+    ddl: &DdlContext,
+    statement: &Arc<Statement>,
+    old: &Collection,
+    new: &Collection,
+) -> Result<()> {
     let (types, facts) = (old.types(), &ddl.worker().node.facts);
     let write = |batch: &RecordBatch, at: usize| {
         let values = types
@@ -189,7 +199,7 @@ async fn copy_rows(ddl: &DdlContext, old: &Collection, new: &Collection) -> Resu
     let columns = (0..types.len())
         .map(OutputColumn::Column)
         .chain([OutputColumn::Key]);
-    entries::for_each_batch(ddl, old.id, columns.collect(), async |batch| {
+    entries::for_each_batch_in(ddl, statement, old.id, columns.collect(), async |batch| {
         let writes = (0..batch.num_rows())
             .map(|at| write(&batch, at))
             .collect::<Result<_>>()?;

@@ -89,8 +89,7 @@ async fn build(
         }
         let old = ddl.lock_exclusive(new.index.collection, stop).await?;
         ddl.check_definitions(&changed)?;
-        let all = rewrite::same(&old, old.kept());
-        rewrite::replace(ddl, &old, changed, Some(&all), stop).await?;
+        rewrite::as_owner(ddl, &old, changed, stop).await?;
         new.index.collection = ddl.catalog().require(&old.name)?.id;
     }
     new.index.comments = comments.clone();

@@ -8,7 +8,7 @@ use nodedb_bridge::plan::{
     StagedRow, WriteBatch,
 };
 use nodedb_bridge::reply::Frame;
-use nodedb_bridge::request::Op;
+use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::limits::{ROW_BYTES_MAX, VERSION_END_BYTES};
 use nodedb_types::{ActorId, Collection, CollectionId, Failure, Index, Result, SqlState};
 
@@ -46,6 +46,18 @@ pub(in crate::ddl) async fn for_each_batch(
     ddl: &DdlContext,
     collection: CollectionId,
     columns: Vec<OutputColumn>,
+    each: impl AsyncFnMut(RecordBatch) -> Result<()>,
+) -> Result<()> {
+    let (statement, _guard) = ddl.reader().snapshot();
+    for_each_batch_in(ddl, &statement, collection, columns, each).await
+}
+
+/// Reads these columns of all rows of a collection, at the snapshot of `statement`.
+pub(in crate::ddl) async fn for_each_batch_in(
+    ddl: &DdlContext,
+    statement: &Arc<Statement>,
+    collection: CollectionId,
+    columns: Vec<OutputColumn>,
     mut each: impl AsyncFnMut(RecordBatch) -> Result<()>,
 ) -> Result<()> {
     let query = Arc::new(SetQuery {
@@ -60,8 +72,7 @@ pub(in crate::ddl) async fn for_each_batch(
         hints: Default::default(),
     });
     let caller = ddl.reader();
-    let (statement, _guard) = caller.snapshot();
-    for mut reader in read::ask(&caller, &statement, &query).await {
+    for mut reader in read::ask(&caller, statement, &query).await {
         loop {
             match reader.next().await {
                 Some(Frame::Batch(batch)) => each(batch).await?,

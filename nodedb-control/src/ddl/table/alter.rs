@@ -39,7 +39,7 @@ use crate::ddl::object::routine;
 use crate::ddl::object::view::{self, Altering};
 use crate::ddl::stop::Stop;
 use crate::ddl::{cascade, comment, policy, stream_history};
-use crate::execute::nested::RunAs;
+use crate::execute::nested::{RunAs, as_stored};
 use crate::persist::cores::everywhere;
 use crate::persist::store;
 use crate::transaction::StatementContext;
@@ -104,11 +104,7 @@ pub(in crate::ddl) async fn alter_if(
     }
     if ends_expiry(&collection, &operation)? {
         // Expired rows that are still stored would become visible again. A rewrite copies only the others.
-        let (same, all) = (
-            Collection::clone(&collection),
-            rewrite::same(&collection, collection.kept()),
-        );
-        rewrite::replace(ddl, &collection, same, Some(&all), stop).await?;
+        rewrite::as_owner(ddl, &collection, Collection::clone(&collection), stop).await?;
         collection = ddl.catalog().require(table)?.clone();
     }
     if let Operation::SetSchema(to) = &operation {
@@ -353,8 +349,11 @@ async fn set_options(
     if let Some(retention) = retention {
         history::set_retention(ddl, &mut changed, retention)?;
     }
-    if changed.key != collection.key {
+    Box::pin(super::incremental::keep_frozen(ddl, collection, &changed)).await?;
+    if changed.key != collection.key || changed.columns != collection.columns {
         ddl.check_definitions(&changed)?;
+    }
+    if changed.key != collection.key {
         change_key(ddl, collection, changed, stop).await?;
     } else if changed != **collection {
         ddl.replace(changed).await?;
@@ -463,6 +462,7 @@ impl DdlContext {
         super::embedding::fit(changed)?;
         history::check(changed)?;
         period::check(changed)?;
+        super::topic::check(changed)?;
         key_value::drop_void_ttl(changed);
         let catalog = self.catalog();
         if let Some(old) = catalog.collection_by_id(changed.id)
@@ -470,6 +470,7 @@ impl DdlContext {
         {
             super::sync::refuse_new_columns(old, changed)?;
         }
+        super::sync::invalidate_references(changed, &catalog);
         crate::catalog::type_use::qualify_table(&catalog, changed);
         if let Some(old) = catalog.collection_by_id(changed.id) {
             super::derived::check(self, old, changed)?;
@@ -814,8 +815,8 @@ pub async fn first_orphan(
     to: &Collection,
     reference: &Reference,
 ) -> Result<Option<RecordBatch>> {
-    let columns = reference.columns.iter();
-    let columns = Sql::list(columns.map(|at| Sql::name(&of.columns[*at].name)));
+    let columns = reference.columns.iter().map(|at| &of.columns[*at]);
+    let columns = Sql::list(columns.map(|own| as_stored(Sql::name(&own.name), own)));
     let query = sql!(
         "SELECT {} {} LIMIT 1",
         columns,

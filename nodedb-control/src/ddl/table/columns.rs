@@ -264,9 +264,10 @@ fn with_value(collection: &Collection, at: usize, value: Value) -> Result<Arc<[u
 /// Stores a wider type of a column, whose values stay as they are. A check may still tell the types apart.
 async fn widen(ddl: &DdlContext, changed: Collection, at: usize) -> Result<()> {
     ddl.replace(changed.clone()).await?;
-    let name = changed.columns[at].name.to_lowercase().replace('"', "\"\"");
-    for check in &changed.checks {
-        if check.is_valid && check.condition.to_lowercase().contains(&name) {
+    let changed = Arc::new(changed);
+    let reads = ddl.bind(|context| nodedb_query::reads_of(&changed, context))?;
+    for (check, columns) in changed.checks.iter().zip(&reads.checks) {
+        if check.is_valid && columns.contains(&at) {
             holds(ddl, &changed, check).await?;
         }
     }
@@ -315,6 +316,7 @@ pub async fn drop(
     let column = Address::part(table, Part::Column, name);
     let notices = cascade::drop_dependents(ddl, &column, dependents, cascade, stop).await?;
     let collection = &ddl.catalog().require(table)?.clone();
+    crate::ddl::stream::check_others_are_listed(&ddl.catalog(), collection, at)?;
     let reads = reads(collection)?;
     let hidden = computed(&reads);
     let catalog = ddl.catalog();

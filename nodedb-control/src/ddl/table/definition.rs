@@ -120,7 +120,7 @@ pub fn with_options(collection: &Collection, given: options::Given) -> Result<Co
         .retain(|(name, _)| !given.names_of_engine.contains(name));
     changed.options.extend(given.of_engine);
     changed.options.sort();
-    key_value::change(&mut changed, &given.names_of_engine)?;
+    key_value::change(&mut changed, collection)?;
     timeseries::apply(&mut changed)?;
     Ok(changed)
 }

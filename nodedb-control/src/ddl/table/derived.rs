@@ -171,8 +171,7 @@ async fn recompute(
         unchanged.columns[*at].default = None;
     }
     ddl.bind(|context| nodedb_query::check_definitions(table, Some(&unchanged), context))?;
-    let all = rewrite::same(table, table.kept());
-    rewrite::replace(ddl, table, Collection::clone(table), Some(&all), stop).await?;
+    rewrite::as_owner(ddl, table, Collection::clone(table), stop).await?;
     let catalog = ddl.catalog();
     let now = catalog.require(&table.name)?;
     for index in catalog.indexes_of(now.id).filter(|_| !now.is_partitioned()) {

@@ -116,7 +116,18 @@ pub async fn add(
     fill(ddl, (table, &changed), given.as_deref(), starts, stop).await?;
     // An older snapshot does not see the versions.
     ddl.note(Change::FillCollection(table.id));
-    publish(ddl, changed, stop).await
+    publish(ddl, changed, stop).await?;
+    if given.is_none() {
+        return Ok(());
+    }
+    // The given keys may have been converted or computed again.
+    let checked = check_keys(ddl, ddl.catalog().require(&table.name)?).await;
+    checked.map_err(|failure| match failure.code() {
+        SqlState::UniqueViolation => {
+            failure.with_hint("The given keys must differ in the types of the table.")
+        }
+        _ => failure,
+    })
 }
 
 /// Adds system versioning if the options of a new primary key ask for it.
@@ -401,10 +412,10 @@ pub(super) async fn check_keys(ddl: &DdlContext, table: &Collection) -> Result<(
             .map(|at| Sql::name(&table.columns[*at].name)),
     );
     let query = sql!(
-        "SELECT 1 FROM (SELECT row_end_commit > lead(row_start_commit) OVER (PARTITION BY {} ORDER BY row_start_commit) AS is_wrong \
-         FROM {} FOR SYSTEM_TIME ALL) AS v WHERE is_wrong LIMIT 1",
-        key,
-        Sql::relation(&table.name)
+        "SELECT 1 FROM (SELECT row_end_commit > lead(row_start_commit) OVER later OR row_end > lead(row_start) OVER later AS is_wrong \
+         FROM {} FOR SYSTEM_TIME ALL WINDOW later AS (PARTITION BY {} ORDER BY row_start_commit)) AS v WHERE is_wrong LIMIT 1",
+        Sql::relation(&table.name),
+        key
     );
     if table.properties.versioning.is_none() || ddl.first_row(&table.name, &query).await?.is_none()
     {
@@ -501,6 +512,11 @@ pub(super) fn check(table: &Collection) -> Result<()> {
         (
             matches!(table.engine, Engine::Kv | Engine::Timeseries),
             "a table with the engine kv or timeseries",
+        ),
+        // A dump has the rows of such a table before the views and indexes that they could name (C1).
+        (
+            table.has_object_names(),
+            "a table with a column of type regclass or its like",
         ),
         (
             !table.has_primary_key(),

@@ -11,6 +11,7 @@ use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::datetime::TimeZone;
+use nodedb_types::view::Materialized;
 use nodedb_types::{
     Collection, CollectionId, DataType, Failure, Result, SqlState, Value, budget, text,
 };
@@ -19,12 +20,14 @@ use super::timeseries;
 use crate::catalog::Snapshot;
 use crate::catalog::consumer::Position;
 use crate::catalog::snapshot::SessionCatalog;
+use crate::catalog::system::CONSUMERS;
 use crate::ddl::change::DdlContext;
 use crate::ddl::consumer::{self, Start};
 use crate::ddl::object;
 use crate::ddl::stop::Stop;
 use crate::node::Worker;
 use crate::persist;
+use crate::persist::consumer::{Edit, Row};
 
 const OPTION: &str = "incremental";
 /// Buckets freeze this much before retention may delete from them. It covers the time until a refresh has its snapshot.
@@ -35,7 +38,7 @@ const FREEZE_MARGIN_US: i64 = 1_000_000;
 pub struct State {
     /// [`Analysis::meaning`] as of the view's rows, or one of the two constants.
     pub meaning: i64,
-    /// Retention has deleted source rows up to this time, in microseconds. It holds even if the retention is made longer.
+    /// Retention may have deleted source rows up to this time, in microseconds. It holds even if the retention is made longer.
     pub deleted_before_us: i64,
     /// Changes that came too late for their bucket.
     pub dropped: i64,
@@ -46,6 +49,8 @@ impl State {
     pub const UNPOPULATED: i64 = -1;
     /// All its rows must be computed again.
     pub const OUTDATED: i64 = -2;
+    /// The place of `deleted_before_us` among the offsets of a position.
+    const DELETED_BEFORE_OFFSET: usize = 1;
 
     pub fn of(position: &Position) -> State {
         let [meaning, deleted_before_us, dropped] =
@@ -106,13 +111,8 @@ impl Analysis {
         let Some(bucket) = &self.bucket else {
             return Ok(None);
         };
-        let mut before = state.deleted_before_us;
-        if let Some(retention) = timeseries::retention(&self.query.sources[bucket.source])? {
-            let now = worker.node.clock.time().unix_us() + FREEZE_MARGIN_US;
-            // It fails for a retention that reaches beyond the oldest time, which deletes nothing.
-            let oldest = nodedb_query::add_in(&TimeZone::of_offset(0), now, retention, -1);
-            before = before.max(oldest.unwrap_or(i64::MIN));
-        }
+        let expired = expired_before_us(worker, &self.query.sources[bucket.source])?;
+        let before = state.deleted_before_us.max(expired);
         Ok(Some(before).filter(|before| *before > i64::MIN))
     }
 
@@ -205,13 +205,25 @@ pub(super) fn may_have_written(
 }
 
 /// Creates the consumer of a new view, and returns its id. It locks the sources, so it needs the privilege of triggers.
+///
+/// `is_restored`: a dump creates the view. A change of a function or a table may have stopped its maintenance before the
+/// dump. It is then created all the same, and its consumer reports the cause (C1).
 pub(super) async fn create_consumer(
     ddl: &DdlContext,
     view: &Collection,
+    is_restored: bool,
     stop: &mut Stop,
 ) -> Result<CollectionId> {
-    let worker = ddl.worker();
-    let sources = Analysis::of(worker, &ddl.catalog(), view)?.query.sources;
+    let catalog = ddl.catalog();
+    let sources = match Analysis::of(ddl.worker(), &catalog, view) {
+        Err(failure) if is_restored && failure.code() == SqlState::FeatureNotSupported => {
+            let reads = view.materialized.iter().flat_map(|own| &own.reads);
+            let tables = reads.map(|(name, _)| catalog.collection(name).cloned());
+            let tables: Option<Vec<_>> = tables.collect();
+            tables.filter(|all| !all.is_empty()).ok_or(failure)?
+        }
+        analysis => analysis?.query.sources,
+    };
     for source in &sources {
         let allowed = source.access.allows(ObjectKind::Table, &ddl.who());
         if !allowed.has(Privilege::Trigger) {
@@ -226,9 +238,73 @@ pub(super) async fn create_consumer(
     Ok(id)
 }
 
+/// Raises [`State::deleted_before_us`] of a consumer. A batch that is running then fails to commit.
+async fn freeze(ddl: &DdlContext, id: CollectionId, before_us: i64) -> Result<()> {
+    let raise = Edit::Raise {
+        offset: State::DELETED_BEFORE_OFFSET,
+        to: before_us,
+    };
+    ddl.write(CONSUMERS, vec![raise.of(id)?]).await.map(drop)
+}
+
+/// Locks the row of a consumer, and reads its state as the transaction sees it.
 async fn state(ddl: &DdlContext, id: CollectionId) -> Result<State> {
-    let row = persist::consumer::load(ddl.worker(), id).await?;
+    freeze(ddl, id, i64::MIN).await?;
+    let (statement, _snapshot) = ddl.reader().snapshot();
+    let key = persist::consumer::key(id);
+    let values = persist::store::get_in(ddl.worker(), &statement, CONSUMERS, &key).await?;
+    let row = values.as_deref().map(Row::read).transpose()?;
     Ok(State::of(&row.unwrap_or_default().position))
+}
+
+/// Keeps the buckets of views frozen when a locked time series gets other options. Their consumers may not have seen what
+/// the old retention has deleted. Fails with 2BP01 if frozen buckets would lose their time column.
+pub(super) async fn keep_frozen(
+    ddl: &DdlContext,
+    old: &Collection,
+    new: &Collection,
+) -> Result<()> {
+    let has_same_time = timeseries::time_column(old) == timeseries::time_column(new);
+    if has_same_time && timeseries::retention(old)? == timeseries::retention(new)? {
+        return Ok(());
+    }
+    let (catalog, expired_us) = (ddl.catalog(), expired_before_us(ddl.worker(), old)?);
+    for view in catalog.all_collections() {
+        let reads_it = |own: &Arc<Materialized>| {
+            own.is_populated && own.reads.iter().any(|(name, _)| *name == old.name)
+        };
+        let is_reader = view.materialized.as_ref().is_some_and(reads_it);
+        let Some(id) = view.consumer().filter(|_| is_reader) else {
+            continue;
+        };
+        // A view that is stopped may have buckets of this table too.
+        if let Ok(Analysis { query, bucket, .. }) = Analysis::of(ddl.worker(), &catalog, view)
+            && bucket.is_none_or(|bucket| query.sources[bucket.source].id != old.id)
+        {
+            continue;
+        }
+        freeze(ddl, id, expired_us).await?;
+        if !has_same_time && state(ddl, id).await?.deleted_before_us > i64::MIN {
+            let message = format!(
+                "cannot change the time column of table \"{}\" because view \"{}\" has frozen buckets",
+                old.name, view.name
+            );
+            return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+                .with_hint("Drop the view, or discard its rows with REFRESH ... WITH NO DATA."));
+        }
+    }
+    Ok(())
+}
+
+/// The time before which retention may delete the rows of a table by now. `i64::MIN` if it deletes none.
+fn expired_before_us(worker: &Worker, table: &Collection) -> Result<i64> {
+    let Some(retention) = timeseries::retention(table)? else {
+        return Ok(i64::MIN);
+    };
+    let now = worker.node.clock.time().unix_us() + FREEZE_MARGIN_US;
+    // It fails for a retention that reaches beyond the oldest time, which deletes nothing.
+    let oldest = nodedb_query::add_in(&TimeZone::of_offset(0), now, retention, -1);
+    Ok(oldest.unwrap_or(i64::MIN))
 }
 
 /// Moves the consumer of a view that is about to be filled, or emptied. Other materialized views have none.

@@ -33,10 +33,11 @@ use crate::write::staged;
 const QUERY: &str = "\0the query of the materialized view";
 const NEW_ROWS: &str = "\0the new rows of the materialized view";
 
-/// Returns the number of rows, unless it is created without data or skipped.
+/// Returns the number of rows, unless it is created without data or skipped. `is_loading`: a superuser loads a dump.
 pub async fn create(
     ddl: &DdlContext,
     statement: &CreateMaterializedView,
+    is_loading: bool,
     stop: &mut Stop,
 ) -> Result<(Outcome, Option<u64>)> {
     let name = ddl.catalog().new_relation(&statement.name)?;
@@ -65,7 +66,8 @@ pub async fn create(
     }
     let (mut collection, before) = (collection_of(ddl, statement, view)?, ddl.catalog());
     if is_incremental {
-        let consumer = incremental::create_consumer(ddl, &collection, stop).await?;
+        let is_restored = is_loading && !statement.with_data;
+        let consumer = incremental::create_consumer(ddl, &collection, is_restored, stop).await?;
         if let Some(materialized) = &mut collection.materialized {
             Arc::make_mut(materialized).consumer = Some(consumer);
         }

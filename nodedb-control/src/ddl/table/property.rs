@@ -10,8 +10,24 @@ use super::rename;
 use crate::ddl::change::{DdlContext, Outcome};
 use crate::ddl::stop::Stop;
 
-/// PostgreSQL's parameters of tables, beside those that begin with `autovacuum_` or `toast.`.
-const OF_TABLES: [&str; 7] = [
+/// PostgreSQL's parameters of tables. Each may also begin with `toast.`.
+const OF_TABLES: [&str; 23] = [
+    "autovacuum_analyze_scale_factor",
+    "autovacuum_analyze_threshold",
+    "autovacuum_enabled",
+    "autovacuum_freeze_max_age",
+    "autovacuum_freeze_min_age",
+    "autovacuum_freeze_table_age",
+    "autovacuum_multixact_freeze_max_age",
+    "autovacuum_multixact_freeze_min_age",
+    "autovacuum_multixact_freeze_table_age",
+    "autovacuum_vacuum_cost_delay",
+    "autovacuum_vacuum_cost_limit",
+    "autovacuum_vacuum_insert_scale_factor",
+    "autovacuum_vacuum_insert_threshold",
+    "autovacuum_vacuum_max_threshold",
+    "autovacuum_vacuum_scale_factor",
+    "autovacuum_vacuum_threshold",
     "fillfactor",
     "log_autovacuum_min_duration",
     "parallel_workers",
@@ -34,7 +50,7 @@ const OF_INDEXES: [&str; 8] = [
 
 pub(super) fn is_of_tables(name: &str) -> bool {
     let name = name.strip_prefix("toast.").unwrap_or(name);
-    OF_TABLES.contains(&name) || name.starts_with("autovacuum_")
+    OF_TABLES.contains(&name)
 }
 
 pub(in crate::ddl) fn is_of_indexes(name: &str) -> bool {

@@ -380,7 +380,7 @@ pub async fn index(
 ) -> Result<Outcome> {
     let catalog = ddl.catalog();
     let new = old.beside(new);
-    ddl.may_drop(old)?;
+    ddl.owns_relation(old)?;
     if let Some(index) = catalog.index(old) {
         ddl.hold(index.collection, stop).await?;
         relation(ddl, old, &new, stop).await?;

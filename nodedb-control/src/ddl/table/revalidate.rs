@@ -62,7 +62,8 @@ pub(super) async fn after_function_change(
 }
 
 /// Locks a table and tests its rows against rules that the role has changed. The role must own the table, so that its
-/// expressions see no rows that it could not read.
+/// expressions see no rows that it could not read. The statement has not named the table, so each rule runs as the owner of
+/// its table or domain (S3).
 async fn test_as_author(
     ddl: &DdlContext,
     table: &Collection,
@@ -72,7 +73,15 @@ async fn test_as_author(
     for rule in rules {
         let owns = |table: &Collection| ddl.owns(&table.access, "table", &table.name);
         let table = ddl.table(&table.name, owns, stop).await?;
-        test(ddl, &table, rule, ddl.validating(&table.name)).await?;
+        let catalog = ddl.catalog();
+        let domain = match rule {
+            RowRule::Domain(at) => table.columns[at]
+                .domain
+                .and_then(|id| catalog.type_by_id(id)),
+            _ => None,
+        };
+        let author = domain.map_or(table.access.owner, |domain| domain.access.owner);
+        test(ddl, &table, rule, RunAs::role_with(author, &table.name)).await?;
     }
     Ok(())
 }

@@ -65,6 +65,25 @@ pub async fn replace(
     rebuild(ddl, old, new, values.map_or(Rows::None, Rows::Copied), stop).await
 }
 
+/// Like [`replace`], for a statement that gives the rows no values of its own. The table's expressions run as its owner, as
+/// they do in PostgreSQL's `CREATE INDEX` (S3).
+pub async fn as_owner(
+    ddl: &DdlContext,
+    old: &Arc<Collection>,
+    new: Collection,
+    stop: &mut Stop,
+) -> Result<()> {
+    let owner = ddl.with_info(|info| {
+        let role = ddl.catalog().role_by_id(old.access.owner);
+        if let Some(role) = role.filter(|role| role.id != info.role) {
+            let before = std::mem::replace(&mut info.user, role.name.to_string());
+            info.role = role.id;
+            info.acts_for.get_or_insert(before);
+        }
+    });
+    replace(&owner, old, new, Some(&same(old, old.kept())), stop).await
+}
+
 /// The rows of a collection that replaces another.
 #[derive(Clone, Copy)]
 pub(super) enum Rows<'v> {

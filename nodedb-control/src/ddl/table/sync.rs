@@ -8,6 +8,7 @@ use nodedb_types::schema::{Column, Identity};
 use nodedb_types::{Collection, DataType, Engine, Failure, Result, SqlState, Value, budget, text};
 
 use super::columns;
+use crate::catalog::Snapshot;
 use crate::catalog::sync::shared_columns;
 
 /// In the order in which they are applied.
@@ -79,6 +80,17 @@ pub(super) fn configure(table: &mut Collection, given: &[(String, Option<String>
     }
     table.properties.synced = synced;
     Ok(())
+}
+
+/// Makes the foreign keys of a table `NOT VALID` that lead from or to a replica's table. Pulled rows are not checked against
+/// them, so neither the planner nor the load of a dump may rely on them (C1).
+pub(in crate::ddl) fn invalidate_references(table: &mut Collection, catalog: &Snapshot) {
+    let is_replica = |table: &Collection| table.properties.subscribed.is_some();
+    let is_from_replica = is_replica(table);
+    for key in &mut table.references {
+        let to = catalog.collection_by_id(key.to);
+        key.is_valid &= !is_from_replica && !to.is_some_and(|to| is_replica(to));
+    }
 }
 
 /// Forgets the counters that were dropped, and fails unless the table can take its part in sync. `epoch` gives a new one.

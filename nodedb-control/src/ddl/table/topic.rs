@@ -7,6 +7,7 @@ use nodedb_sql::statement::alter_table::Operation;
 use nodedb_sql::statement::table::CreateTable;
 use nodedb_sql::statement::topic::CreateTopic;
 use nodedb_types::access::ObjectKind;
+use nodedb_types::properties::TableProperties;
 use nodedb_types::schema::PARTITIONS;
 use nodedb_types::{Collection, DataType, Engine, Failure, Result, SqlState};
 
@@ -89,6 +90,7 @@ async fn convert(ddl: &DdlContext, new: &CreateTopic, stop: &mut Stop) -> Result
         Failure::new(SqlState::InvalidTableDefinition, message).with_detail(detail)
     };
     let is_plain = table.engine == Engine::DocumentStrict
+        && has_plain_properties(&table)
         && !name.is_temporary()
         && table.columns == topic::columns()
         && table.key == topic::KEY
@@ -147,6 +149,22 @@ async fn convert(ddl: &DdlContext, new: &CreateTopic, stop: &mut Stop) -> Result
     })
     .await?;
     Ok(Outcome::Done)
+}
+
+/// Whether a table has only the properties that a topic can have. A property that is not named here is not allowed.
+fn has_plain_properties(table: &Collection) -> bool {
+    let allowed = TableProperties {
+        first_id: table.properties.first_id,
+        storage: table.properties.storage.clone(),
+        ..Default::default()
+    };
+    table.properties == allowed
+}
+
+/// Fails with 0A000 if a changed definition puts a topic into a partition tree, whose writes would bypass `PUBLISH`.
+pub(super) fn check(table: &Collection) -> Result<()> {
+    let is_in_tree = table.is_partitioned() || table.bound().is_some();
+    super::create::refuse(table.is_topic() && is_in_tree, "partitioning with a topic")
 }
 
 /// Fails unless an operation of `ALTER` suits the collection.

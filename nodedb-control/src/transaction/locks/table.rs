@@ -28,6 +28,10 @@ pub struct Held {
 }
 
 impl Held {
+    pub fn collection(&self) -> CollectionId {
+        self.collection
+    }
+
     pub fn is_for(&self, collection: CollectionId, is_exclusive: bool) -> bool {
         self.collection == collection && self.is_exclusive == is_exclusive
     }

@@ -16,6 +16,7 @@ use super::{Check, KEYS_AT_A_TIME, Referring, RemovedKey, newest, present, targe
 use crate::execute::nested::RunAs;
 use crate::transaction::deferred::DeferredCheck;
 use crate::transaction::{Command, StatementContext};
+use crate::write::trigger::row_bytes;
 
 /// Keys of one foreign key that are to be checked. It names the constraint, whose definition is looked up when the
 /// check runs: tables and columns may be renamed until then, and the referenced table may be rewritten.
@@ -29,11 +30,15 @@ struct Queued {
 }
 
 /// Queues a check if its constraint is deferred, and returns it otherwise.
-pub(super) fn defer(command: &Command, check: Check) -> Option<Check> {
+pub(super) fn defer(
+    caller: &StatementContext,
+    command: &Command,
+    check: Check,
+) -> Result<Option<Check>> {
     let deferred = &command.open.deferred;
     let (Check::Present { reference, .. } | Check::Unused { reference, .. }) = &check;
     if !deferred.is_deferred(&reference.name, reference.timing) {
-        return Some(check);
+        return Ok(Some(check));
     }
     let constraint = reference.name.clone();
     let (table, keys, removed_from) = match check {
@@ -46,13 +51,17 @@ pub(super) fn defer(command: &Command, check: Check) -> Option<Check> {
         keys,
         removed_from,
     };
-    deferred.push(command.within.command, Rc::new(queued));
-    None
+    deferred.push(caller, command.within.command, Rc::new(queued))?;
+    Ok(None)
 }
 
 impl DeferredCheck for Queued {
     fn concerns(&self, table: CollectionId) -> bool {
         self.table == table || self.removed_from == Some(table)
+    }
+
+    fn bytes(&self) -> usize {
+        size_of::<Queued>() + self.keys.iter().map(|key| row_bytes(key)).sum::<usize>()
     }
 
     fn run<'a>(

@@ -36,6 +36,8 @@ pub(crate) use keys::compared;
 
 /// Keys that one statement about the rows of a foreign key names.
 const KEYS_AT_A_TIME: usize = 256;
+/// Most values of keys in an action that is extended to the end of a cycle. Its cost grows with their square.
+const CYCLE_VALUES_MAX: usize = 1024;
 
 /// A check for the end of the statement.
 pub(super) enum Check {
@@ -64,6 +66,7 @@ pub(super) async fn enforce(
     written: &Written,
     changes: &[Change],
     checks: &mut Vec<Check>,
+    actions: &mut Actions,
     writer: &mut impl Writer,
 ) -> Result<()> {
     for reference in &written.collection.references {
@@ -105,7 +108,9 @@ pub(super) async fn enforce(
                     }
                 }
                 _ => {
-                    refuse_second_action(of, reference, &removed)?;
+                    if removed[0].after.is_some() {
+                        actions.note(of, reference, &removed)?;
+                    }
                     // The default may be the removed key itself, and a new key may be rounded to it.
                     let to = &written.collection;
                     let mut columns = reference.columns.iter().zip(&reference.to_columns);
@@ -125,7 +130,8 @@ pub(super) async fn enforce(
                     }
                     // One command number for all chunks, so that none sees the changes of another.
                     let (caller, _) = newest(caller, command);
-                    for keys in removed.chunks(threshold(KEYS_AT_A_TIME, 2)) {
+                    let is_unique = is_in_unique_key(&command.open.catalog(), of, reference);
+                    for keys in chunks(&removed, is_unique) {
                         let mut rows = Referring::new(of, reference, to);
                         let statement = rows.action(action, keys)?;
                         let owner = RunAs::owner_of(of);
@@ -146,7 +152,7 @@ pub(super) async fn check_or_defer(
     due: Check,
     has_nested: bool,
 ) -> Result<()> {
-    match deferred::defer(command, due) {
+    match deferred::defer(caller, command, due)? {
         Some(Check::Present {
             of,
             reference,
@@ -251,6 +257,8 @@ struct RemovedKey {
     after: Option<Vec<Value>>,
     /// A row of the statement has an equal key now.
     is_there: bool,
+    /// It is in one cycle with the key before it: each row of the cycle takes the key of another.
+    continues_cycle: bool,
 }
 
 /// Keys that foreign keys refer to and that their rows have no more.
@@ -285,20 +293,22 @@ fn removed(
                 .zip(after)
                 .all(|(old, new)| is_identical(old, new))
         }) {
-            let is_there = false;
             removed.insert(
                 key(&before)?,
                 RemovedKey {
                     before,
                     after,
-                    is_there,
+                    is_there: false,
+                    continues_cycle: false,
                 },
             );
         }
     }
     // A key comes after the key whose place it takes, so that actions in several chunks never meet a moved row again.
+    // A cycle has no such order, so its keys are marked for one action.
     let mut ordered = Vec::with_capacity(removed.len());
     while let Some(first) = removed.pop_first() {
+        let (first_key, mut is_cycle) = (first.0.clone(), false);
         let (start, mut next) = (ordered.len(), Some(first));
         while let Some((bytes, mut own)) = next {
             own.is_there = there.contains(&bytes);
@@ -306,57 +316,85 @@ fn removed(
                 .after
                 .as_ref()
                 .filter(|after| !after.iter().any(Value::is_null));
-            next = after
-                .map(key)
-                .transpose()?
-                .and_then(|after| removed.remove_entry(&after));
+            let after = after.map(key).transpose()?;
+            is_cycle = after.as_ref() == Some(&first_key);
+            next = after.and_then(|after| removed.remove_entry(&after));
             ordered.push(own);
         }
         ordered[start..].reverse();
+        for own in &mut ordered[start + 1..] {
+            own.continues_cycle = is_cycle;
+        }
     }
     Ok(ordered)
 }
 
-/// Fails with 0A000 if keys move to other rows in a column on which a second foreign key acts. Its action would take the
-/// new values for old ones, and move the referencing rows again.
-fn refuse_second_action(
-    of: &Collection,
-    reference: &Reference,
-    removed: &[RemovedKey],
-) -> Result<()> {
-    let acts = |other: &&Reference| {
-        other.name != reference.name
-            && !matches!(
-                other.on_update,
-                ReferenceAction::NoAction | ReferenceAction::Restrict
-            )
-    };
-    for (at, column) in reference.columns.iter().enumerate() {
-        let moves = |own: &RemovedKey| {
-            own.is_there
-                && own.after.as_ref().is_some_and(|after| {
-                    after[at].is_null() || key::of(&after[at]) != key::of(&own.before[at])
-                })
-        };
-        if let Some(other) = of
-            .references
-            .iter()
-            .filter(acts)
-            .find(|other| other.columns.contains(column))
-            && removed.iter().any(moves)
-        {
-            let detail = format!(
-                "The constraints \"{}\" and \"{}\" of table \"{}\" share a column.",
-                reference.name, other.name, of.name
-            );
-            return Err(Failure::unsupported(
-                "shifting or exchanging keys under two ON UPDATE actions",
-            )
-            .with_detail(detail)
-            .with_hint("Change the keys to unused values first."));
+/// Whether a column of a foreign key is part of a primary key or a unique index of its table.
+fn is_in_unique_key(catalog: &Snapshot, of: &Collection, reference: &Reference) -> bool {
+    let unique = catalog.indexes_of(of.id).filter(|own| own.unique.is_some());
+    let mut columns = unique.flat_map(|own| &own.columns).chain(&of.key);
+    columns.any(|at| reference.columns.contains(at))
+}
+
+/// Cuts keys into the parts that one action each takes. If the referencing columns are unique, a cycle of keys that is cut
+/// fails with 23505. So a part is then extended to the end of its cycle, up to [`CYCLE_VALUES_MAX`] values.
+fn chunks(mut rest: &[RemovedKey], is_unique: bool) -> impl Iterator<Item = &[RemovedKey]> {
+    std::iter::from_fn(move || {
+        let most = CYCLE_VALUES_MAX / rest.first()?.before.len();
+        let usual = threshold(KEYS_AT_A_TIME, 2).min(rest.len());
+        let later = rest[usual..].iter().take(most);
+        let whole = usual + later.take_while(|key| key.continues_cycle).count();
+        let (part, others) = rest.split_at(if is_unique && whole <= most {
+            whole
+        } else {
+            usual
+        });
+        rest = others;
+        Some(part)
+    })
+}
+
+/// The columns that `ON UPDATE` actions have written in one statement.
+#[derive(Default)]
+pub(super) struct Actions {
+    /// By table, column and foreign key: whether a key has moved to another row.
+    written: BTreeMap<(CollectionId, usize), BTreeMap<String, bool>>,
+}
+
+impl Actions {
+    /// Notes an action. Fails with 0A000 if two foreign keys act on one column, and keys move to other rows. The second
+    /// action would take the new values for old ones, and move the referencing rows again.
+    fn note(
+        &mut self,
+        of: &Collection,
+        reference: &Reference,
+        removed: &[RemovedKey],
+    ) -> Result<()> {
+        for (at, column) in reference.columns.iter().enumerate() {
+            let moves = |own: &RemovedKey| {
+                own.is_there
+                    && own.after.as_ref().is_some_and(|after| {
+                        after[at].is_null() || key::of(&after[at]) != key::of(&own.before[at])
+                    })
+            };
+            let all = self.written.entry((of.id, *column)).or_default();
+            *all.entry(reference.name.clone()).or_default() |= removed.iter().any(moves);
+            if let Some(other) = all.keys().find(|name| **name != reference.name)
+                && all.values().any(|has_moved| *has_moved)
+            {
+                let detail = format!(
+                    "The constraints \"{other}\" and \"{}\" of table \"{}\" share a column.",
+                    reference.name, of.name
+                );
+                return Err(Failure::unsupported(
+                    "shifting or exchanging keys under two ON UPDATE actions",
+                )
+                .with_detail(detail)
+                .with_hint("Change the keys to unused values first."));
+            }
         }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Keys by what becomes of the rows that refer to them.
@@ -434,7 +472,10 @@ impl<'a> Referring<'a> {
             let values = Sql::list(keys.map(|key| self.parameter(key[0].clone())));
             return sql!("{} IN ({})", self.compared(0), values);
         }
-        Sql::join(" OR ", keys.map(|key| sql!("({})", self.is(key))))
+        // In groups, so that the depth of the expression stays within its limit.
+        let terms = Vec::from_iter(keys.map(|key| sql!("({})", self.is(key))));
+        let group = |terms: &[Sql]| sql!("({})", Sql::join(" OR ", terms.iter().cloned()));
+        Sql::join(" OR ", terms.chunks(KEYS_AT_A_TIME).map(group))
     }
 
     /// The statement that applies `CASCADE`, `SET NULL` or `SET DEFAULT`. The keys were all deleted, or all changed.

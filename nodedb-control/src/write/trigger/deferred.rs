@@ -3,7 +3,6 @@
 use std::rc::Rc;
 
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::account::Charge;
 use nodedb_query::routine::Callee;
 use nodedb_types::trigger::Trigger;
 use nodedb_types::{CollectionId, Result, RoleId};
@@ -18,7 +17,6 @@ struct Queued {
     data: TriggerData,
     /// The role that was current when it was queued.
     role: RoleId,
-    _memory: Charge,
 }
 
 fn is_deferred(command: &Command, trigger: &Trigger) -> bool {
@@ -40,23 +38,20 @@ pub(super) fn defer(
     else {
         return Ok(Some(call));
     };
-    let mut memory = Charge::new(caller.account());
-    let rows = [&data.old, &data.new].into_iter().flatten();
-    memory.add(size_of::<Queued>() + rows.map(|row| row_bytes(row)).sum::<usize>())?;
-    command.open.deferred.push(
-        command.within.command,
-        Rc::new(Queued {
-            data,
-            role: call.role.unwrap_or(caller.info.role),
-            _memory: memory,
-        }),
-    );
+    let role = call.role.unwrap_or(caller.info.role);
+    let queued = Rc::new(Queued { data, role });
+    (command.open.deferred).push(caller, command.within.command, queued)?;
     Ok(None)
 }
 
 impl DeferredCheck for Queued {
     fn concerns(&self, table: CollectionId) -> bool {
         self.data.table.id == table
+    }
+
+    fn bytes(&self) -> usize {
+        let rows = [&self.data.old, &self.data.new].into_iter().flatten();
+        size_of::<Queued>() + rows.map(|row| row_bytes(row)).sum::<usize>()
     }
 
     fn calls_routine(&self) -> bool {

@@ -163,10 +163,12 @@ impl Binder<'_> {
                 .iter()
                 .filter(|event| is_fired(definition, **event, assigned))
             {
+                let function = self.trigger_function(definition)?;
+                self.note_owner(&function.access, &function.name);
                 all.push(PlannedTrigger {
                     definition: definition.clone(),
                     event: *event,
-                    callee: Arc::new(Callee::of_trigger(self.trigger_function(definition)?)),
+                    callee: Arc::new(Callee::of_trigger(function)),
                     condition: self.condition_of(table, definition)?,
                 });
             }

@@ -225,6 +225,10 @@ impl<'a> Collector<'a> {
         let (Some(time), None, ActorId::SYSTEM) = (time, &event.after, event.actor) else {
             return Ok(false);
         };
+        // The table may have had a shorter retention then.
+        if time < self.state.deleted_before_us {
+            return Ok(true);
+        }
         // The retention of another table deletes rows too, through foreign keys.
         let Some(retention) = timeseries::retention(&change.table)? else {
             return Ok(false);
