@@ -280,7 +280,7 @@ COUNTS = {
                                   "CREATE TABLE t (v e PRIMARY KEY)", "INSERT INTO t VALUES ('last')"],
     "SELECT_LIST_MAX": lambda n: [f"SELECT {listed('#', n)}", f"CREATE VIEW w AS SELECT {listed('# AS c#', n)}"],
     "COLUMNS_MAX": lambda n: [f"CREATE TYPE r AS ({listed('c# int', n)})", f"CREATE MATERIALIZED VIEW w AS SELECT {listed('# AS c#', n)}"],
-    "ACCESS_TOKENS_MAX": lambda n: ["CREATE ROLE @ LOGIN", repeated("CREATE TOKEN k# FOR @", n)],
+    "ACCESS_TOKENS_MAX": lambda n: ["CREATE ROLE @ LOGIN", repeated("CREATE TOKEN k# FOR @ VALID FOR '1 day'", n)],
     "STATEMENT_TEXT_BYTES_MAX": lambda n: [f"SELECT length('{'x' * (n - 17)}')"],
     "STATEMENT_STATISTICS_TEXT_BYTES_MAX": lambda n: [f"SELECT 1 AS a /*{'x' * (n - 17)}é*/", "SELECT max(query) FROM pg_stat_statements"],
     "GROUPING_SETS_MAX": lambda n: [T, ROW, f"SELECT count(*) FROM t GROUP BY GROUPING SETS ({listed('(id)', n)})"],
