@@ -166,31 +166,27 @@ async fn transactions_that_meet_run_again() {
     let folder = Folder::new("sdk-again");
     let server = start(&folder);
     let client = accounts(&server).await;
-    let tasks = (0..TASKS).map(|task| {
+    let spawn = |task: i64| {
         let client = client.clone();
         tokio::spawn(async move {
-            for _ in 0..TURNS {
-                client
-                    .transaction(|tx| async move {
-                        tx.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ", &[])
-                            .await?;
-                        let ids = [1 + task % 3, 1 + (task + 1) % 3];
-                        for id in ids {
-                            tx.execute(
-                                "UPDATE accounts SET balance = balance + 1 WHERE id = $1",
-                                &[id.into()],
-                            )
-                            .await?;
-                        }
-                        Ok(())
-                    })
-                    .await?;
-            }
-            Ok::<(), Failure>(())
+            client
+                .transaction(|tx| async move {
+                    tx.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ", &[])
+                        .await?;
+                    for id in [1 + task % 3, 1 + (task + 1) % 3] {
+                        let add = "UPDATE accounts SET balance = balance + 1 WHERE id = $1";
+                        tx.execute(add, &[id.into()]).await?;
+                    }
+                    Ok::<(), Failure>(())
+                })
+                .await
         })
-    });
-    for task in tasks.collect::<Vec<_>>() {
-        task.await.expect("no panic").expect("commits in the end");
+    };
+    // The runs of a transaction are limited. In one turn it can lose only to the three others, however slow the machine is.
+    for _ in 0..TURNS {
+        for task in Vec::from_iter((0..TASKS).map(spawn)) {
+            task.await.expect("no panic").expect("commits in the end");
+        }
     }
     let rows = client
         .sql("SELECT sum(balance)::bigint FROM accounts", &[])

@@ -198,9 +198,12 @@ fn the_shell_survives_a_restart_of_the_server() {
 fn statements_are_edited_and_remembered_without_secrets() {
     let (mut terminal, _server, folder) = open("edit");
     terminal.run("SELECT 41 + 100;");
-    assert_has(&terminal.run("\\e"), &["=> SELECT 42 + 100;"]);
+    terminal.run("\\e");
+    // The edited text is drawn after its prompt.
+    terminal.expect("=> SELECT 42 + 100;");
     terminal.press("\r");
-    assert_has(&terminal.prompt(), &["142 │"]);
+    terminal.expect("142 │");
+    terminal.prompt();
     terminal.run("CREATE ROLE ada PASSWORD 'Lovelace';");
     terminal.run("BEGIN;");
     assert_has(&terminal.run("\\c nosuch"), &["3D000", "\nnodedb=*> "]);
