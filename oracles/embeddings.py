@@ -226,6 +226,15 @@ def text_changes_during_call(node, _):
             + expect("trigger calls", run(node.server, "SELECT n FROM races"), [(1,)]))
 
 
+def expired_rows(node, _):
+    """A row that takes the key and the text of an expired one gets a vector."""
+    run(node.server, Endpoint().model("quick"),
+        "CREATE TABLE cached (body text PRIMARY KEY, v vector(3) EMBED (body) USING quick) WITH (engine = 'kv', ttl = '1 day')",
+        "INSERT INTO cached (body, expires_at) VALUES ('a', now() - interval '1 day')", "WAIT FOR CONSUMER cached.v")
+    rows = run(node.server, "INSERT INTO cached (body) VALUES ('a')", "WAIT FOR CONSUMER cached.v", "SELECT body, v::text FROM cached")
+    return expect("after an expired row", (len(rows), wrong_rows(rows, True)), (1, []))
+
+
 def queries(node, options):
     endpoint = Endpoint()
     run(node.server, endpoint.model("plain", ", batch_size = 500"), "CREATE TABLE many (id int PRIMARY KEY, body text)",
@@ -366,7 +375,8 @@ def main():
     parser.add_argument("--cluster", action="store_true", help="also run in a cluster")
     parser.add_argument("--local", action="store_true", help="test the local provider instead")
     options = parser.parse_args()
-    checks = [under_kills, requests_and_dead_letters, text_changes_during_call, queries, memory_of_requests, copies_and_secrets] + [in_a_cluster] * options.cluster
+    checks = [under_kills, requests_and_dead_letters, text_changes_during_call, expired_rows, queries, memory_of_requests, copies_and_secrets]
+    checks += [in_a_cluster] * options.cluster
     node, results = Node(options.ndb), []
     try:
         for check in [local_provider] if options.local else checks:

@@ -75,10 +75,11 @@ fn left_by(change: &TableChange, embedding: &Embedding) -> Result<Option<Pending
             old.column_bytes(at)
                 .is_ok_and(|own| row.column_bytes(at) == Ok(own))
         };
-        // It was pending with this text before, and is on its way or was refused.
+        // It was pending with this text before, and is on its way or was refused. An expired row was not pending.
         if is_same(embedding.column)
             && is_same(embedding.source)
             && table.key.iter().all(|at| is_same(*at))
+            && table.expiry().is_none_or(is_same)
         {
             return Ok(None);
         }
