@@ -243,6 +243,9 @@ async fn pushes_triggers_and_pg_dump_lose_nothing_to_an_invalid_index() {
     ] {
         rows(&client, sql).await;
     }
+    // The core reports the failure to the control plane, and the reply to the update can arrive first.
+    let valid = "SELECT indisvalid FROM pg_index WHERE indexrelid = 'once'::regclass";
+    until(&server, valid, "f").await;
     is_refused(&client, "INSERT INTO t VALUES (2, 2)", "once").await;
     let change = br#"{"replica": "r", "changes": [{"number": 1, "table": "t", "op": "insert",
         "key": {"id": 2}, "set": {"u": 2}, "time_us": 1700000000000000}]}"#;
