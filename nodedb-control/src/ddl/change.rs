@@ -471,36 +471,42 @@ async fn draw_and_build(
     if let Some(entries) = index.entries(collection) {
         everywhere(worker, &SchemaStep::CreateCollection(Arc::new(entries))).await?;
     }
-    index.properties.history = build_on_history(ddl, collection, &index, job, stop).await?;
+    index.properties.history = history_index_id(ddl, collection).await?;
     index.id = IndexId(boot::next_id(worker, "index", 1).await?);
     let mut public = index.clone();
     public.state = IndexState::Public;
     ddl.note(Change::MakeIndex(Arc::new(public)));
+    build_on_history(ddl, collection, &index, job, stop).await?;
     build(worker, index, job, stop).await
 }
 
-/// Builds the counterpart of an index if its table is system-versioned, and returns its id.
+/// Draws the id for the counterpart of an index on the history of a table. `None` unless the table is system-versioned.
+pub(super) async fn history_index_id(
+    ddl: &DdlContext,
+    table: &Collection,
+) -> Result<Option<IndexId>> {
+    if table.properties.versioning.is_none() {
+        return Ok(None);
+    }
+    let id = IndexId(boot::next_id(ddl.worker(), "index", 1).await?);
+    ddl.note(Change::MakeHiddenIndex(id));
+    Ok(Some(id))
+}
+
+/// Builds the counterpart of an index if its table is system-versioned.
 pub(super) async fn build_on_history(
     ddl: &DdlContext,
     table: &Collection,
     index: &Index,
     job: &Arc<Job>,
     stop: &mut Stop,
-) -> Result<Option<IndexId>> {
-    let Some(versioning) = &table.properties.versioning else {
-        return Ok(None);
-    };
-    let id = IndexId(boot::next_id(ddl.worker(), "index", 1).await?);
-    let mut index = Index {
-        state: IndexState::WriteOnly,
-        ..index.clone()
-    };
-    index.properties.history = Some(id);
-    if let Some(counterpart) = index.of_history(versioning.history) {
-        ddl.note(Change::MakeHiddenIndex(id));
+) -> Result<()> {
+    let versioning = table.properties.versioning.as_ref();
+    if let Some(mut counterpart) = versioning.and_then(|own| index.of_history(own.history)) {
+        counterpart.state = IndexState::WriteOnly;
         build(ddl.worker(), counterpart, job, stop).await?;
     }
-    Ok(Some(id))
+    Ok(())
 }
 
 async fn build(

@@ -9,6 +9,7 @@ use std::ops::Bound;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_types::failure::Object;
 use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::row::RowView;
 use nodedb_types::schema::IndexState;
@@ -66,7 +67,13 @@ impl TableIndex {
                 let message = format!("a value of {bytes} bytes is too big for index \"{name}\"");
                 let detail =
                     format!("An indexed value must fit into a row of {ROW_BYTES_MAX} bytes.");
+                // Control rewrites the table for an index that a value fits if other values move.
+                let object = Object {
+                    constraint: (bytes < ROW_BYTES_MAX).then(|| name.to_string()),
+                    ..Object::default()
+                };
                 Err(Failure::new(SqlState::ProgramLimitExceeded, message)
+                    .with_object(object)
                     .with_detail(detail)
                     .with_hint("Index a hash or a prefix of the value."))
             }

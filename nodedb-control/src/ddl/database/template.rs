@@ -20,7 +20,7 @@ use nodedb_types::{
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, consumer, system};
 use crate::ddl::change::{self, DdlContext};
-use crate::ddl::index::entries;
+use crate::ddl::index::{entries, placeholder};
 use crate::ddl::stop::Stop;
 use crate::ddl::table::{history, rewrite};
 use crate::ddl::{namespace, object, role, sequence};
@@ -87,12 +87,15 @@ pub(super) async fn copy(ddl: &DdlContext, template: &Snapshot, stop: &mut Stop)
             versioning.history = object::new_id(ddl, stop).await?;
         }
         let new = rewrite::create_hidden(ddl, new, stop).await?;
-        stop.unless(copy_rows(ddl, &statement, table, &new))
-            .await??;
+        let mut copy = async |old: &Collection, new: &Collection| {
+            let copied = async { stop.unless(copy_rows(ddl, &statement, old, new)).await? };
+            let indexes = template.indexes_by_age(table.id);
+            placeholder::during(ddl, indexes, new, Box::pin(copied)).await
+        };
+        copy(table, &new).await?;
         if let (Some(old), Some(new)) = (table.history(), new.history()) {
             history::create(ddl, &new).await?;
-            stop.unless(copy_rows(ddl, &statement, &old, &new))
-                .await??;
+            copy(&old, &new).await?;
         }
         copies.insert(table.id, new);
     }

@@ -9,7 +9,7 @@ use nodedb_types::comment::Comments;
 use nodedb_types::properties::Exclusion;
 use nodedb_types::{Collection, Column, Failure, Index, Result, SqlState};
 
-use super::{VACANT, index, is_ivfflat};
+use super::{VACANT, index, is_ivfflat, placeholder};
 use crate::catalog::Snapshot;
 use crate::ddl::change::{self, DdlContext, Outcome, duplicate, exists};
 use crate::ddl::stop::Stop;
@@ -93,7 +93,17 @@ async fn build(
         new.index.collection = ddl.catalog().require(&old.name)?.id;
     }
     new.index.comments = comments.clone();
-    change::create_index(ddl, new.index, skip, stop).await
+    let table = new.index.collection;
+    match change::create_index(ddl, new.index, skip, stop).await {
+        // The transaction's catalog has the index already, so the rewrite makes room for its values and builds it.
+        Err(failure) if placeholder::needs_rewrite(&failure) => {
+            let old = ddl.lock_exclusive(table, stop).await?;
+            let same = Collection::clone(&old);
+            Box::pin(rewrite::as_owner(ddl, &old, same, stop)).await?;
+            Ok(Outcome::Done)
+        }
+        outcome => outcome,
+    }
 }
 
 /// Whether an index is over hidden columns.

@@ -24,6 +24,7 @@ use super::rewrite::{self, Values};
 use super::{columns, create, options};
 use crate::catalog::pending::Change;
 use crate::ddl::change::{self, DdlContext};
+use crate::ddl::index::placeholder;
 use crate::ddl::object;
 use crate::ddl::stop::Stop;
 use crate::persist::cores::everywhere;
@@ -113,7 +114,10 @@ pub async fn add(
             Sql::string(&ddl.caller.info.user),
         ],
     };
-    fill(ddl, (table, &changed), given.as_deref(), starts, stop).await?;
+    let (catalog, history) = (ddl.catalog(), history_of(&changed)?);
+    let filled = fill(ddl, (table, &changed), given.as_deref(), starts, stop);
+    let indexes = catalog.indexes_by_age(table.id);
+    placeholder::during(ddl, indexes, &history, Box::pin(filled)).await?;
     // An older snapshot does not see the versions.
     ddl.note(Change::FillCollection(table.id));
     publish(ddl, changed, stop).await?;
@@ -304,9 +308,13 @@ async fn with_history(
 async fn publish(ddl: &DdlContext, table: Collection, stop: &mut Stop) -> Result<()> {
     for index in ddl.catalog().indexes_by_age(table.id) {
         let (mut index, job) = (Index::clone(index), change::index_job(&ddl.caller, index));
-        let built = change::build_on_history(ddl, &table, &index, &job, stop).await;
+        let built = async {
+            index.properties.history = change::history_index_id(ddl, &table).await?;
+            change::build_on_history(ddl, &table, &index, &job, stop).await
+        };
+        let built = built.await;
         job.finish(built.as_ref().map(|_| ()));
-        index.properties.history = built?;
+        built?;
         ddl.replace_index(index).await?;
     }
 
@@ -394,7 +402,9 @@ pub(super) async fn rewrite(
         (versioning.first..).take(COLUMNS.len()),
     ));
     let to = as_table(new, old.columns.len())?;
-    let copied = copy(ddl, (&from, &Sql::default()), &to, &values, stop).await;
+    let (catalog, all) = (ddl.catalog(), Sql::default());
+    let copied = Box::pin(copy(ddl, (&from, &all), &to, &values, stop));
+    let copied = placeholder::during(ddl, catalog.indexes_by_age(old.id), &to, copied).await;
     copied.map_err(|failure| match failure.is_of_values() {
         true => failure.with_hint(
             "An old version of a row has this value. DELETE HISTORY erases such versions.",

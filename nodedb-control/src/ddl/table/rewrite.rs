@@ -31,6 +31,7 @@ use crate::catalog::{Snapshot, system};
 use crate::ddl::attempt::Definition;
 use crate::ddl::change::{self, DdlContext, Outcome};
 use crate::ddl::index::entries::{autocommit, not_unique};
+use crate::ddl::index::placeholder;
 use crate::ddl::stop::Stop;
 use crate::ddl::{comment, object, sequence, stream_history};
 use crate::execute::compute::{cost_if, is_large};
@@ -142,7 +143,7 @@ pub(super) async fn rebuild(
             (ddl.caller.info.role, ddl.database()),
             1,
         );
-        let filled = stop.unless(async {
+        let filled = Box::pin(async {
             match rows {
                 Rows::Copied(values) => fill(ddl, (old, &Sql::default()), &new, values, &job).await,
                 _ => {
@@ -151,7 +152,8 @@ pub(super) async fn rebuild(
                 }
             }
         });
-        let filled = filled.await.flatten();
+        let filled = async { stop.unless(filled).await.flatten() };
+        let filled = placeholder::during(ddl, catalog.indexes_by_age(old.id), &new, filled).await;
         job.finish(filled.as_ref().map(|_| ()));
         filled?;
         deferred.forget_writes(new.id);

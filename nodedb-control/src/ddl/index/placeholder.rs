@@ -1,0 +1,56 @@
+//! Keeps indexed values inline while rows are copied into a collection whose indexes are built afterwards (C1).
+//!
+//! A core moves the longest values of a large row out of line, but prefers those that no index needs. So the copy gets a
+//! placeholder for each index: an index that is never built. It holds no rows, and only guides that choice.
+
+use std::sync::Arc;
+
+use nodedb_bridge::plan::SchemaStep;
+use nodedb_types::datatype::Physical;
+use nodedb_types::schema::IndexState;
+use nodedb_types::{Collection, Failure, Index, IndexId, Result, SqlState};
+
+use crate::ddl::change::DdlContext;
+use crate::persist::boot;
+use crate::persist::cores::everywhere;
+
+/// Runs `copy` while the hidden collection `target` has placeholders for `indexes`. After a failure they are dropped
+/// with `target`.
+pub(in crate::ddl) async fn during(
+    ddl: &DdlContext,
+    indexes: Vec<&Arc<Index>>,
+    target: &Collection,
+    copy: impl Future<Output = Result<()>>,
+) -> Result<()> {
+    let can_move = |at: &usize| {
+        let physical = target.columns[*at].data_type.physical();
+        matches!(
+            physical,
+            Physical::Text | Physical::Jsonb | Physical::Bytea | Physical::Array(_)
+        )
+    };
+    let mut placeholders = Vec::new();
+    for index in indexes {
+        if index.columns.iter().any(can_move) {
+            let id = IndexId(boot::next_id(ddl.worker(), "index", 1).await?);
+            let placeholder = Index {
+                id,
+                collection: target.id,
+                state: IndexState::WriteOnly,
+                ..Index::clone(index)
+            };
+            everywhere(ddl.worker(), &SchemaStep::AddIndex(Arc::new(placeholder))).await?;
+            placeholders.push(id);
+        }
+    }
+    copy.await?;
+    for id in placeholders {
+        everywhere(ddl.worker(), &SchemaStep::DropIndex(id)).await?;
+    }
+    Ok(())
+}
+
+/// Whether the build of an index has failed at an out-of-line value that a table rewrite may bring inline.
+pub(super) fn needs_rewrite(failure: &Failure) -> bool {
+    failure.code() == SqlState::ProgramLimitExceeded && failure.object().constraint.is_some()
+}
