@@ -370,7 +370,8 @@ pub fn sequence_of_oid(oid: i64) -> Option<SequenceId> {
 }
 
 pub use crate::catalog_tables::{
-    index_definition, names_in, no_relation, qualified, quoted, relation_name, table_oid,
+    ObjectLiteral, index_definition, names_in, no_relation, qualified, quoted, relation_name,
+    table_oid,
 };
 
 /// One line of `SHOW ALL`.

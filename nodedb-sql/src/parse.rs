@@ -395,6 +395,37 @@ pub fn behind<'a>(text: &'a str, word: &str) -> Result<&'a str> {
     Err(Failure::new(SqlState::SyntaxError, message))
 }
 
+/// The string literals of a text that are written with a type of one word, each as the type in lower case and the
+/// string. It finds `'a'::t`, `CAST('a' AS t)` and `t 'a'`, and takes any word before a string for such a type.
+pub fn typed_literals(text: &str) -> Vec<(String, String)> {
+    let tokens = budget::scope(|| Ok(tokenize(text).unwrap_or_default())).unwrap_or_default();
+    let tokens = Vec::from_iter(tokens.iter().map(|token| &token.token));
+    let mut all = Vec::new();
+    for (at, token) in tokens.iter().enumerate() {
+        let (Token::SingleQuotedString(string) | Token::EscapedStringLiteral(string)) = token
+        else {
+            continue;
+        };
+        let (before, after) = (&tokens[..at], &tokens[at + 1..]);
+        let is_cast = match after.first() {
+            Some(Token::DoubleColon) => true,
+            Some(word) => {
+                is(word, "as") && matches!(before, [.., cast, Token::LParen] if is(cast, "cast"))
+            }
+            None => false,
+        };
+        let name = match after.get(1..).filter(|_| is_cast) {
+            Some([_, Token::LBracket, ..] | [_, Token::Period, _, Token::LBracket, ..]) => None,
+            Some([_, Token::Period, name, ..] | [name, ..]) => Some(name),
+            _ => before.last(),
+        };
+        if let Some(Token::Word(name)) = name {
+            all.push((name.value.to_lowercase(), string.clone()));
+        }
+    }
+    all
+}
+
 /// An expression that stands alone, such as a stored default.
 pub fn expression(text: &str) -> Result<ast::Expr> {
     part(text, |parser| parser.expr())

@@ -12,7 +12,9 @@ const ROUTINES: &str = "SELECT p.oid, pg_get_functiondef(p.oid), quote_ident(p.p
      format('ALTER ROUTINE %I.%I(%s) OWNER TO %I', n.nspname, p.proname, pg_get_function_identity_arguments(p.oid), \
      pg_get_userbyid(p.proowner)) END FROM pg_proc p \
      JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname !~ '^pg_' ORDER BY p.oid";
-const DEPENDENCIES: &str = "SELECT proid, refid FROM pg_catalog.ndb_routine_dependencies";
+/// A routine, an object that it requires, and whether that is an index.
+const DEPENDENCIES: &str = "SELECT proid, refid, refid IN (SELECT indexrelid FROM pg_index) \
+     FROM pg_catalog.ndb_routine_dependencies";
 
 pub struct Routines {
     /// Those that are not written yet.
@@ -25,14 +27,15 @@ pub struct Routines {
     has_indexes: bool,
 }
 
-/// Whether SQL may call a routine. It is enough that its name stands before a parenthesis.
+/// Whether SQL may call a routine. It is enough that its name stands before a parenthesis, or ends a string such as
+/// `'f'::regproc`.
 fn may_call(sql: &str, routine: &Row) -> bool {
     let name = routine.text(2).trim_matches('"').to_lowercase();
     let sql = sql.to_lowercase();
     sql.match_indices(&name).any(|(at, _)| {
         let is_in_word = sql[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
         let after = sql[at + name.len()..].trim_start_matches(['"', ' ']);
-        !is_in_word && after.starts_with('(')
+        !is_in_word && (after.starts_with('(') || after.starts_with("'::regproc"))
     })
 }
 
@@ -114,8 +117,10 @@ impl Routines {
         ];
         let needs_more = || signs.iter().any(|sign| routine.text(1).contains(sign));
         // Only an unquoted body is bound when it is created, and only such a body has dependencies on what it reads.
-        required
-            .all(|edge| self.written.contains(edge.text(1)) && (self.has_indexes || !needs_more()))
+        required.all(|edge| match edge.text(2) {
+            "t" => self.has_indexes,
+            _ => self.written.contains(edge.text(1)) && (self.has_indexes || !needs_more()),
+        })
     }
 
     /// The names of those that could not be written, because they require what the dump leaves out.

@@ -123,7 +123,7 @@ const STREAMS: &str = "SELECT name, relid, retention_bytes, columns, filter, sna
 /// The last column says whether it is added after the rows. A check with a `regclass` may name any relation.
 const CONSTRAINTS: &str = "SELECT conrelid, contype, quote_ident(conname), \
      pg_get_constraintdef(oid), conindid, confrelid, contype = 'f' OR NOT convalidated \
-     OR contype = 'c' AND pg_get_constraintdef(oid) ~* 'regclass|::regproc' FROM pg_constraint \
+     OR contype = 'c' AND pg_get_constraintdef(oid) ~* 'reg(class|proc|type)' FROM pg_constraint \
      ORDER BY conrelid, contype DESC, conname";
 /// An index that has become invalid is still a part of the schema. One that some partitions lack is left out.
 const INDEXES: &str = "SELECT indrelid, indexrelid, pg_get_indexdef(indexrelid), c.relname FROM pg_index \
@@ -744,11 +744,12 @@ impl Definitions {
     }
 }
 
-/// Whether an expression names a routine or a relation other than a sequence, or calls a routine that is not written yet.
+/// Whether an expression names a routine, a type or a relation other than a sequence, or calls a routine that is not written yet.
 fn needs_relation(expression: &str, routines: &Routines) -> bool {
     let lowered = expression.to_lowercase();
     lowered.matches("regclass").count() > lowered.matches("nextval(").count()
-        || lowered.contains("::regproc")
+        || lowered.contains("regproc")
+        || lowered.contains("regtype")
         || routines.is_missing_for(expression)
 }
 

@@ -54,6 +54,18 @@ impl Address {
         }
     }
 
+    /// Whether the object ends with a session.
+    pub fn is_temporary(&self) -> bool {
+        match self {
+            Address::Schema(name) => RelationName::new(name, "").is_temporary(),
+            Address::Table(name)
+            | Address::Sequence(name)
+            | Address::Object(_, name)
+            | Address::Part(name, ..)
+            | Address::OfType(name, ..) => name.is_temporary(),
+        }
+    }
+
     /// Whether it is one of `targets`, or a part of one.
     pub fn is_within(&self, targets: &[Address]) -> bool {
         targets.iter().any(|target| match (self, target) {
@@ -113,10 +125,10 @@ pub struct Edge {
 /// The edges that lead directly to an object. A table's own parts go with it, and are left out, except for its change
 /// streams: they have readers of their own.
 ///
-/// Parts of tables have no edges here. What depends on a column is found by binding, and given to `ddl::cascade`.
+/// A part of a table has only the edges of literals that name it. What depends on a column is found by binding, and given to `ddl::cascade`.
 pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
     let mut indirect = Vec::new();
-    let dependents = match required {
+    let mut dependents = match required {
         Address::Schema(name) => contents(catalog, name),
         Address::Sequence(name) => [callers(catalog, name), readers(catalog, name)].concat(),
         Address::Object(kind, name) => kind.dependents(catalog, name),
@@ -133,6 +145,11 @@ pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
             of_table(catalog, table)
         }
     };
+    for dependent in super::literals::dependents(catalog, required) {
+        if !dependents.contains(&dependent) {
+            dependents.push(dependent);
+        }
+    }
     let direct = dependents.into_iter().map(|dependent| Edge {
         dependent,
         required: required.clone(),

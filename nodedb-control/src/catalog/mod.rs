@@ -27,6 +27,7 @@ pub mod dependency;
 pub mod footprint;
 pub mod group;
 pub mod key_value;
+pub mod literals;
 mod materialized;
 pub mod model;
 pub mod namespace;

@@ -111,10 +111,10 @@ impl Snapshot {
             Some(Expr::Function(call))
         });
         checked?;
-        match is_changed {
-            true => parse::expression(&text),
-            false => Ok(expression.clone()),
-        }
+        self.with_stored_literals(match is_changed {
+            true => parse::expression(&text)?,
+            false => expression.clone(),
+        })
     }
 
     /// The schema that a call of this name needs in a stored expression, where a name alone means a built-in function or a
@@ -148,6 +148,45 @@ struct NoSessions;
 impl SessionTables for NoSessions {
     fn table(self: Arc<Self>, _: &str, _: &SessionCatalog) -> Option<Arc<dyn VirtualTable>> {
         None
+    }
+}
+
+fn session_of_node(catalog: &Snapshot) -> SessionInfo {
+    SessionInfo {
+        user: String::new(),
+        role: RoleId::OWNER,
+        session_user: String::new(),
+        database: catalog.database().name.to_string(),
+        server_version: String::new(),
+        process_id: 0,
+        style: nodedb_types::text::Style::in_zone(TimeZone::of_offset(0)),
+        text: Default::default(),
+        path: Arc::default(),
+        row_security: true,
+        system_time: None,
+        acts_for: None,
+        trusted_owners: None,
+    }
+}
+
+fn context_of_node<'a>(catalog: &Snapshot, session: &'a SessionInfo) -> BindContext<'a> {
+    BindContext {
+        catalog: Arc::new(SessionCatalog {
+            snapshot: Arc::new(catalog.clone()),
+            settings: Vec::new(),
+            sessions: Arc::new(NoSessions),
+            files: None,
+            who: Arc::new(Authority::of_node()),
+        }),
+        session,
+        text: "",
+    }
+}
+
+impl Snapshot {
+    /// Calls `bind` with a context that has no session and sees every object.
+    pub(super) fn bind_as_node<T>(&self, bind: impl FnOnce(&BindContext<'_>) -> T) -> T {
+        bind(&context_of_node(self, &session_of_node(self)))
     }
 }
 
@@ -189,32 +228,8 @@ fn search(
     id: CollectionId,
     names: &[&str],
 ) -> Vec<Address> {
-    let session = SessionInfo {
-        user: String::new(),
-        role: RoleId::OWNER,
-        session_user: String::new(),
-        database: catalog.database().name.to_string(),
-        server_version: String::new(),
-        process_id: 0,
-        style: nodedb_types::text::Style::in_zone(TimeZone::of_offset(0)),
-        text: Default::default(),
-        path: Arc::default(),
-        row_security: true,
-        system_time: None,
-        acts_for: None,
-        trusted_owners: None,
-    };
-    let context = |catalog: &Snapshot| BindContext {
-        catalog: Arc::new(SessionCatalog {
-            snapshot: Arc::new(catalog.clone()),
-            settings: Vec::new(),
-            sessions: Arc::new(NoSessions),
-            files: None,
-            who: Arc::new(Authority::of_node()),
-        }),
-        session: &session,
-        text: "",
-    };
+    let session = session_of_node(catalog);
+    let context = |catalog| context_of_node(catalog, &session);
     let search = Search {
         catalog,
         id,

@@ -33,7 +33,7 @@ use super::table::alter::revalidate_bodies;
 use super::table::readers::Readers;
 use super::{cascade, namespace, sequence};
 use crate::catalog::database;
-use crate::catalog::dependency::{Address, Part};
+use crate::catalog::dependency::{Address, Part, edges_to};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, key_value, system, type_use};
 use crate::dispatch::collect::{broken_off, unexpected};
@@ -595,13 +595,14 @@ pub async fn drop_index(
     };
     super::table::array::check_droppable(&ddl.catalog(), &index)?;
     let what = Address::part(&table.name, Part::Index, name);
-    let foreign_keys = || {
+    let dependents = || {
         let catalog = ddl.catalog();
         let keys = references_by(&catalog, &index);
-        keys.map(|(of, key)| Address::part(&of.name, Part::Constraint, &key.name))
-            .collect()
+        let keys = keys.map(|(of, key)| Address::part(&of.name, Part::Constraint, &key.name));
+        let literals = edges_to(&catalog, &what).into_iter();
+        keys.chain(literals.map(|edge| edge.dependent)).collect()
     };
-    let mut notices = cascade::drop_dependents(ddl, &what, foreign_keys, cascade, stop).await?;
+    let mut notices = cascade::drop_dependents(ddl, &what, dependents, cascade, stop).await?;
     // A text search cannot be bound without its index.
     let (readers, broken) = (Readers::of(ddl, &table, None), ddl.broken_policies());
     let bodies = routine::broken_over(ddl, &table.name);

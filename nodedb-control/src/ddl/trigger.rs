@@ -15,7 +15,7 @@ use sqlparser::ast::Ident;
 
 use super::change::{DdlContext, Outcome};
 use super::consumer::{self, Start};
-use super::object::{new_id, view};
+use super::object::{new_id, routine, view};
 use super::stop::Stop;
 use crate::catalog::dependency::{Address, Part};
 use crate::catalog::trigger::{names_column, renamed_condition};
@@ -78,14 +78,13 @@ impl Subject {
         triggers.sort_by(|a, b| a.name.cmp(&b.name));
         match &self.view {
             Some(old) => {
-                view::replace(
-                    ddl,
-                    View {
-                        triggers,
-                        ..View::clone(old)
-                    },
-                )
-                .await
+                let broken = routine::broken_over(ddl, &old.name);
+                let changed = View {
+                    triggers,
+                    ..View::clone(old)
+                };
+                view::replace(ddl, changed).await?;
+                refuse_broken_bodies(ddl, &old.name, &broken)
             }
             None => {
                 ddl.replace(Collection {
@@ -116,6 +115,18 @@ impl Subject {
         let message = format!("trigger \"{name}\" for relation \"{table}\" already exists");
         Failure::new(SqlState::DuplicateObject, message)
     }
+}
+
+/// Fails with 2BP01 if the unquoted body of a routine writes to a view that has lost the trigger for it (C1). `before`:
+/// the routines that were invalid already.
+fn refuse_broken_bodies(ddl: &DdlContext, view: &RelationName, before: &[Address]) -> Result<()> {
+    let mut broken = routine::broken_over(ddl, view).into_iter();
+    let Some(routine) = broken.find(|routine| !before.contains(routine)) else {
+        return Ok(());
+    };
+    let message = format!("{routine} needs an INSTEAD OF trigger of view \"{view}\"");
+    Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+        .with_hint("Drop the function first."))
 }
 
 pub async fn run(

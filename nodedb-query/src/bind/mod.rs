@@ -115,7 +115,6 @@ pub use policy::{rows_seen, stream_filter};
 pub use property_graph::graph_of;
 pub use resolution::{Resolution, policy_resolutions, view_resolutions};
 pub use resolution::{is_policy_shadowed, is_view_shadowed};
-pub(crate) use resolve::literal_with_public;
 pub use resolve::{Rename, renamed_condition, renamed_expression, renamed_view};
 pub use routine::body::{check_body, result_of};
 pub use routine::callers::CallSite;

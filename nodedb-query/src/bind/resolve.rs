@@ -21,7 +21,7 @@ use nodedb_sql::name::ident;
 use nodedb_sql::parse;
 use nodedb_sql::print::Edits;
 use nodedb_types::access::Condition;
-use nodedb_types::name::PUBLIC;
+use nodedb_types::name::{PUBLIC, SearchPath};
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, RelationName, Result};
 use sqlparser::ast::{self, Expr, Ident, SelectItem, Spanned};
@@ -30,7 +30,7 @@ use sqlparser::tokenizer::{Location, Span};
 use super::name::{NamedColumn, NamedRelation, Scope, fold_case, name_parts};
 use super::select::output_name;
 use super::{BindContext, Binder};
-use crate::catalog::{Catalog, Registry, qualified, relation_name};
+use crate::catalog::{ObjectLiteral, Registry, qualified};
 use crate::catalog_tables::{PG_CATALOG, is_system_relation};
 use crate::rel::ColumnId;
 
@@ -282,35 +282,6 @@ fn renamed_reads(reads: &[(RelationName, usize)], rename: &Rename) -> Vec<(Relat
     reads.iter().map(renamed).collect()
 }
 
-/// The place of a string literal that names a type or a routine of `public` without that schema, and the literal with it.
-pub(crate) fn literal_with_public(
-    catalog: &dyn Catalog,
-    registry: Registry,
-    written: &Expr,
-) -> Option<(Location, Expr)> {
-    let Expr::Value(literal) = written else {
-        return None;
-    };
-    let ast::Value::SingleQuotedString(text) = &literal.value else {
-        return None;
-    };
-    let (None, name) = relation_name(text.split(['(', '[']).next()?).ok()? else {
-        return None;
-    };
-    let name = RelationName::new(PUBLIC, name);
-    let is_of_public = match registry {
-        Registry::Type => {
-            catalog.user_type(&name).is_some() && !crate::user_type::is_built_in(&name)
-        }
-        Registry::Routine | Registry::Signature => {
-            !catalog.routines_named(&name).is_empty() && !super::is_built_in(&name)
-        }
-        _ => false,
-    };
-    let text = ast::Value::SingleQuotedString(format!("{PUBLIC}.{}", text.trim_start()));
-    is_of_public.then(|| (literal.span.start, Expr::value(text)))
-}
-
 impl Binder<'_> {
     /// Binds another text than the one that is being resolved.
     pub(super) fn unresolved<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
@@ -428,13 +399,22 @@ impl Binder<'_> {
         resolver.edits.operands.insert(literal.span.start, text);
     }
 
-    /// Notes that `written`, if it is a string literal, names a type or a routine. Where every schema is written, it gets
-    /// `public`.
+    /// Notes that `written`, if it is a string literal, names an object other than a relation. The literal gets the
+    /// schemas that it needs in the stored text.
     pub(super) fn note_object_literal(&mut self, registry: Registry, written: &Expr) {
-        if let Some(resolver) = self.resolver.as_mut().filter(|own| own.qualifies_public)
-            && let Some((at, text)) = literal_with_public(&*self.context.catalog, registry, written)
-        {
-            resolver.edits.operands.insert(at, text);
+        let (Some(resolver), Expr::Value(value)) = (&mut self.resolver, written) else {
+            return;
+        };
+        let Some(text) = value.value.clone().into_string() else {
+            return;
+        };
+        let stored_path = match resolver.qualifies_public {
+            true => Arc::new(SearchPath::of(Vec::new())),
+            false => Arc::default(),
+        };
+        let literal = ObjectLiteral { registry, text };
+        if let Some(stored) = literal.respelled(self.context, &self.path, &stored_path) {
+            resolver.edits.operands.insert(value.span.start, stored);
         }
     }
 

@@ -19,6 +19,7 @@ use super::sequence::sequence_oid;
 use super::stored::{Kind, columns_in};
 use super::{Row, Snapshot, Table, index, named, routine_oid};
 use crate::bind::CallSite;
+use crate::catalog::Registry;
 use crate::extension::PLPGSQL;
 use crate::user_type::Body;
 
@@ -145,6 +146,21 @@ impl Graph<'_> {
     fn on_expression(&mut self, object: Object, text: &str) {
         if let Ok(tree) = parse::expression(text) {
             self.on_tree(object, &tree);
+        }
+        self.on_literals(object, text);
+    }
+
+    /// On the types and routines that the literals of a definition name.
+    fn on_literals(&mut self, object: Object, text: &str) {
+        for (registry, oid) in self.snapshot.literal_targets(text) {
+            let class = match registry {
+                Registry::Type => "pg_type",
+                Registry::Routine | Registry::Signature => "pg_proc",
+                Registry::Relation | Registry::Schema | Registry::Role => continue,
+            };
+            if oid >= collection_oid(CollectionId::FIRST_USER) {
+                self.add(object, Object(class, oid, 0), NORMAL);
+            }
         }
     }
 
@@ -323,6 +339,7 @@ impl Graph<'_> {
                 .iter()
                 .for_each(|(name, _)| self.on_relation(rule, name));
             self.on_indexes(rule, &view);
+            self.on_literals(rule, &view.query);
             if routines
                 .iter()
                 .any(|routine| view.query.contains(&*routine.name))
@@ -407,6 +424,9 @@ impl Graph<'_> {
             routine
                 .required_relations()
                 .for_each(|name| self.on_relation(own, name));
+            routine
+                .bound_texts()
+                .for_each(|text| self.on_literals(own, text));
             self.on_late_keys(own, &routine.source, routine.requires.relations.iter());
             for called in routine
                 .requires

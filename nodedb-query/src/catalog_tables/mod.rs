@@ -21,6 +21,7 @@ mod extension;
 mod granted;
 mod index;
 mod layout;
+mod literal;
 mod lookup;
 mod monitoring;
 mod names;
@@ -50,6 +51,7 @@ pub use crate::function::quoted;
 pub use cache::CatalogCache;
 pub use index::index_definition;
 use layout::Layout;
+pub use literal::ObjectLiteral;
 pub(crate) use lookup::{
     INFORMATION_SCHEMA, PG_CATALOG, namespace_names, relation_oid, type_names,
 };

@@ -1,5 +1,6 @@
 //! Functions and procedures as `pg_catalog` and `information_schema` show them.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use nodedb_types::access::ObjectKind;
@@ -259,12 +260,24 @@ fn dependencies(snapshot: &Snapshot) -> Vec<Values> {
         None if let Some(graph) = catalog.property_graph(name) => Some(graph.view.id),
         None => Some(catalog.view(name)?.id),
     };
+    // The routine's own lists have the other objects that a literal can name.
+    let mut listed = HashSet::<i64>::from_iter(catalog.routines().iter().map(|own| own.oid()));
+    listed.extend(
+        super::index::all(catalog)
+            .into_iter()
+            .map(|index| index.oid),
+    );
     let mut rows = Vec::new();
     for routine in catalog.routines() {
         let relations = routine.required_relations().filter_map(id_of);
         let all = relations.chain(routine.requires.routines.iter().copied());
         let others = all.filter(|id| *id != routine.id);
-        rows.extend(others.map(|id| vec![oid(routine_oid(&routine)), oid(collection_oid(id))]));
+        let literals = routine.bound_texts();
+        let literals = literals.flat_map(|text| snapshot.literal_targets(text));
+        let named = literals.map(|(_, named)| named);
+        let named = named.filter(|named| *named != routine.oid() && listed.contains(named));
+        let all = others.map(collection_oid).chain(named);
+        rows.extend(all.map(|required| vec![oid(routine.oid()), oid(required)]));
     }
     rows
 }

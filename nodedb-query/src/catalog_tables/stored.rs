@@ -3,6 +3,8 @@
 //! A stored text leaves out the schema `public`. A session that would not find an object there, such as that of
 //! `pg_dump`, gets the text with every schema.
 
+use std::sync::Arc;
+
 use nodedb_sql::name::{ident, lowered};
 use nodedb_sql::parse;
 use nodedb_sql::print::{Edits, Print};
@@ -13,8 +15,8 @@ use sqlparser::ast::{self, Expr};
 use sqlparser::tokenizer::Location;
 
 use super::{Snapshot, qualified, relation_name};
-use crate::bind::{BindContext, CallSite, catalog_type, literal_with_public};
-use crate::catalog::CatalogType;
+use crate::bind::{BindContext, CallSite};
+use crate::catalog::{ObjectLiteral, Registry};
 use crate::extension::Package;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -127,6 +129,16 @@ impl Snapshot {
         all
     }
 
+    /// The types, routines and relations that the literals of a stored text name, by their OIDs.
+    pub(super) fn literal_targets(&self, text: &str) -> Vec<(Registry, i64)> {
+        let target = |literal: ObjectLiteral| {
+            let oid = literal.oid(&self.context(), &Arc::default())?;
+            Some((literal.registry, oid))
+        };
+        let all = ObjectLiteral::all_in(text).into_iter();
+        all.filter_map(target).collect()
+    }
+
     fn mention(&self, kind: Kind, written: &ast::ObjectName) -> Option<Mention> {
         let parts: Vec<&ast::Ident> = written
             .0
@@ -189,13 +201,10 @@ impl Snapshot {
             }
         }
         Edits::default().text_with(&tree, &mut |part| {
-            if let Expr::Cast {
-                expr, data_type, ..
-            } = part
-                && let Some(CatalogType::Registered(registry)) = catalog_type(data_type)
-                && let Some((at, text)) = literal_with_public(&*self.catalog, registry, expr)
-            {
-                edits.operands.insert(at, text);
+            let (location, literal) = ObjectLiteral::of(part)?;
+            if literal.registry != Registry::Relation {
+                let shown = literal.respelled(&self.context(), &Arc::default(), &self.session.path);
+                edits.operands.insert(location, shown?);
             }
             None
         });

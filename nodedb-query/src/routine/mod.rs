@@ -286,6 +286,18 @@ impl Routine {
         self.inputs().any(is_it)
     }
 
+    /// The OID of its row in `pg_proc`.
+    pub fn oid(&self) -> i64 {
+        crate::catalog_tables::routine_oid(self)
+    }
+
+    /// The SQL texts that were bound when it was created: the defaults of its parameters, and an unquoted body.
+    pub fn bound_texts(&self) -> impl Iterator<Item = &str> {
+        let parameters = self.parameters.iter();
+        let defaults = parameters.filter_map(|parameter| parameter.default.as_deref());
+        defaults.chain((self.form != Form::Quoted).then_some(&*self.source))
+    }
+
     /// The tables, views and types that its signature or an unquoted body names.
     pub fn required_relations(&self) -> impl Iterator<Item = &RelationName> {
         let parameters = self.parameters.iter().map(|p| &p.declared);

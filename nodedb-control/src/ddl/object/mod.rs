@@ -4,6 +4,7 @@ mod called;
 pub mod extension;
 pub mod group;
 mod inlined;
+mod literals;
 pub mod model;
 pub(super) mod owned;
 pub mod property_graph;
@@ -29,6 +30,7 @@ use crate::persist::{boot, store};
 pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
     called::refuse_temporary(ddl)?;
     inlined::refuse_broken(ddl, before)?;
+    literals::hold(ddl, before, stop).await?;
     user_type::hold_used(ddl, before, stop).await?;
     called::hold(ddl, before, stop).await
 }

@@ -1,0 +1,188 @@
+//! The objects that stored definitions name in literals such as `'t'::regclass`.
+
+use std::sync::Arc;
+
+use nodedb_query::catalog::{ObjectLiteral, Registry, names_in, relation_name};
+use nodedb_sql::parse;
+use nodedb_sql::print::Edits;
+use nodedb_types::trigger::Triggers;
+use nodedb_types::{Collection, RelationName, Result};
+use sqlparser::ast::Expr;
+
+use super::dependency::{Address, Part};
+use super::object::Kind;
+use super::{Snapshot, serial};
+
+/// A literal in a stored definition.
+#[derive(PartialEq)]
+pub struct Reference {
+    /// What has to go if the named object does.
+    pub definition: Address,
+    pub literal: ObjectLiteral,
+}
+
+#[derive(Default)]
+struct References(Vec<Reference>);
+
+impl References {
+    fn add(&mut self, text: &str, definition: impl Fn() -> Address) {
+        let reference = |literal| Reference {
+            definition: definition(),
+            literal,
+        };
+        self.0
+            .extend(ObjectLiteral::all_in(text).into_iter().map(reference));
+    }
+
+    fn add_table(&mut self, catalog: &Snapshot, table: &Collection) {
+        let part = |part, name: &str| Address::part(&table.name, part, name);
+        for column in &table.columns {
+            // The sequence of a serial column has edges of its own, and follows a rename.
+            if let Some(text) = column.default.as_ref().filter(|text| !is_serial(text)) {
+                self.add(text, || part(Part::Default, &column.name));
+            }
+        }
+        for check in &table.checks {
+            self.add(&check.condition, || part(Part::Constraint, &check.name));
+        }
+        for index in catalog.indexes_of(table.id) {
+            if let Some(text) = &index.condition {
+                self.add(text, || part(Part::Index, &index.name));
+            }
+        }
+        for policy in &table.policies.all {
+            for condition in policy.using.iter().chain(&policy.check) {
+                self.add(&condition.text, || part(Part::Policy, &policy.name));
+            }
+        }
+        if let Some(view) = table.defining_view() {
+            self.add(&view.query, || Address::Table(table.name.clone()));
+        }
+        self.add_triggers(&table.name, &table.triggers);
+    }
+
+    fn add_triggers(&mut self, table: &RelationName, triggers: &Triggers) {
+        for trigger in triggers {
+            if let Some(text) = &trigger.condition {
+                self.add(text, || Address::part(table, Part::Trigger, &trigger.name));
+            }
+        }
+    }
+}
+
+/// Whether every literal of a default is the argument of `nextval`.
+fn is_serial(default: &str) -> bool {
+    2 * default.matches("nextval('").count() == default.matches('\'').count()
+}
+
+/// The literals of all definitions in a snapshot.
+pub fn references(catalog: &Snapshot) -> Vec<Reference> {
+    let mut all = References::default();
+    for table in catalog.all_collections() {
+        all.add_table(catalog, table);
+    }
+    for view in catalog.stored_queries() {
+        all.add(&view.query, || catalog.address_of_query(view));
+        all.add_triggers(&view.name, &view.triggers);
+    }
+    for routine in catalog.all_routines() {
+        for text in routine.bound_texts() {
+            all.add(text, || Address::Object(Kind::Routine, routine.key()));
+        }
+    }
+    for user_type in catalog.all_types() {
+        let (name, Some(domain)) = (&user_type.name, user_type.as_domain()) else {
+            continue;
+        };
+        for check in &domain.checks {
+            let address = || Address::OfType(name.clone(), Part::Constraint, check.name.clone());
+            all.add(&check.condition, address);
+        }
+        if let Some(text) = &domain.default {
+            all.add(text, || Address::Object(Kind::Type, name.clone()));
+        }
+    }
+    all.0
+}
+
+/// The definitions outside of an object that name it or one of its parts in a literal.
+pub(super) fn dependents(catalog: &Snapshot, required: &Address) -> Vec<Address> {
+    let required = std::slice::from_ref(required);
+    let is_dependent = |reference: &Reference| {
+        let named = catalog.named_by(&reference.literal);
+        named.is_some_and(|named| named.is_within(required))
+            && !reference.definition.is_within(required)
+    };
+    let all = references(catalog).into_iter().filter(is_dependent);
+    all.map(|reference| reference.definition).collect()
+}
+
+impl Snapshot {
+    /// The object that a stored literal names. `None` for a role, a built-in object, and an unknown name.
+    pub fn named_by(&self, literal: &ObjectLiteral) -> Option<Address> {
+        let stored_name = |text: &str| {
+            let (schema, name) = relation_name(text).ok()?;
+            Some(serial::kept(schema.as_deref(), &name))
+        };
+        let before_brackets = || literal.text.split(['(', '[']).next().and_then(stored_name);
+        match literal.registry {
+            Registry::Role => None,
+            Registry::Relation => self.address_of_relation(stored_name(&literal.text)?),
+            Registry::Type => {
+                let name = stored_name(&literal.text).filter(|name| self.user_type(name).is_some());
+                self.address_of_relation(name.or_else(before_brackets)?)
+            }
+            Registry::Schema => {
+                let [name] = names_in(&literal.text, '.')?.try_into().ok()?;
+                self.namespace(&name).map(|_| Address::Schema(name))
+            }
+            Registry::Routine | Registry::Signature => {
+                let name = before_brackets()?;
+                self.routines_named(&name).next()?;
+                let oid = self.bind_as_node(|context| literal.oid(context, &Arc::default()))?;
+                let mut overloads = self.routines_named(&name);
+                let routine = overloads.find(|routine| routine.oid() == oid)?;
+                Some(Address::Object(Kind::Routine, routine.key()))
+            }
+        }
+    }
+
+    /// The relation or type of a name.
+    fn address_of_relation(&self, name: RelationName) -> Option<Address> {
+        if self.collection(&name).is_some() {
+            return Some(Address::Table(name));
+        }
+        if self.sequence(&name).is_some() {
+            return Some(Address::Sequence(name));
+        }
+        if let Some(index) = self.index(&name) {
+            let table = self.collection_by_id(index.collection)?;
+            return Some(Address::part(&table.name, Part::Index, &name));
+        }
+        let mut kinds = [Kind::View, Kind::Graph, Kind::Type].into_iter();
+        if let Some(kind) = kinds.find(|kind| self.object(*kind, &name).is_some()) {
+            return Some(Address::Object(kind, name));
+        }
+        let mut tables = self
+            .all_collections()
+            .take_while(|_| self.has_relation(&name));
+        let table = tables.find(|table| table.name.beside(table.key_name()) == name)?;
+        Some(Address::part(&table.name, Part::Constraint, &name))
+    }
+
+    /// An expression whose literals name the same objects in a stored definition as under this snapshot's search path.
+    pub(super) fn with_stored_literals(&self, expression: Expr) -> Result<Expr> {
+        let mut edits = Edits::default();
+        Edits::default().text_with(&expression, &mut |part| {
+            let (location, literal) = ObjectLiteral::of(part)?;
+            let (from, to) = (Arc::new(self.path().clone()), Arc::default());
+            let stored = self.bind_as_node(|context| literal.respelled(context, &from, &to))?;
+            edits.operands.insert(location, stored);
+            None
+        });
+        match edits.operands.is_empty() {
+            true => Ok(expression),
+            false => parse::expression(&edits.text(&expression)),
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Keeps the objects that stored definitions name in literals such as `'t'::regclass` (C1).
+//!
+//! A `DROP` finds these definitions in the dependency graph. This module checks what any other statement has left.
+
+use nodedb_query::catalog::Registry;
+use nodedb_types::{CollectionId, Failure, Result};
+
+use crate::catalog::Snapshot;
+use crate::catalog::dependency::{Address, Part};
+use crate::catalog::literals::{Reference, references};
+use crate::ddl::change::DdlContext;
+use crate::ddl::locks;
+use crate::ddl::stop::Stop;
+
+/// Locks the objects that the statement's new literals name. Fails with 0A000 if the statement has taken the name of such
+/// an object away, or if a new literal names a role or a temporary object. `before`: the catalog at its start.
+pub(super) async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
+    let now = ddl.catalog();
+    let all = references(&now);
+    if all.is_empty() {
+        return Ok(());
+    }
+    let old = references(before);
+    for reference in &all {
+        let named = now.named_by(&reference.literal);
+        if !old.contains(reference) {
+            check_new(reference, named.as_ref())?;
+            if let Some(lock) = named.as_ref().and_then(|named| lock_of(&now, named)) {
+                ddl.share(lock, stop).await?;
+                if ddl.catalog().named_by(&reference.literal) != named {
+                    return Err(ddl.outdated());
+                }
+            }
+        }
+        if named.is_none()
+            && let Some(lost) = before.named_by(&reference.literal)
+        {
+            if ddl.has_catalog_changed() {
+                return Err(ddl.outdated());
+            }
+            let definition = reference.definition.describe(&now);
+            return Err(Failure::unsupported(format!("changing {lost} in this way"))
+                .with_detail(format!("A string literal in {definition} names it."))
+                .with_hint("Drop that definition first, and create it again afterwards."));
+        }
+    }
+    Ok(())
+}
+
+fn check_new(reference: &Reference, named: Option<&Address>) -> Result<()> {
+    // A role can be dropped from another database. PostgreSQL has the same rule.
+    if reference.literal.registry == Registry::Role {
+        return Err(Failure::unsupported(
+            "a constant of type regrole in a stored definition",
+        ));
+    }
+    // The start of a node removes a default that calls a temporary sequence.
+    let is_default = matches!(reference.definition, Address::Part(_, Part::Default, _))
+        && matches!(named, Some(Address::Sequence(_)));
+    let is_temporary =
+        named.is_some_and(Address::is_temporary) || reference.literal.text.starts_with("pg_temp.");
+    if is_temporary && !is_default && !reference.definition.is_temporary() {
+        return Err(Failure::unsupported(
+            "a permanent definition that needs a temporary object",
+        ));
+    }
+    Ok(())
+}
+
+/// The lock that a statement takes before it drops or renames an object.
+fn lock_of(catalog: &Snapshot, object: &Address) -> Option<CollectionId> {
+    Some(match object {
+        Address::Schema(name) => locks::schema(catalog.namespace(name)?.id),
+        Address::Sequence(name) => locks::sequence(catalog.sequence(name)?.definition.id),
+        Address::Object(kind, name) => locks::relation(catalog.object(*kind, name)?.header().id),
+        Address::Table(name) | Address::Part(name, ..) => {
+            locks::relation(catalog.collection(name)?.id)
+        }
+        Address::OfType(..) => return None,
+    })
+}

@@ -1,0 +1,87 @@
+//! String literals that name an object, such as `'t'::regclass`.
+//!
+//! A stored definition keeps such a literal as text, and looks it up whenever it is bound. So the text must mean the same
+//! object under the search path of stored definitions as it did for its author (S3).
+
+use std::sync::Arc;
+
+use nodedb_sql::parse;
+use nodedb_types::name::SearchPath;
+use sqlparser::ast::{self, Expr};
+use sqlparser::tokenizer::Location;
+
+use super::AccessLookup;
+use crate::bind::{BindContext, catalog_type};
+use crate::catalog::{CatalogType, Registry, SessionInfo};
+
+/// A string literal that is cast to an object identifier type.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ObjectLiteral {
+    pub registry: Registry,
+    pub text: String,
+}
+
+impl ObjectLiteral {
+    /// The literals in the SQL text of a stored definition.
+    pub fn all_in(definition: &str) -> Vec<ObjectLiteral> {
+        if !definition.contains('\'') || !definition.to_ascii_lowercase().contains("reg") {
+            return Vec::new();
+        }
+        let literal = |(type_name, text): (String, String)| {
+            let registry = Registry::named(&type_name)?;
+            Some(ObjectLiteral { registry, text })
+        };
+        let all = parse::typed_literals(definition).into_iter();
+        all.filter_map(literal).collect()
+    }
+
+    /// The literal that an expression is, with the location of its string.
+    pub fn of(expression: &Expr) -> Option<(Location, ObjectLiteral)> {
+        let (data_type, value) = match expression {
+            Expr::Cast {
+                expr, data_type, ..
+            } if let Expr::Value(value) = &**expr => (data_type, value),
+            Expr::TypedString(typed) => (&typed.data_type, &typed.value),
+            _ => return None,
+        };
+        let CatalogType::Registered(registry) = catalog_type(data_type)? else {
+            return None;
+        };
+        let text = value.value.clone().into_string()?;
+        Some((value.span.start, ObjectLiteral { registry, text }))
+    }
+
+    /// The OID of the object that the literal names under a search path, if there is one.
+    pub fn oid(&self, context: &BindContext<'_>, path: &Arc<SearchPath>) -> Option<i64> {
+        let found = lookup(context, path).oid_of(self.registry, &self.text, false);
+        found.ok().flatten()
+    }
+
+    /// A string that names under the path `to` what the literal names under `from`. `None` if the literal itself does,
+    /// or if it names nothing.
+    pub fn respelled(
+        &self,
+        context: &BindContext<'_>,
+        from: &Arc<SearchPath>,
+        to: &Arc<SearchPath>,
+    ) -> Option<Expr> {
+        // A lookup lists the whole catalog, and a dump has a qualified literal for each serial column.
+        let is_qualified = matches!(super::relation_name(&self.text), Ok((Some(_), _)));
+        if from == to || self.registry == Registry::Relation && is_qualified {
+            return None;
+        }
+        let oid = self.oid(context, from)?;
+        (self.oid(context, to) != Some(oid)).then(|| {
+            let name = lookup(context, to).name_of(self.registry, oid);
+            Expr::value(ast::Value::SingleQuotedString(name))
+        })
+    }
+}
+
+fn lookup(context: &BindContext<'_>, path: &Arc<SearchPath>) -> AccessLookup {
+    let session = SessionInfo {
+        path: path.clone(),
+        ..context.session.clone()
+    };
+    AccessLookup::new(&context.catalog, &session)
+}
