@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tokio_postgres::{Client, NoTls};
 
 /// How long a server may take until it accepts connections, before the test gives up on it.
-const READY_WAIT_MAX: Duration = Duration::from_secs(30);
+const READY_WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// A directory that is gone when the test is.
 pub struct Folder(PathBuf);

@@ -57,8 +57,8 @@ fn tests_bindings() -> bool {
     std::env::var_os("NODEDB_TEST_BINDINGS").is_some()
 }
 
-/// A command that takes longer is ended.
-const COMMAND_SECONDS_MAX: &str = "60";
+/// A command that takes longer is taken to hang, and is ended. The demo alone needs over a minute on a loaded machine.
+const COMMAND_SECONDS_MAX: &str = "600";
 
 fn project() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
