@@ -58,11 +58,30 @@ impl Cluster {
     }
 }
 
-/// Repeats a query until it has this one value.
+/// Repeats statements until they have this one value or fail with this SQLSTATE. The lead may move meanwhile.
 pub async fn until(server: &Server, sql: &str, expected: &str) {
     let began = Instant::now();
-    while rows(&server.connect().await, sql).await != [[Some(expected.to_owned())]] {
-        assert!(began.elapsed() < PATIENCE, "{sql} does not give {expected}");
+    loop {
+        let config = format!(
+            "host=127.0.0.1 port={} user=test dbname=nodedb",
+            server.pg.port()
+        );
+        let answer = async {
+            let (client, connection) = tokio_postgres::connect(&config, NoTls).await?;
+            tokio::spawn(connection);
+            client.simple_query(sql).await
+        };
+        let found = match answer.await {
+            Ok(messages) => messages.iter().find_map(|message| match message {
+                SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
+                _ => None,
+            }),
+            Err(error) => error.code().map(|code| code.code().to_owned()),
+        };
+        if found.as_deref() == Some(expected) {
+            return;
+        }
+        assert!(began.elapsed() < PATIENCE, "{sql} gives {found:?}");
         // reason: nothing tells a client of these changes.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -195,52 +214,23 @@ async fn a_node_that_lacks_a_table_leads_only_if_all_nodes_lack_it() {
         .await;
     let lacking =
         "SELECT string_agg(id || ' ' || role, ',') FROM ndb_nodes WHERE problem LIKE '%set aside%'";
-    until_answered(&nodes[0], lacking, "1 follower").await;
-    until_answered(&nodes[0], "SELECT sum(n) FROM t", "100").await;
+    until(&nodes[0], lacking, "1 follower").await;
+    until(&nodes[0], "SELECT sum(n) FROM t", "100").await;
 
     restart_failing(&mut nodes, 2);
-    until_answered(&nodes[0], healthy, "2").await;
+    until(&nodes[0], healthy, "2").await;
     restart_failing(&mut nodes, 3);
-    until_answered(&nodes[0], healthy, "2").await;
-    until_answered(&nodes[0], "SELECT sum(n) FROM t", "100").await;
+    until(&nodes[0], healthy, "2").await;
+    until(&nodes[0], "SELECT sum(n) FROM t", "100").await;
     let _ = nodes[0]
         .connect()
         .await
         .batch_execute("UPDATE t SET n = 2")
         .await;
-    until_answered(&nodes[0], healthy, "3").await;
-    until_answered(&nodes[0], "SELECT sum(n) FROM t", "XX001").await;
+    until(&nodes[0], healthy, "3").await;
+    until(&nodes[0], "SELECT sum(n) FROM t", "XX001").await;
     let others = "CREATE TABLE IF NOT EXISTS u AS SELECT 7 AS n; DROP TABLE IF EXISTS t CASCADE; SELECT n FROM u";
-    until_answered(&nodes[1], others, "7").await;
-}
-
-/// Repeats statements until they have this one value or fail with this SQLSTATE. The lead may move meanwhile.
-async fn until_answered(server: &Server, sql: &str, expected: &str) {
-    let began = Instant::now();
-    loop {
-        let config = format!(
-            "host=127.0.0.1 port={} user=test dbname=nodedb",
-            server.pg.port()
-        );
-        let answer = async {
-            let (client, connection) = tokio_postgres::connect(&config, NoTls).await?;
-            tokio::spawn(connection);
-            client.simple_query(sql).await
-        };
-        let found = match answer.await {
-            Ok(messages) => messages.iter().find_map(|message| match message {
-                SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
-                _ => None,
-            }),
-            Err(error) => error.code().map(|code| code.code().to_owned()),
-        };
-        if found.as_deref() == Some(expected) {
-            return;
-        }
-        assert!(began.elapsed() < PATIENCE, "{sql} gives {found:?}");
-        // reason: nothing tells a client of these changes.
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    until(&nodes[1], others, "7").await;
 }
 
 #[tokio::test]
