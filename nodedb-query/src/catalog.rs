@@ -5,6 +5,10 @@
 //! snapshot in [`crate::catalog_tables`]; a table of control's own (jobs, sessions) comes in
 //! through [`Catalog::virtual_table`].
 
+mod cache;
+pub mod environment;
+pub mod lookup;
+
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,15 +22,14 @@ use nodedb_types::schema::{Namespace, Stream, View};
 use nodedb_types::sequence::{Position, Sequence};
 use nodedb_types::text::Style;
 
-use nodedb_types::{
-    Collection, CollectionId, DataType, Index, RelationName, Result, RoleId, SequenceId,
-};
+use nodedb_types::{Collection, CollectionId, DataType, Index, RelationName, Result, RoleId};
 
 use crate::extension::Extension;
 use crate::property_graph::PropertyGraph;
 use crate::routine::Routine;
 use crate::user_type::UserType;
 
+pub use cache::CatalogCache;
 pub use nodedb_types::datatype::{CatalogType, Registry};
 pub use nodedb_types::name::similar;
 
@@ -84,7 +87,7 @@ pub trait Catalog: Send + Sync {
     fn collections(&self) -> Vec<Arc<Collection>>;
 
     /// Where results that depend only on this catalog are kept.
-    fn cache(&self) -> Option<&crate::CatalogCache> {
+    fn cache(&self) -> Option<&CatalogCache> {
         None
     }
 
@@ -364,16 +367,6 @@ pub trait Sequences: AdvisoryLocks + Notifications {
     fn owned(&self, table: &str, column: &str) -> Result<Option<String>>;
 }
 
-/// The sequence that has an OID of `pg_class`; there may be none of that id.
-pub fn sequence_of_oid(oid: i64) -> Option<SequenceId> {
-    crate::catalog_tables::sequence_of_oid(oid)
-}
-
-pub use crate::catalog_tables::{
-    ObjectLiteral, index_definition, names_in, no_relation, qualified, quoted, relation_name,
-    table_oid,
-};
-
 /// One line of `SHOW ALL`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting {
@@ -492,4 +485,13 @@ pub fn is_ordering_class(name: &str) -> bool {
         || nodedb_types::datatype::TYPES
             .iter()
             .any(|known| known.catalog_name == of)
+}
+
+/// An option of `ADD PRIMARY KEY` that also makes the table system-versioned. `pg_dump` carries it, so that the views which
+/// read the table's history can be restored.
+pub const VERSIONING_OPTION: &str = "system_versioning";
+
+/// Whether a foreign key can refer to the columns of an index.
+pub fn is_referable(index: &nodedb_types::Index) -> bool {
+    index.unique.is_some_and(|unique| unique.guard.is_none())
 }

@@ -10,10 +10,7 @@ use std::cell::RefCell;
 use icu_collator::{Collator, CollatorBorrowed};
 use icu_locale_core::Locale;
 use nodedb_types::datatype::table::citext::CITEXT;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
-
-use crate::function::record::internal;
-use crate::function::{Argument, Function, arguments};
+use nodedb_types::{DataType, Failure, Result, SqlState, budget};
 
 /// The name of the database's own collation, which is by code point.
 pub(crate) const DEFAULT: &str = "default";
@@ -93,33 +90,12 @@ pub fn checked_collation(
     Ok(Some(name).filter(|name| name != DEFAULT))
 }
 
-/// `text COLLATE name`. It returns the text.
-pub(crate) static COLLATE: Function = internal("collate", &[Argument::Any; 2], |values, _| {
-    Ok(values[0].clone())
-});
-
-/// The collation key of a text under the collation with a name.
-pub(crate) static KEY: Function = internal(
-    "collation_key",
-    &[Argument::Any; 2],
-    |values, _| arguments!(values, Value::Text(text), Value::Text(name) => key(text, name).map(Value::Bytea)),
-);
-
-/// The text of a collation key.
-pub(crate) static TEXT_OF_KEY: Function =
-    internal("collated_text", &[Argument::Any], |values, _| {
-        arguments!(values, Value::Bytea(key) => {
-            let text = key.rsplit(|byte| *byte == 0).next().unwrap_or_default();
-            Ok(Value::Text(String::from_utf8_lossy(text).into_owned()))
-        })
-    });
-
 thread_local! {
     /// The collator that the thread has used last, with its name.
     static LAST: RefCell<Option<(String, CollatorBorrowed<'static>)>> = const { RefCell::new(None) };
 }
 
-fn key(text: &str, name: &str) -> Result<Vec<u8>> {
+pub(crate) fn key(text: &str, name: &str) -> Result<Vec<u8>> {
     budget::spend(4 * text.len());
     budget::reserve(8 * text.len());
     let last = LAST.take().filter(|(known, _)| known == name);

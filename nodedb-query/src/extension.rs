@@ -7,10 +7,6 @@ use nodedb_types::access::Access;
 use nodedb_types::value::oid;
 use nodedb_types::{CollectionId, DataType, RelationName, RoleId};
 
-use crate::function::Argument;
-use crate::function::resolve::resolve;
-use crate::routine::{Declared, Parameter, Routine};
-
 /// An extension that can be installed.
 #[derive(PartialEq, Debug)]
 pub struct Package {
@@ -135,21 +131,6 @@ impl Package {
     pub fn of_function(name: &str) -> Option<&'static Package> {
         let mut all = PACKAGES.into_iter();
         all.find(|package| package.functions.contains(&name))
-    }
-
-    /// Whether it has a function with the name and the parameter types of a routine.
-    pub fn has_function_like(&self, routine: &Routine) -> bool {
-        let built_in = |parameter: &Parameter| match parameter.declared {
-            Declared::Is(data_type) => Some(data_type),
-            _ => None,
-        };
-        let types: Vec<_> = routine.inputs().map(built_in).collect();
-        let is_same = |(own, given): (&Argument, &Option<DataType>)| matches!(own, Argument::Is(own) if Some(*own) == *given);
-        self.functions.contains(&&*routine.name)
-            && resolve(&routine.name, &types).is_ok_and(|found| {
-                let own = found.function.arguments;
-                own.len() == types.len() && own.iter().zip(&types).all(is_same)
-            })
     }
 
     /// Whether it has this type, or that of this array's elements.

@@ -11,15 +11,21 @@
 //! (data). Engines are known through their contracts only.
 
 pub mod array;
+pub mod batch;
 pub mod catalog;
+pub mod coercion;
 pub mod collation;
-mod equivalence;
+pub mod context;
 pub mod live;
-pub mod partition;
+pub mod name;
+pub mod oid;
 pub mod plan;
 pub mod property_graph;
 pub mod routine;
+pub mod size;
+pub mod type_name;
 pub mod user_type;
+pub mod volatility;
 
 mod aggregate;
 mod algorithm;
@@ -27,12 +33,11 @@ mod bind;
 mod catalog_tables;
 mod executor;
 mod explain;
-mod expr;
+pub mod expr;
 pub mod extension;
-mod function;
+pub mod function;
 mod ledger;
 mod planner;
-mod rel;
 mod rules;
 mod sketch;
 mod spatial;
@@ -41,10 +46,12 @@ mod text_search;
 #[cfg(test)]
 mod tests;
 
+pub use self::coercion::{casts_on_assignment, plain as without_modifiers};
+pub use bind::plpgsql;
 pub use bind::{
-    BindContext, Bound, NewRow, Reads, RowMaker, Trial, bind, catalog_type, check_definitions,
-    check_policy, check_transform, data_type, denied, is_default_volatile, literal_types,
-    policy_condition, reads_of, rows_seen, stream_filter, type_over, view_of, view_types,
+    Bound, NewRow, Reads, RowMaker, Trial, bind, check_definitions, check_policy, check_transform,
+    is_default_volatile, literal_types, policy_condition, reads_of, rows_seen, stream_filter,
+    type_over, view_of, view_types,
 };
 pub use bind::{Bucket, Incremental};
 pub use bind::{
@@ -61,18 +68,17 @@ pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_
 pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutions};
 pub use bind::{async_trigger, trigger_condition, truncate_triggers};
 pub use bind::{graph_of, is_policy_shadowed, is_view_shadowed};
-pub use catalog_tables::sized;
-pub use catalog_tables::{CatalogCache, find_relation, is_system_relation, table_oid};
+pub use catalog_tables::{ObjectLiteral, index_definition, sized};
+pub use catalog_tables::{find_relation, is_system_relation};
 pub use collation::checked_collation;
 pub use executor::{
-    Executor, ExecutorConfig, Outline, RelationalPlan, Reports, RowStream, RunContext, ScanItem,
-    ScanRun, ScanStream, Scans, TemporaryFile, TemporaryFiles, TemporaryFilesConfig, run_inline,
+    Executor, ExecutorConfig, Outline, Reports, RowStream, RunContext, ScanItem, ScanRun,
+    ScanStream, Scans, TemporaryFile, TemporaryFiles, TemporaryFilesConfig, run_inline,
 };
 pub use explain::{Analyzed, Explained, explain};
 pub use expr::simple::{Inputs, SimpleExpression, assigned, is_same_type, value_bytes};
-pub use expr::types::{casts_on_assignment, plain as without_modifiers};
 pub use function::subscript::{with_element, with_slice};
-pub use function::{Argument, Function, Returns, Volatility, add_in, reference};
+pub use function::{Argument, Function, Returns, add_in, reference};
 pub use ledger::ByteLedger;
 pub use text_search::TextSettings;
 
@@ -82,13 +88,4 @@ pub mod functions {
     pub use crate::aggregate::{AGGREGATES, Aggregate, aggregates};
     pub use crate::function::set::set_functions;
     pub use crate::function::{Argument, reference};
-}
-
-/// An option of `ADD PRIMARY KEY` that also makes the table system-versioned. `pg_dump` carries it, so that the views which
-/// read the table's history can be restored.
-pub const VERSIONING_OPTION: &str = "system_versioning";
-
-/// Whether a foreign key can refer to the columns of an index.
-pub fn is_referable(index: &nodedb_types::Index) -> bool {
-    index.unique.is_some_and(|unique| unique.guard.is_none())
 }

@@ -97,7 +97,7 @@ impl PropertyGraph {
         for element in &self.elements {
             start += element.key_width + self.end_widths(element).iter().sum::<usize>();
             if let Some(at) = element.properties.iter().position(|own| own == name) {
-                return Some(crate::expr::types::plain(self.view.columns[start + at].1));
+                return Some(crate::coercion::plain(self.view.columns[start + at].1));
             }
             start += element.properties.len();
         }

@@ -9,11 +9,11 @@
 
 mod calls;
 pub mod composite;
+pub(crate) mod deferred;
 mod earlier_rows;
 pub mod expression_index;
 mod extreme;
 pub(crate) mod grouped;
-pub(crate) mod hints;
 mod joined_query;
 mod key_read;
 pub(crate) mod lookup;
@@ -28,17 +28,18 @@ use std::sync::Arc;
 use nodedb_bridge::op::text::Counted;
 use nodedb_bridge::op::{Argument, CONTRACTS, Call, IndexRank, contract};
 use nodedb_bridge::plan::{Direction, Get, Order, OutputColumn, RankSpec, SetQuery};
-use nodedb_types::vector;
-use nodedb_types::{DataType, Failure, Result, Value, key, threshold};
+use nodedb_types::{DataType, Failure, Result, Value, key, threshold, vector};
 
-use crate::bind::Query;
+use crate::catalog::environment::Environment;
+use crate::expr::Expr;
 use crate::expr::compiled::{Compiled, positioned};
 use crate::expr::fold::Given;
-use crate::expr::{CompareOp, Expr};
-use crate::plan::{
-    Environment, GetPlan, Merge, MergeKey, Plan, Projection, RelationalPlan, SetPlan, shard_of,
+use crate::expr::rel::{
+    AggregateKind, ColumnId, Extra, Query, Rel, Scan, SortKey, hints, row_count,
 };
-use crate::rel::{AggregateKind, ColumnId, Extra, Rel, Scan, SortKey};
+use crate::function::compare::CompareOp;
+use crate::plan::relational::RelationalPlan;
+use crate::plan::{GetPlan, Merge, MergeKey, Plan, Projection, SetPlan, shard_of};
 
 pub(crate) use key_read::{FixedKey, KeyRead};
 pub(crate) use scan::{ScanPlan, ScanRequest, plan_scan};
@@ -195,33 +196,6 @@ impl Chain {
     /// A column's value in terms of the scan.
     pub(crate) fn column(&self, id: ColumnId, data_type: DataType) -> Expr {
         self.resolve(Expr::column(id, data_type))
-    }
-}
-
-/// A row count from LIMIT or OFFSET.
-pub(crate) fn row_count(e: &Expr, what: &str) -> Result<Option<u64>> {
-    match e.constant() {
-        Some(Value::Null) => Ok(None),
-        Some(Value::Int8(n)) => u64::try_from(*n).map(Some).map_err(|_| {
-            Failure::new(
-                match what {
-                    "OFFSET" => nodedb_types::SqlState::InvalidRowOffset,
-                    _ => nodedb_types::SqlState::InvalidRowCount,
-                },
-                format!("{what} must not be negative"),
-            )
-        }),
-        _ => {
-            // Something that could not be folded because it is large or fails.
-            let batch = crate::expr::builder::rows_only(1)?;
-            let count = crate::expr::eval::evaluate(e, &batch)?;
-            match crate::expr::builder::single(&count, &e.data_type())? {
-                count @ (Value::Null | Value::Int8(_)) if e.is_constant() => {
-                    row_count(&Expr::Constant(count, DataType::Int8), what)
-                }
-                _ => Err(Failure::internal(format!("{what} is no constant"))),
-            }
-        }
     }
 }
 
@@ -574,12 +548,12 @@ pub(crate) fn bare_column(e: &Expr) -> Option<ColumnId> {
         Expr::Cast { operand, to, .. } => {
             let from = operand.data_type();
             // A length or a scale cuts or rounds, unless the values have it already.
-            let keeps = from == *to || crate::expr::types::plain(*to) == *to;
-            let widening = crate::expr::types::is_integer(from)
-                && (crate::expr::types::is_integer(*to)
+            let keeps = from == *to || crate::coercion::plain(*to) == *to;
+            let widening = crate::coercion::is_integer(from)
+                && (crate::coercion::is_integer(*to)
                     || keeps && matches!(to, DataType::Numeric(_)))
                 || keeps
-                    && crate::expr::types::plain(from) == crate::expr::types::plain(*to)
+                    && crate::coercion::plain(from) == crate::coercion::plain(*to)
                     && matches!(
                         from,
                         DataType::Text(_)
@@ -636,7 +610,7 @@ fn within(value: &Value, data_type: &DataType) -> Option<Option<Value>> {
         return Some(None);
     }
     if let Value::Numeric(n) = value
-        && crate::expr::types::is_integer(*data_type)
+        && crate::coercion::is_integer(*data_type)
     {
         if n.round(0).ok()? != *n {
             return Some(None);
@@ -644,8 +618,7 @@ fn within(value: &Value, data_type: &DataType) -> Option<Option<Value>> {
         return Some(value.clone().coerce(data_type).ok());
     }
     let given = value.data_type_hint()?;
-    let integers =
-        crate::expr::types::is_integer(given) && crate::expr::types::is_integer(*data_type);
+    let integers = crate::coercion::is_integer(given) && crate::coercion::is_integer(*data_type);
     match nodedb_bridge::op::ordered::exact(value, data_type) {
         Some(value) => Some(Some(value)),
         None if integers => Some(None),

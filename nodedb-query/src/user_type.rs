@@ -12,7 +12,7 @@ use nodedb_types::schema::Check;
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast;
 
-use crate::bind::{array_type, data_type};
+use crate::type_name::{array_type, data_type};
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct UserType {

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use nodedb_query::catalog::{ObjectLiteral, Registry, names_in, relation_name};
+use nodedb_query::ObjectLiteral;
+use nodedb_query::catalog::Registry;
+use nodedb_query::name::{names_in, relation_name};
 use nodedb_sql::parse;
 use nodedb_sql::print::Edits;
 use nodedb_types::trigger::Triggers;
@@ -139,7 +141,7 @@ impl Snapshot {
             Registry::Routine | Registry::Signature => {
                 let name = before_brackets()?;
                 self.routines_named(&name).next()?;
-                let oid = self.bind_as_node(|context| literal.oid(context, &Arc::default()))?;
+                let oid = self.bind_as_node(|context| context.literal_oid(literal))?;
                 let mut overloads = self.routines_named(&name);
                 let routine = overloads.find(|routine| routine.oid() == oid)?;
                 Some(Address::Object(Kind::Routine, routine.key()))
@@ -175,8 +177,8 @@ impl Snapshot {
         let mut edits = Edits::default();
         Edits::default().text_with(&expression, &mut |part| {
             let (location, literal) = ObjectLiteral::of(part)?;
-            let (from, to) = (Arc::new(self.path().clone()), Arc::default());
-            let stored = self.bind_as_node(|context| literal.respelled(context, &from, &to))?;
+            let path = Arc::new(self.path().clone());
+            let stored = self.bind_as_node(|context| context.stored_literal(&literal, &path))?;
             edits.operands.insert(location, stored);
             None
         });

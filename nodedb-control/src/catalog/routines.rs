@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use nodedb_query::CallSite;
 use nodedb_query::catalog::{SessionInfo, VirtualTable};
+use nodedb_query::context::BindContext;
 use nodedb_query::extension::Package;
 use nodedb_query::routine::{Form, Language, Routine};
 use nodedb_query::user_type::UserType;
-use nodedb_query::{BindContext, CallSite};
 use nodedb_sql::name::{ident, lowered};
 use nodedb_sql::parse;
 use nodedb_sql::print::{self, Edits};

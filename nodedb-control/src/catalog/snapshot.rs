@@ -12,8 +12,8 @@ use std::sync::Arc;
 use nodedb_query::catalog::{
     Catalog, Counted, Fields, Files, SequenceState, Setting, StateView, SystemTable, VirtualTable,
 };
-use nodedb_query::denied;
 use nodedb_query::extension::Extension;
+use nodedb_query::name::denied;
 use nodedb_query::property_graph::PropertyGraph;
 use nodedb_query::routine::Routine;
 use nodedb_query::user_type::UserType;
@@ -64,7 +64,7 @@ pub struct Snapshot {
     objects: Arc<Objects>,
     invalid_indexes: Arc<BTreeSet<IndexId>>,
     /// Each change starts a new one.
-    cache: Arc<nodedb_query::CatalogCache>,
+    cache: Arc<nodedb_query::catalog::CatalogCache>,
     path: Arc<SearchPath>,
     /// Who looks names up; `None`: the node itself.
     pub(super) role: Option<RoleId>,
@@ -188,7 +188,7 @@ impl Snapshot {
 
     /// The same for a name in a text, as functions take it.
     pub fn relation_in(&self, text: &str) -> Result<RelationName> {
-        let (schema, name) = nodedb_query::catalog::relation_name(text)?;
+        let (schema, name) = nodedb_query::name::relation_name(text)?;
         self.check_uses(schema.as_deref())?;
         Ok(self.find(schema.as_deref(), &name))
     }
@@ -770,7 +770,7 @@ impl Catalog for SessionCatalog {
         self.snapshot.all_collections().cloned().collect()
     }
 
-    fn cache(&self) -> Option<&nodedb_query::CatalogCache> {
+    fn cache(&self) -> Option<&nodedb_query::catalog::CatalogCache> {
         Some(&self.snapshot.cache)
     }
 

@@ -675,6 +675,6 @@ pub(super) fn references_by<'a>(
     let references = now.references_to(index.collection);
     references.filter(move |(_, reference)| {
         let is_to_key = of.is_some_and(|of| reference.is_to(&of.key));
-        nodedb_query::is_referable(index) && !is_to_key && reference.is_to(&index.columns)
+        nodedb_query::catalog::is_referable(index) && !is_to_key && reference.is_to(&index.columns)
     })
 }

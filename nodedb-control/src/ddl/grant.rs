@@ -4,24 +4,23 @@
 
 use std::sync::Arc;
 
-use nodedb_query::denied;
+use nodedb_query::name::denied;
 use nodedb_query::routine::{Routine, RoutineKind};
+use nodedb_sql::name::fold;
+use nodedb_sql::statement::grant::{GrantStatement, Objects, Passing, Wanted, privileges};
 use nodedb_types::access::{
     Access, Authority, Grant, ObjectKind, Part, Privilege, Privileges, merge,
 };
-use nodedb_types::budget;
 use nodedb_types::role::{DefaultGrant, Membership, Right, Role};
-use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
-use nodedb_types::{DatabaseId, NamespaceId};
+use nodedb_types::{
+    Collection, DatabaseId, Failure, NamespaceId, RelationName, Result, RoleId, SqlState, budget,
+};
 use sqlparser::ast::Ident;
 
 use super::change::{DdlContext, Outcome};
 use super::object::{model, routine, user_type, view};
 use super::stop::Stop;
 use super::{comment, namespace, owner, role, sequence};
-
-use nodedb_sql::name::fold;
-use nodedb_sql::statement::grant::{GrantStatement, Objects, Passing, Wanted, privileges};
 
 /// Something with an owner and grants.
 #[derive(Clone, Debug)]

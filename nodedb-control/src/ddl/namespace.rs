@@ -6,14 +6,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use nodedb_query::denied;
-use nodedb_types::RoleId;
+use nodedb_query::name::denied;
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::comment::{Comments, Described};
 use nodedb_types::name::PUBLIC;
 use nodedb_types::role::DefaultGrant;
 use nodedb_types::schema::Namespace;
-use nodedb_types::{CollectionId, Failure, NamespaceId, RelationName, Result, SqlState};
+use nodedb_types::{CollectionId, Failure, NamespaceId, RelationName, Result, RoleId, SqlState};
 
 use super::attempt::Definition;
 use super::change::{DdlContext, Outcome, duplicate, exists};

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use nodedb_query::denied;
+use nodedb_query::name::denied;
+use nodedb_sql::statement::grant::Owned;
 use nodedb_types::access::{Access, Authority, Grant, ObjectKind, Privilege, merge};
 use nodedb_types::role::Role;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
@@ -13,11 +14,9 @@ use super::grant::{Object, access_of, change, database, relation, schema, settle
 use super::object::{self, routine};
 use super::stop::Stop;
 use super::{cascade, comment, role};
-
 use crate::catalog::dependency::Address;
 use crate::catalog::model::Model;
 use crate::catalog::object::Kind;
-use nodedb_sql::statement::grant::Owned;
 
 /// Fails with 42501 where somebody gives an object to a role that could not have made it.
 fn may_own(ddl: &DdlContext, object: &Object, who: &Authority, to: RoleId) -> Result<()> {

@@ -194,7 +194,12 @@ pub async fn create(
         return exists(failure, if_not_exists);
     }
     let mut sequence = serial::new(name);
-    let first = options.define(&mut sequence, None, None, nodedb_query::data_type)?;
+    let first = options.define(
+        &mut sequence,
+        None,
+        None,
+        nodedb_query::type_name::data_type,
+    )?;
     sequence.first = first.unwrap_or(sequence.start);
     sequence.owner = owner(ddl, &sequence.name, &options).await?.flatten();
     match make(ddl, vec![sequence], stop).await {
@@ -234,7 +239,7 @@ pub async fn alter(
         &mut sequence,
         Some(old.values.position()),
         None,
-        nodedb_query::data_type,
+        nodedb_query::type_name::data_type,
     )?;
     if options.owned_by().is_some()
         && let Some(own) = sequence.owner.filter(|own| own.is_identity)
@@ -273,7 +278,12 @@ pub(super) async fn retype_identity(
     };
     let position = Some(old.values.position());
     let retype = |sequence: &mut Sequence| {
-        Options::default().define(sequence, position, Some(to), nodedb_query::data_type)
+        Options::default().define(
+            sequence,
+            position,
+            Some(to),
+            nodedb_query::type_name::data_type,
+        )
     };
     change(ddl, &old.definition.name, retype, stop).await?;
     Ok(())

@@ -191,7 +191,7 @@ async fn create(
         let allowed = found.access.allows(ObjectKind::Table, &ddl.who());
         match allowed.has(Privilege::Trigger) {
             true => Ok(()),
-            false => Err(nodedb_query::denied(kind, table)),
+            false => Err(nodedb_query::name::denied(kind, table)),
         }
     };
     let subject = Subject::lock(ddl, table, may, stop).await?;
@@ -355,7 +355,7 @@ async fn lock_function(
         .allows(ObjectKind::Routine, &ddl.who())
         .has(Privilege::Execute)
     {
-        return Err(nodedb_query::denied("function", &found.name));
+        return Err(nodedb_query::name::denied("function", &found.name));
     }
     let routine = super::object::routine::lock(ddl, &found.key(), stop)
         .await?

@@ -10,7 +10,8 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, SinkExt, StreamExt};
 use nodedb_bridge::plan::{Get, SetQuery};
 use nodedb_bridge::reply::{Frame, ReplyReader};
-use nodedb_query::{RelationalPlan, Reports, RunContext, ScanItem, ScanStream, Scans};
+use nodedb_query::plan::relational::RelationalPlan;
+use nodedb_query::{Reports, RunContext, ScanItem, ScanStream, Scans};
 use nodedb_types::{Failure, Result};
 
 use super::read::{self, Rows};

@@ -40,19 +40,17 @@ use nodedb_bridge::port::{Backups, StreamReader};
 use nodedb_bridge::request::Statement;
 use nodedb_bridge::share::Claimant;
 use nodedb_bridge::trace::Tracer;
+use nodedb_query::catalog::environment::{Environment, RowIds};
 use nodedb_query::catalog::{Files, SessionInfo, Sessions, Signal};
-use nodedb_query::plan::{Environment, RowIds};
-use nodedb_types::DatabaseId;
-use nodedb_types::SqlState;
 use nodedb_types::limits::KEPT_SHARE_OF_NODE;
 use nodedb_types::{
-    ActorId, CollectionId, CommitTs, Failure, Result, RoleId, SchemaVersion, SessionId,
+    ActorId, CollectionId, CommitTs, DatabaseId, Failure, Result, RoleId, SchemaVersion, SessionId,
+    SqlState,
 };
 
-use crate::catalog::Catalogs;
 use crate::catalog::footprint::Footprints;
 use crate::catalog::policy_changes::PolicyChanges;
-use crate::catalog::{Published, audit, stream_history};
+use crate::catalog::{Catalogs, Published, audit, stream_history};
 use crate::dispatch::Dispatcher;
 use crate::runtime::Runtime;
 use crate::shutdown::Shutdown;

@@ -45,7 +45,7 @@ impl<'a> Declared<'a> {
     pub fn bind(
         self,
         statement: &sqlparser::ast::Statement,
-        context: &nodedb_query::BindContext<'_>,
+        context: &nodedb_query::context::BindContext<'_>,
     ) -> Result<Bound> {
         match self.variables {
             Some(variables) => nodedb_query::bind_with(statement, variables, context),

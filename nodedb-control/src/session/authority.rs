@@ -5,9 +5,10 @@
 use std::sync::Arc;
 
 use nodedb_bridge::expression::RowTest;
-use nodedb_query::{BindContext, denied};
+use nodedb_query::context::BindContext;
+use nodedb_query::name::denied;
 use nodedb_sql::name;
-use nodedb_sql::parse::Parsed;
+use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::Class;
 use nodedb_sql::statement::maintenance::Maintenance;
 use nodedb_sql::statement::stream::StreamStatement;
@@ -18,10 +19,8 @@ use nodedb_types::{ActorId, Collection, Failure, RelationName, Result, RoleId, S
 
 use super::Session;
 use super::settings::SESSION_USER;
-
 use crate::catalog::Snapshot;
 use crate::catalog::snapshot::SessionCatalog;
-use nodedb_sql::parse::Statement;
 
 /// Fails with 42501 for a role that may not connect to the database.
 pub fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {

@@ -19,15 +19,19 @@ use std::sync::Arc;
 use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::{LoadRow, OnConflict, RowAction, RowList, RowWrite, at_line};
 use nodedb_query::catalog::{SessionInfo, Setting};
+use nodedb_query::context::BindContext;
 use nodedb_query::plan::{Command, WritePlan, WriteSource};
-use nodedb_query::{BindContext, Bound, NewRow, RowMaker, RowRules};
+use nodedb_query::{Bound, NewRow, RowMaker, RowRules};
 use nodedb_sql::build::Sql;
+use nodedb_sql::parse::{self, Parsed};
+use nodedb_sql::statement::copy::{CopyFrom, CopyTo};
 use nodedb_sql::{name, sql};
-use nodedb_types::budget;
 use nodedb_types::limits::{MERGED_POINTS_BYTES_MAX, ROW_BYTES_MAX};
 use nodedb_types::schema::AtCommit;
 use nodedb_types::trigger::Event;
-use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Value, threshold};
+use nodedb_types::{
+    Collection, DataType, Failure, Result, ShardId, SqlState, Value, budget, threshold,
+};
 use sqlparser::ast;
 
 use super::Session;
@@ -41,12 +45,11 @@ use crate::node::plans::{Kind, Prepared};
 use crate::transaction::StatementContext;
 use crate::write;
 use crate::write::load::Load;
-pub use binary::ReadBinary;
 use columns::{Columns, Input, named_type};
-pub use merge::Merging;
-use nodedb_sql::parse::{self, Parsed};
-use nodedb_sql::statement::copy::{CopyFrom, CopyTo};
 use options::Options;
+
+pub use binary::ReadBinary;
+pub use merge::Merging;
 pub use options::OutOptions;
 
 /// A COPY that receives rows.

@@ -6,10 +6,14 @@ use arrow::array::RecordBatch;
 use futures::StreamExt;
 use nodedb_bridge::plan::{Output, ScanReport};
 use nodedb_bridge::reply::Frame;
-use nodedb_query::plan::{Environment, Plan, RelationalPlan, SetPlan};
+use nodedb_query::catalog::environment::Environment;
+use nodedb_query::plan::relational::RelationalPlan;
+use nodedb_query::plan::{Plan, SetPlan};
 use nodedb_query::{Analyzed, Bound, Explained, Reports, ScanRun};
-use nodedb_types::budget;
-use nodedb_types::{Failure, Result, Value};
+use nodedb_sql::statement::ExplainOptions;
+use nodedb_sql::statement::alter_table::AlterTable;
+use nodedb_sql::statement::transaction::Isolation;
+use nodedb_types::{Failure, Result, Value, budget};
 
 use super::compute::Planner;
 use super::execution::{Execution, Tag};
@@ -20,16 +24,10 @@ use crate::ddl::change::DdlContext;
 use crate::ddl::stop::{self, Stop};
 use crate::ddl::table::preview;
 use crate::dispatch::collect::unexpected;
-use crate::execute::read;
-use crate::execute::scan;
+use crate::execute::{read, scan};
 use crate::node::cancel::Deadline;
-use crate::transaction::StatementContext;
-use crate::transaction::Transaction;
-use crate::write;
-use crate::write::word;
-use nodedb_sql::statement::ExplainOptions;
-use nodedb_sql::statement::alter_table::AlterTable;
-use nodedb_sql::statement::transaction::Isolation;
+use crate::transaction::{StatementContext, Transaction};
+use crate::write::{self, word};
 
 impl Session {
     pub(super) async fn explain(

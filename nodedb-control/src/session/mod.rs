@@ -90,9 +90,11 @@ use std::sync::Arc;
 
 use nodedb_bridge::plan::GetRow;
 use nodedb_bridge::share::Claimant;
+use nodedb_query::Bound;
+use nodedb_query::catalog::environment::Environment;
 use nodedb_query::catalog::{ResultColumn, SessionInfo};
-use nodedb_query::plan::{self, Environment, Plan, WritePlan};
-use nodedb_query::{BindContext, Bound};
+use nodedb_query::context::BindContext;
+use nodedb_query::plan::{self, Plan, WritePlan};
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::maintenance::Maintenance;
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
@@ -102,7 +104,6 @@ use nodedb_types::text::Style;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
-pub use self::authority::may_connect;
 use crate::catalog::policy_changes::Epoch;
 use crate::catalog::{Snapshot, system};
 use crate::execute::{export, read};
@@ -112,8 +113,7 @@ use crate::node::cluster::FollowerReads;
 use crate::node::plans::{BoundVariables, Declared, Kind, Prepared};
 use crate::node::registry::Registered;
 use crate::node::{Counters, Worker};
-use crate::persist::audit;
-use crate::persist::follower;
+use crate::persist::{audit, follower};
 use crate::transaction::locks::advisory::SessionLocks;
 use crate::transaction::sequence_calls::{Calls, Remembered};
 use crate::transaction::{Command, SchemaVersions, ShownSettings, StatementContext};
@@ -122,6 +122,8 @@ use authority::redacted;
 use compute::Offloaded;
 use execution::{Execution, Tag};
 use settings::Settings;
+
+pub use self::authority::may_connect;
 
 pub struct Session {
     pub worker: Rc<Worker>,

@@ -13,7 +13,9 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use nodedb_query::TextSettings;
-use nodedb_query::catalog::{Setting, names_in, similar};
+use nodedb_query::catalog::{Setting, similar};
+use nodedb_query::name::names_in;
+use nodedb_sql::statement::transaction::{Isolation, Modes};
 use nodedb_types::datatype::table::regconfig::{Dictionary, REGCONFIG};
 use nodedb_types::limits::{NAME_BYTES_MAX, SEARCH_PATH_BYTES_MAX, SETTINGS_BYTES_MAX};
 use nodedb_types::name::SearchPath;
@@ -25,7 +27,6 @@ use nodedb_types::{Failure, Result, SqlState};
 use crate::node::cluster::FollowerReads;
 use crate::node::recall::Accuracy;
 use crate::transaction::LockTimeouts;
-use nodedb_sql::statement::transaction::{Isolation, Modes};
 use restrictions::{RESTRICTED_KINDS, TRUSTED_OWNERS, relation_kinds, role_names};
 
 /// PostgreSQL's release that we speak like, and our own.

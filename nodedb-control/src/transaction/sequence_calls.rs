@@ -9,10 +9,10 @@ use arrow::array::RecordBatch;
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt, TryStreamExt};
 use nodedb_query::catalog::{
-    AdvisoryKey, AdvisoryLock, AdvisoryLocks, Notifications, SequenceRef, Sequences, no_relation,
-    qualified, sequence_of_oid,
+    AdvisoryKey, AdvisoryLock, AdvisoryLocks, Notifications, SequenceRef, Sequences,
 };
-use nodedb_query::denied;
+use nodedb_query::name::{denied, no_relation, qualified};
+use nodedb_query::oid::sequence_of_oid;
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege, Privileges};
 use nodedb_types::sequence::{Position, Sequence};
 use nodedb_types::{Failure, Result, SequenceId, SqlState, budget};

@@ -4,10 +4,13 @@
 //! moves is not updated again. They share the statement's pipeline. The statement holds the locks of all
 //! leaves that it can reach before it begins ([`super::enter`]).
 
+use std::sync::Arc;
+
 use arrow::array::RecordBatch;
 use arrow::compute::interleave_record_batch;
 use nodedb_bridge::account::Charge;
-use nodedb_query::plan::{Cost, PartitionedWrite, Router, WritePlan};
+use nodedb_query::plan::partition::{PartitionedWrite, Router};
+use nodedb_query::plan::{Cost, WritePlan};
 use nodedb_types::{Failure, Result};
 
 use super::Done;
@@ -104,7 +107,7 @@ impl Writer<'_> {
     }
 
     /// `RETURNING` gives the rows in the order of `batches`, on which drivers rely.
-    async fn insert(&mut self, router: Router, batches: Vec<RecordBatch>) -> Result<()> {
+    async fn insert(&mut self, router: Arc<dyn Router>, batches: Vec<RecordBatch>) -> Result<()> {
         let (mut returned, mut order) = (Vec::new(), Vec::new());
         for routed in self
             .caller

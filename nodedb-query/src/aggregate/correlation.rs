@@ -7,7 +7,7 @@
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::{Fold, Given, Signature};
-use crate::expr::types::is_number;
+use crate::coercion::is_number;
 
 /// Defines a fold by its result for a state of at least one pair.
 macro_rules! statistics {

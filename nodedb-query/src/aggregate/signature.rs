@@ -6,7 +6,7 @@ use nodedb_types::datatype::table::network::{CIDR, INET};
 use nodedb_types::datatype::table::range::Kind;
 use nodedb_types::{DataType, Failure, Result};
 
-use crate::expr::types::{casts_implicitly, is_integer, is_number, plain};
+use crate::coercion::{casts_implicitly, is_integer, is_number, plain};
 use crate::function::compare::{has_equality, is_ordered};
 use crate::function::resolve::{ambiguous, undefined};
 
@@ -136,7 +136,7 @@ pub(super) fn string_agg(given: &Given) -> Result<Signature> {
 
 pub(super) fn array_agg(given: &Given) -> Result<Signature> {
     let element = plain(given.single_or_text()?);
-    unary(element, crate::bind::array_type(element)?)
+    unary(element, crate::type_name::array_type(element)?)
 }
 
 /// `is_union`: the result is a multirange, whatever the argument is.

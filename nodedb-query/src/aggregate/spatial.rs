@@ -7,7 +7,7 @@ use nodedb_types::value::Element;
 use nodedb_types::{DataType, Result, Value};
 
 use super::{Fold, Given, Signature};
-use crate::expr::types::casts_implicitly;
+use crate::coercion::casts_implicitly;
 
 const GEOMETRY: DataType = DataType::Geometry(None);
 pub(crate) const GEOMETRIES: DataType = DataType::Array(Element::Geometry(None));

@@ -10,22 +10,22 @@ mod within_group;
 
 use std::convert::Infallible;
 
-use nodedb_types::budget;
 use nodedb_types::limits::GROUPING_SETS_MAX;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
-use super::name::{Scope, schema_and_name};
+use super::name::Scope;
 use super::select::sort_key;
 use super::{Binder, Clause, type_of};
 use crate::aggregate::{Aggregate, Distinct, GEOMETRIES, Given};
 use crate::catalog::CatalogType;
+use crate::coercion::plain;
 use crate::expr::Expr;
-use crate::expr::types::plain;
+use crate::expr::rel::{AggregateCall, AggregateKind, ColumnId, Rel, Scan, SetCall};
 use crate::function::compare::require_equality;
 use crate::function::resolve::undefined;
-use crate::rel::{AggregateCall, AggregateKind, ColumnId, Rel, Scan, SetCall};
+use crate::name::schema_and_name;
 
 /// Aggregate calls met so far, each a column.
 #[derive(Default, Clone)]

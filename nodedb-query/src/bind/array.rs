@@ -2,8 +2,7 @@
 
 use std::borrow::Cow;
 
-use nodedb_types::value::Dimension;
-use nodedb_types::value::{Array, Element};
+use nodedb_types::value::{Array, Dimension, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 
@@ -11,23 +10,11 @@ use super::name::fold_case;
 use super::record::call;
 use super::{Binder, type_of};
 use crate::catalog::CatalogType;
+use crate::coercion::{casts_on_assignment, common_type, plain};
 use crate::expr::Expr;
-use crate::expr::types::casts_on_assignment;
-use crate::expr::types::{common_type, plain};
-use crate::function::array::STACKED;
-use crate::function::{array::MADE, overloads};
-
-/// The type of arrays of a type, which for an array is its own. 0A000 where there are none.
-pub(crate) fn of(element: DataType) -> Result<DataType> {
-    match (Element::of(element), element) {
-        (Some(element), _) => Ok(DataType::Array(element)),
-        (None, DataType::Array(_)) => Ok(element),
-        (None, _) => {
-            let message = format!("an array of type {}", element.plain_name());
-            Err(Failure::unsupported(message))
-        }
-    }
-}
+use crate::function::array::{MADE, STACKED};
+use crate::function::overloads;
+use crate::type_name::array_type;
 
 /// What stands in `ARRAY[…]`.
 pub(super) fn items_of(e: &ast::Expr) -> Option<&[ast::Expr]> {
@@ -88,7 +75,7 @@ impl Binder<'_> {
         let items = self.unified_fields(items)?;
         let common = common_type("ARRAY", items.iter().map(type_of));
         let common = common.map(plain).map_err(|f| self.at(f, span))?;
-        let returns = of(common).map_err(|f| self.at(f, span))?;
+        let returns = array_type(common).map_err(|f| self.at(f, span))?;
         if returns == common {
             let parts = items.into_iter().map(|item| self.coerce(item, returns));
             return Ok(call(&STACKED, parts.collect::<Result<_>>()?, returns));
@@ -166,7 +153,7 @@ impl Binder<'_> {
         };
         let space = Expr::Constant(Value::Text(" ".to_owned()), DataType::Text(None));
         let texts = self.call("string_to_array", vec![bound, space], e.span())?;
-        Ok((self.convert(texts, of(element)?, true)?, 0))
+        Ok((self.convert(texts, array_type(element)?, true)?, 0))
     }
 
     /// A subscript of jsonb as a step of a path: the value decides whether it is a key or a position.

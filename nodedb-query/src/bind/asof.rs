@@ -14,10 +14,11 @@ use sqlparser::ast;
 
 use super::Binder;
 use super::name::Scope;
-use crate::expr::{CompareOp, Expr};
-use crate::rel::{
+use crate::expr::Expr;
+use crate::expr::rel::{
     AggregateKind, ColumnId, JoinKind, Rel, SetKind, SortKey, WindowCall, WindowKind,
 };
+use crate::function::compare::CompareOp;
 
 /// What the parser is given as MATCH_CONDITION: whether left rows without a match stay.
 pub(super) fn kind(condition: &ast::Expr) -> Result<JoinKind> {

@@ -11,10 +11,12 @@ use sqlparser::tokenizer::Span;
 
 use super::{Binder, type_of};
 use crate::catalog::Registry;
-use crate::catalog_tables::{self as tables, AccessLookup};
+use crate::catalog::lookup::SharedLookup;
+use crate::catalog_tables as tables;
 use crate::expr::Expr;
 use crate::function::resolve::undefined;
 use crate::function::{Function, Kernel, array};
+use crate::name::{PG_CATALOG, no_relation, qualified, relation_name};
 
 const TEXT: DataType = DataType::Text(None);
 
@@ -145,15 +147,12 @@ impl Binder<'_> {
     }
 
     /// Where a function that reads the catalog looks things up; `None` for any other.
-    pub(super) fn access_lookup(&mut self, function: &Function) -> Option<Arc<AccessLookup>> {
+    pub(super) fn access_lookup(&mut self, function: &Function) -> Option<SharedLookup> {
         let Kernel::Access(_) = function.kernel else {
             return None;
         };
         self.reads_catalog = true;
-        Some(Arc::new(AccessLookup::new(
-            &self.context.catalog,
-            self.context.session,
-        )))
+        Some(Arc::new(Box::new(self.context.lookup())))
     }
 
     /// The OID of the relation that a literal names, or is. `position`: its own in the statement.
@@ -181,24 +180,24 @@ impl Binder<'_> {
             return Ok((oid, None));
         }
         let find = || {
-            let (schema, name) = tables::relation_name(text)?;
+            let (schema, name) = relation_name(text)?;
             self.check_schema(schema.as_deref())?;
             let oid_of = |name: &RelationName| tables::relation_oid(&self.context.catalog, name);
             let exists = |name: &RelationName| oid_of(name).is_some();
             let mut wanted = tables::find_relation(&self.path, schema.as_deref(), &name, exists);
             if schema.is_none() && !exists(&wanted) {
-                wanted = RelationName::new(tables::PG_CATALOG, name);
+                wanted = RelationName::new(PG_CATALOG, name);
             }
-            let own = [PUBLIC, tables::PG_CATALOG].contains(&wanted.schema());
+            let own = [PUBLIC, PG_CATALOG].contains(&wanted.schema());
             if self.definition.is_view && schema.is_none() && !own {
                 return Err(Failure::unsupported(
                     "an unqualified name in a string literal of a view",
                 )
-                .with_hint(format!("Write '{}'.", tables::qualified(&wanted))));
+                .with_hint(format!("Write '{}'.", qualified(&wanted))));
             }
             oid_of(&wanted)
                 .map(|oid| (oid, Some(wanted)))
-                .ok_or_else(|| tables::no_relation(text))
+                .ok_or_else(|| no_relation(text))
         };
         find().map_err(|failure| match position {
             0 => failure,
@@ -215,8 +214,8 @@ impl Binder<'_> {
         let mut schemas: Vec<String> = Vec::new();
         if implicit {
             schemas.extend(own.filter(|_| !is_named(OWN_TEMPORARY)).map(str::to_owned));
-            if !is_named(tables::PG_CATALOG) {
-                schemas.push(tables::PG_CATALOG.to_owned());
+            if !is_named(PG_CATALOG) {
+                schemas.push(PG_CATALOG.to_owned());
             }
         }
         for name in &self.path.schemas {

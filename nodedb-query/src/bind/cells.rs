@@ -11,9 +11,10 @@ use super::Binder;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation};
 use crate::array::{Dimension, Shape, not_an_array};
-use crate::expr::{CompareOp, Expr};
+use crate::expr::Expr;
+use crate::expr::rel::{ColumnId, JoinKind, Rel, Scan, SortKey};
+use crate::function::compare::CompareOp;
 use crate::function::tile::{CORNER_FUNCTION, CORNER_TYPE};
-use crate::rel::{ColumnId, JoinKind, Rel, Scan, SortKey};
 
 pub(super) const ARRAY_CELLS: &str = "array_cells";
 

@@ -9,11 +9,10 @@ use sqlparser::ast;
 
 use super::Binder;
 use super::record::call;
-use crate::collation::{
-    COLLATE, DEFAULT, KEY, TEXT_OF_KEY, checked_collation, is_by_code_point, is_collatable,
-};
+use crate::collation::{DEFAULT, checked_collation, is_by_code_point, is_collatable};
+use crate::expr::rel::SortKey;
 use crate::expr::{ColumnId, Expr};
-use crate::rel::SortKey;
+use crate::function::collation::{COLLATE, KEY, TEXT_OF_KEY};
 
 /// The collation of an expression, unless that is the default.
 #[derive(Clone, PartialEq, Debug)]

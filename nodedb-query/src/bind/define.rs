@@ -4,8 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::resolution::policy_resolutions;
-use super::resolve::Resolver;
 use nodedb_sql::{parse, print};
 use nodedb_types::access::Condition;
 use nodedb_types::datatype::table::time::TIME;
@@ -15,13 +13,16 @@ use nodedb_types::text::{Style, parse_in};
 use nodedb_types::{Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
 
+use super::Binder;
 use super::derived::is_fixed;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope};
-use super::{BindContext, Binder};
+use super::resolution::policy_resolutions;
+use super::resolve::Resolver;
 use crate::catalog::SessionInfo;
+use crate::context::BindContext;
 use crate::expr::Expr;
-use crate::rel::{ColumnId, Rel, Scan};
+use crate::expr::rel::{ColumnId, Rel, Scan};
 
 /// Checks the expressions of a new or changed collection. `before`: its definition so far.
 /// Fails with the SQLSTATE that PostgreSQL gives for one that cannot stand there.

@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use nodedb_types::{Collection, DataType, Result, Value, text};
 
-use super::{BindContext, Binder};
+use super::Binder;
+use crate::context::BindContext;
 use crate::expr::{ColumnId, Expr};
-use crate::function::Volatility;
 use crate::function::record::{FIELD_AT, FIELDS_ARE_NULL};
 use crate::function::user_type::DOMAIN_CHECK;
+use crate::volatility::Volatility;
 
 /// The bound expressions of a table's generated columns, the hidden ones included.
 pub struct Derived(Vec<(usize, Expr)>);

@@ -11,17 +11,18 @@
 //!   or NULL where it is none ([`READ`]).
 //! * A cast, or a column that it is written to, wants its value in that type, and fails where it has none ([`INTO`]).
 
-use nodedb_types::json::{self, order::BELOW_NUMBERS};
+use nodedb_types::json::order::BELOW_NUMBERS;
 use nodedb_types::schema::DOCUMENT;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, json};
 use sqlparser::ast::{self, Ident};
 use sqlparser::tokenizer::Span;
 
 use super::name::{NamedRelation, Scope, fold_case};
 use super::{Binder, type_of};
 use crate::aggregate::Fields;
-use crate::expr::types::{is_number, plain};
-use crate::expr::{ColumnId, CompareOp, Expr, Unknown};
+use crate::coercion::{is_number, plain};
+use crate::expr::{ColumnId, Expr, Unknown};
+use crate::function::compare::CompareOp;
 use crate::function::document::{FIELD, INTO, NUMBER, READ, READ_OWN, SCALAR};
 use crate::function::resolve::resolve;
 use crate::function::{Function, overloads};
@@ -390,7 +391,7 @@ impl Binder<'_> {
         if others.is_empty() || others.len() == items.len() {
             return Ok(items);
         }
-        let to = match crate::expr::types::common_type("fields", others)? {
+        let to = match crate::coercion::common_type("fields", others)? {
             number
                 if is_number(number) && !matches!(number, DataType::Float4 | DataType::Float8) =>
             {

@@ -12,11 +12,12 @@ use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope};
 use super::record::call;
 use super::shared::with_shared;
-use super::{BindContext, Binder, type_of};
+use super::{Binder, type_of};
+use crate::coercion::casts_on_assignment;
+use crate::context::BindContext;
 use crate::expr::Expr;
-use crate::expr::types::casts_on_assignment;
+use crate::expr::rel::ColumnId;
 use crate::function::user_type::DOMAIN_CHECK;
-use crate::rel::ColumnId;
 use crate::user_type::{Domain, UserType};
 
 /// Checks the default and the constraints of a domain.

@@ -4,8 +4,8 @@ use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::{self, DateTimeField, IntervalFields, Spanned};
 
 use super::Binder;
-use super::time::with_precision;
 use crate::expr::{Expr, Unknown};
+use crate::type_name::with_precision;
 
 /// Fields from the largest to the smallest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

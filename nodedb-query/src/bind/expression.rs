@@ -7,11 +7,11 @@ use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 use super::row::{is_row_call, row_of};
 use super::start::Start;
 use super::{Binder, Clause, common_type_of, type_of};
-use crate::expr::types::{is_number, plain};
-use crate::expr::{CompareOp, Expr, Unknown};
-use crate::function::compare::has_equality;
+use crate::coercion::{is_number, plain};
+use crate::expr::rel::SubqueryKind;
+use crate::expr::{Expr, Unknown};
+use crate::function::compare::{CompareOp, has_equality};
 use crate::function::resolve::undefined;
-use crate::rel::SubqueryKind;
 
 impl Binder<'_> {
     /// A condition: bool, whatever it is called by.

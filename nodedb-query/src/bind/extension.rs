@@ -7,15 +7,15 @@ use nodedb_types::name::PUBLIC;
 use nodedb_types::{DataType, Result};
 
 use super::Binder;
-use crate::catalog_tables::PG_CATALOG;
 use crate::extension::Package;
 use crate::function::resolve::undefined;
+use crate::name::PG_CATALOG;
 
 impl Binder<'_> {
     /// Whether a built-in function of this name can be called with this schema.
     pub(super) fn is_in_schema(&self, schema: &str, name: &str) -> bool {
         if name == crate::function::set::EXPAND_ARRAY {
-            return schema == crate::catalog_tables::INFORMATION_SCHEMA;
+            return schema == crate::name::INFORMATION_SCHEMA;
         }
         let needed = Package::of_function(name);
         if needed.is_none() && [PG_CATALOG, PUBLIC].contains(&schema) {

@@ -6,11 +6,11 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 
 use super::{Binder, Clause};
+use crate::batch::rows_only;
+use crate::coercion::{casts_implicitly, casts_on_assignment, plain};
 use crate::expr::Expr;
-use crate::expr::builder::rows_only;
 use crate::expr::eval::evaluate;
-use crate::expr::types::{casts_implicitly, casts_on_assignment, plain};
-use crate::rel::{ColumnId, Exclude, Frame, FrameBound, FrameUnits, SortKey};
+use crate::expr::rel::{ColumnId, Exclude, Frame, FrameBound, FrameUnits, SortKey};
 
 /// The rows that a window's frame leaves out.
 pub(super) fn exclusion(window: &ast::WindowSpec) -> Exclude {

@@ -1,17 +1,20 @@
 //! FROM: relations, joins, subqueries, common table expressions and set-returning functions.
 
+use std::sync::Arc;
+
 use nodedb_sql::extension;
 use nodedb_sql::temporal::Temporal;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
-use std::sync::Arc;
 
-use super::name::{MergedColumn, NamedColumn, NamedRelation, Scope, fold_case, schema_and_name};
-use super::{Binder, Query};
+use super::Binder;
+use super::name::{MergedColumn, NamedColumn, NamedRelation, Scope, fold_case};
 use crate::catalog::ResultColumn;
-use crate::expr::types::{casts_implicitly, common_type, plain};
-use crate::expr::{CompareOp, Expr};
-use crate::rel::{ColumnId, JoinKind, Rel, Scan, SetKind, SortKey};
+use crate::coercion::{casts_implicitly, common_type, plain};
+use crate::expr::Expr;
+use crate::expr::rel::{ColumnId, JoinKind, Query, Rel, Scan, SetKind, SortKey};
+use crate::function::compare::CompareOp;
+use crate::name::schema_and_name;
 
 /// A common table expression: bound anew wherever it is named.
 #[derive(Clone)]

@@ -15,13 +15,14 @@ use sqlparser::tokenizer::Span;
 
 use super::name::fold_case;
 use super::{Binder, type_of};
-use crate::expr::types::is_number;
-use crate::expr::{CompareOp, Expr};
-use crate::function::resolve::undefined;
-use crate::function::time_bucket::FILLED;
-use crate::rel::{
+use crate::coercion::is_number;
+use crate::expr::Expr;
+use crate::expr::rel::{
     AggregateKind, ColumnId, JoinKind, Rel, SetCall, SetCallKind, SortKey, WindowCall, WindowKind,
 };
+use crate::function::compare::CompareOp;
+use crate::function::resolve::undefined;
+use crate::function::time_bucket::FILLED;
 
 /// Lower bounds of the time in a WHERE clause, and upper ones, of which the narrowest is found.
 const BOUNDS_MAX: usize = 6;

@@ -18,13 +18,15 @@ use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
-use super::name::{NamedColumn, NamedRelation, schema_and_name};
-use super::permit::{Relation, denied};
+use super::name::{NamedColumn, NamedRelation};
+use super::permit::Relation;
 use super::policy::under;
 use super::{Binder, from, type_of};
-use crate::expr::{CompareOp, Expr};
+use crate::expr::Expr;
+use crate::expr::rel::{Rel, Scan, Subquery, SubqueryKind};
+use crate::function::compare::CompareOp;
 use crate::function::history::KEPT_MOMENT;
-use crate::rel::{Rel, Scan, Subquery, SubqueryKind};
+use crate::name::{denied, schema_and_name};
 
 pub(super) const DIFF: &str = "diff";
 
@@ -485,7 +487,7 @@ fn diff_arguments(
         ast::Expr::Identifier(name) => vec![name.clone()],
         ast::Expr::CompoundIdentifier(parts) => parts.clone(),
         ast::Expr::Value(literal) if let ast::Value::SingleQuotedString(text) = &literal.value => {
-            let (schema, name) = crate::catalog::relation_name(text)?;
+            let (schema, name) = crate::name::relation_name(text)?;
             schema
                 .iter()
                 .chain([&name])

@@ -17,14 +17,16 @@ use nodedb_types::{
     Collection, CollectionId, DataType, Failure, Result, SchemaVersion, budget, key,
 };
 
-use super::{BindContext, Binder, Query};
+use super::Binder;
 use crate::catalog::ResultColumn;
+use crate::catalog::environment::Environment;
+use crate::context::BindContext;
 use crate::expr::Expr;
 use crate::expr::fold::Given;
-use crate::function::Volatility;
-use crate::plan::{Environment, Plan};
-use crate::rel::{ColumnId, JoinKind, Rel, Scan};
+use crate::expr::rel::{ColumnId, JoinKind, Query, Rel, Scan};
+use crate::plan::Plan;
 use crate::rules;
+use crate::volatility::Volatility;
 use affected::Derivation;
 
 /// Most scans with changed rows for which keys are looked up. It takes a query for each subset of them.

@@ -14,13 +14,13 @@ use nodedb_types::{Failure, Result, SqlState};
 use sqlparser::ast;
 
 use super::name::fold_case;
-use super::{Binder, Query, Template, denied};
+use super::{Binder, Template};
 use crate::catalog::ResultColumn;
 use crate::expr::Expr;
 use crate::expr::fold::Given;
+use crate::expr::rel::{JoinKind, Query, Rel, Scan, row_count};
+use crate::name::denied;
 use crate::plan::{LockPlan, LockTarget, Plan};
-use crate::rel::{JoinKind, Rel, Scan};
-use crate::rules;
 
 /// A bound query with a locking clause.
 pub(super) struct LockTemplate {
@@ -169,7 +169,7 @@ impl Binder<'_> {
                     .flat_map(|tree| &tree.leaves)
                     .map(|leaf| {
                         (
-                            crate::table_oid(&leaf.scan.collection),
+                            crate::oid::table_oid(&leaf.scan.collection),
                             leaf.scan.collection.id,
                         )
                     })
@@ -215,7 +215,7 @@ impl LockTemplate {
     pub(super) fn instantiate(&self, given: &Given<'_>) -> Result<Plan> {
         let count = |e: &Option<Expr>, what| match e {
             None => Ok(None),
-            Some(e) => rules::row_count(&given.fold(e.clone())?, what),
+            Some(e) => row_count(&given.fold(e.clone())?, what),
         };
         Ok(Plan::Lock(Box::new(LockPlan {
             query: self.query.clone(),

@@ -18,6 +18,7 @@ mod cells;
 mod citext;
 mod collation;
 mod define;
+mod definitions;
 mod derived;
 mod document;
 mod domain;
@@ -76,29 +77,31 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::plan::GetRow;
-use nodedb_types::budget;
 use nodedb_types::datatype::table::bit::is_bit_string;
 use nodedb_types::name::SearchPath;
 use nodedb_types::schema::View;
 use nodedb_types::{
     Collection, CollectionId, DataType, Failure, RelationName, Result, SchemaVersion, SqlState,
-    Value, limits,
+    Value, budget, limits,
 };
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
-use crate::catalog::{Catalog, CatalogType, ResultColumn, SessionInfo, VirtualTable};
+use crate::catalog::environment::Environment;
+use crate::catalog::{CatalogType, ResultColumn, VirtualTable};
+use crate::coercion::plain;
+use crate::context::BindContext;
 use crate::expr::fold::{Given, Preparation};
+use crate::expr::rel::{ColumnId, Extra, Query, Rel, SubqueryKind};
 use crate::expr::simple::SimpleExpression;
-use crate::expr::types::plain;
 use crate::expr::{Expr, Unknown};
-use crate::plan::{Command, Environment, Plan};
-use crate::rel::{ColumnId, Extra, Rel, SubqueryKind};
+use crate::plan::{Command, Plan};
 use crate::routine::ProcedureCall;
 use crate::rules;
-
 use aggregate::Grouping;
-pub(crate) use array::of as array_type;
+use name::Scope;
+use permit::Permitted;
+
 pub use define::{
     Reads, check_definitions, check_policy, check_transform, is_default_volatile, literal_types,
     policy_condition, reads_in, reads_of, type_over,
@@ -106,11 +109,7 @@ pub use define::{
 pub use derived::{Derived, RowRule, RowRules, seeks_in_document};
 pub use domain::check_domain;
 pub use incremental::{Bucket, Incremental};
-use name::Scope;
 pub use partition::{PartitionCheck, is_same_condition};
-use permit::Permitted;
-pub use permit::denied;
-pub(crate) use policy::RowCheck;
 pub use policy::{rows_seen, stream_filter};
 pub use property_graph::graph_of;
 pub use resolution::{Resolution, policy_resolutions, view_resolutions};
@@ -119,8 +118,8 @@ pub use resolve::{Rename, renamed_condition, renamed_expression, renamed_view};
 pub use routine::body::{check_body, result_of};
 pub use routine::callers::CallSite;
 pub use routine::define::{declared_type, routine_of};
+pub use routine::plpgsql;
 pub use routine::{has_built_in_meaning, is_built_in};
-pub use special::{catalog_type, data_type};
 pub use stored::{Place, rebound};
 pub use system_column::INTERNAL_CTID;
 pub use trial::Trial;
@@ -130,18 +129,8 @@ pub use variable::{
 };
 pub use view::{view_of, view_types};
 pub use write::{
-    NewRow, PartitionedWrite, Routed, Router, RowMaker, async_trigger, trigger_condition,
-    truncate_triggers, updatable_columns,
+    NewRow, RowMaker, async_trigger, trigger_condition, truncate_triggers, updatable_columns,
 };
-
-/// What a statement is bound against.
-#[derive(Clone)]
-pub struct BindContext<'a> {
-    pub catalog: Arc<dyn Catalog>,
-    pub session: &'a SessionInfo,
-    /// The text that was parsed, for positions.
-    pub text: &'a str,
-}
 
 /// A statement that is bound and may be run many times.
 pub struct Bound {
@@ -176,13 +165,6 @@ enum Template {
     Lock(Box<lock::LockTemplate>),
     /// The writes of the WITH clause and the subqueries that lock rows, then the rest of the statement.
     Parts(Vec<with::Part>, Box<Template>),
-}
-
-/// A query and the columns it shows.
-#[derive(Clone, Debug)]
-pub(crate) struct Query {
-    pub rel: Rel,
-    pub columns: Vec<(ColumnId, ResultColumn)>,
 }
 
 /// Binds a `SELECT`, `VALUES`, `INSERT`, `UPDATE` or `DELETE`.
@@ -343,12 +325,12 @@ pub(crate) struct Binder<'a> {
     around: Vec<aggregate::Around>,
     /// What is bound while that is not set, for an error's message.
     clause: Clause,
-    windows: Option<Vec<(ColumnId, crate::rel::WindowCall)>>,
+    windows: Option<Vec<(ColumnId, crate::expr::rel::WindowCall)>>,
     /// Of the query that is bound, when it has a row for every bucket of time.
     gaps: Option<gaps::Gaps>,
     rows: record::Rows,
     /// Calls of functions that give rows, while a select list is bound.
-    sets: Option<Vec<(ColumnId, crate::rel::SetCall)>>,
+    sets: Option<Vec<(ColumnId, crate::expr::rel::SetCall)>>,
     /// Types of the columns that the next select list goes into: literals in it take them.
     into: Option<Vec<DataType>>,
     /// Windows that the WINDOW clause names, complete.
@@ -653,7 +635,7 @@ impl<'a> Binder<'a> {
                 let is_cut =
                     matches!(to, DataType::Text(_) | DataType::Char(_)) || is_bit_string(to);
                 let value = if explicit && is_cut {
-                    crate::expr::cast::cast(Value::Text(text), &to, true)
+                    crate::function::cast::cast(Value::Text(text), &to, true)
                 } else {
                     self.read_literal(&text, position, to)
                 };
@@ -701,9 +683,9 @@ impl<'a> Binder<'a> {
             }
             // An integer literal where a wider number is wanted.
             Expr::Constant(value, from)
-                if crate::expr::types::is_number(from) && crate::expr::types::is_number(to) =>
+                if crate::coercion::is_number(from) && crate::coercion::is_number(to) =>
             {
-                match crate::expr::cast::cast(value.clone(), &to, explicit) {
+                match crate::function::cast::cast(value.clone(), &to, explicit) {
                     Ok(value) => Ok(Expr::Constant(value, to)),
                     Err(_) => Ok(Expr::Cast {
                         operand: Box::new(Expr::Constant(value, from)),
@@ -776,7 +758,7 @@ fn common_type_of<'e>(
     what: &str,
     items: impl Iterator<Item = &'e Expr> + Clone,
 ) -> Result<DataType> {
-    let common = crate::expr::types::common_type(what, items.clone().map(type_of))?;
+    let common = crate::coercion::common_type(what, items.clone().map(type_of))?;
     let mut untyped = items.filter(|e| e.is_unknown());
     match untyped.any(|e| !matches!(e, Expr::Unknown(Unknown::Null))) {
         true => Ok(unsized_type(common)),

@@ -1,19 +1,19 @@
 //! Names in scope: relations of a FROM clause and their columns.
 
 pub(super) use nodedb_sql::name::lowered as fold_case;
+
+use std::sync::Arc;
+
 use nodedb_types::name::OWN_TEMPORARY;
 use nodedb_types::schema::POINT_ID;
 use nodedb_types::{DataType, Failure, Result, SqlState};
-use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
-use sqlparser::tokenizer::Span;
-use std::sync::Arc;
+use sqlparser::ast::Ident;
 
-use super::Binder;
 use super::resolve::Renamed;
-use super::system_column;
+use super::{Binder, system_column};
 use crate::catalog::similar;
 use crate::expr::Expr;
-use crate::rel::{ColumnId, Scan};
+use crate::expr::rel::{ColumnId, Scan};
 
 /// A column that a query can name.
 #[derive(Clone, Debug)]
@@ -57,31 +57,6 @@ pub(super) struct MergedColumn {
     pub column: NamedColumn,
     /// The position of the join's first relation in the scope: `*` shows the column before it.
     pub before: usize,
-}
-
-/// The parts of a name.
-pub(super) fn name_parts(name: &ObjectName) -> Result<Vec<&Ident>> {
-    name.0
-        .iter()
-        .map(|part| match part {
-            ObjectNamePart::Identifier(ident) => Ok(ident),
-            ObjectNamePart::Function(_) => Err(Failure::unsupported("a computed name")),
-        })
-        .collect()
-}
-
-/// A schema (if given) and a name, without a database.
-pub(super) fn schema_and_name(name: &ObjectName) -> Result<(Option<String>, String, Span)> {
-    let parts = name_parts(name)?;
-    match parts[..] {
-        [name] => Ok((None, fold_case(name), name.span)),
-        [schema, name] => Ok((Some(fold_case(schema)), fold_case(name), schema.span)),
-        [_, schema, name] => Ok((Some(fold_case(schema)), fold_case(name), schema.span)),
-        _ => Err(Failure::new(
-            SqlState::SyntaxError,
-            format!("improper qualified name (too many dotted names): {name}"),
-        )),
-    }
 }
 
 impl NamedRelation {

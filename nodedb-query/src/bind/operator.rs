@@ -9,13 +9,14 @@ use sqlparser::tokenizer::Span;
 use super::row::is_constructor;
 use super::start::Start;
 use super::{Binder, type_of};
-use crate::expr::types::{comparison_type, plain};
-use crate::expr::{CompareOp, Expr, Unknown};
-use crate::function::Volatility;
-use crate::function::compare::{has_equality, is_ordered};
+use crate::catalog::lookup::NameLookup;
+use crate::coercion::{comparison_type, plain};
+use crate::expr::rel::SubqueryKind;
+use crate::expr::{Expr, Unknown};
+use crate::function::compare::{CompareOp, has_equality, is_ordered};
 use crate::function::math::rounded_type;
 use crate::function::resolve::{resolve, undefined};
-use crate::rel::SubqueryKind;
+use crate::volatility::Volatility;
 
 /// The comparison behind an operator, if it is one.
 pub(super) fn comparison(op: &BinaryOperator) -> Option<CompareOp> {
@@ -145,7 +146,7 @@ impl Binder<'_> {
         if let (DataType::Numeric(None), true) = (data_type, l.is_unknown() || r.is_unknown()) {
             // Known digits on both sides compare without the widest form.
             let (l, r) = (self.coerce(l, data_type)?, self.coerce(r, data_type)?);
-            let both = crate::expr::types::exact_type(l.data_type(), r.data_type());
+            let both = crate::coercion::exact_type(l.data_type(), r.data_type());
             return Ok((self.coerce(l, both)?, self.coerce(r, both)?));
         }
         Ok((self.coerce(l, data_type)?, self.coerce(r, data_type)?))
@@ -282,11 +283,10 @@ impl Binder<'_> {
             (None, e) => match self.resolve_unknown(e.clone())?.data_type() {
                 own if own.user_oid().is_some() => {
                     self.definition.has_passing_constants = true;
-                    let lookup = crate::catalog_tables::AccessLookup::new(
-                        &self.context.catalog,
-                        self.context.session,
-                    );
-                    lookup.format_type(own.oid().into(), -1).into()
+                    self.context
+                        .lookup()
+                        .format_type(own.oid().into(), -1)
+                        .into()
                 }
                 other => other.plain_name(),
             },

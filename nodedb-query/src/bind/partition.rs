@@ -6,14 +6,16 @@ use arrow::array::RecordBatch;
 use nodedb_types::partition::{Bound, remainder_key};
 use nodedb_types::{Collection, DataType, Failure, Result, Value, budget};
 
+use super::Binder;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation};
-use super::{BindContext, Binder};
+use crate::context::BindContext;
 use crate::expr::compiled::positioned;
-use crate::expr::{ColumnId, CompareOp, Expr, eval};
+use crate::expr::partition::{Child, Leaf, Level, Partitions, positions, same_indexes};
+use crate::expr::rel::Scan;
+use crate::expr::{ColumnId, Expr, eval};
+use crate::function::compare::CompareOp;
 use crate::function::registry::PARTITION_KEY;
-use crate::partition::{Child, Leaf, Level, Partitions, positions, same_indexes};
-use crate::rel::Scan;
 
 /// Tests stored rows against the bounds of their partition and of the tables above it.
 pub struct PartitionCheck {

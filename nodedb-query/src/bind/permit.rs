@@ -9,11 +9,12 @@ use std::sync::Arc;
 
 use nodedb_types::access::{Access, Authority, ObjectKind, Part, Privilege};
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
+use nodedb_types::{Collection, Failure, RelationName, Result, RoleId};
 
 use super::Binder;
 use super::name::{NamedColumn, NamedRelation};
-use crate::rel::ColumnId;
+use crate::expr::rel::ColumnId;
+use crate::name::denied;
 
 /// The proof that a statement's role may do what the statement says.
 pub(super) struct Permitted(());
@@ -53,12 +54,6 @@ impl Relation {
             Relation::View(view) => denied("view", &view.name),
         }
     }
-}
-
-/// The 42501 for an object of this kind.
-pub fn denied(kind: &str, name: &str) -> Failure {
-    let message = format!("permission denied for {kind} {name}");
-    Failure::new(SqlState::InsufficientPrivilege, message)
 }
 
 impl Binder<'_> {

@@ -14,22 +14,20 @@ use nodedb_types::access::{Condition, Policy, PolicyCommand};
 use nodedb_types::{Collection, Column, DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
+use super::Binder;
 use super::name::{NamedColumn, NamedRelation, Scope};
-use super::permit::denied;
-use super::{BindContext, Binder};
 use crate::catalog::SystemTable;
+use crate::catalog::environment::Environment;
+use crate::context::BindContext;
 use crate::expr::Expr;
-use crate::expr::checks::Checks;
 use crate::expr::fold::Given;
-use crate::expr::rewrite::Change;
-use crate::plan::Environment;
-use crate::rel::{ColumnId, Rel, Scan};
+use crate::expr::rel::{ColumnId, Rel, Scan};
+use crate::name::denied;
+use crate::plan::rewrite::Change;
+use crate::plan::row_checks::{Checks, RowCheck};
 
 /// The rows of a key-value collection that statements see.
 const NOT_EXPIRED: &str = "expires_at IS NULL OR expires_at > now()";
-
-/// A condition of new rows, and the restrictive policy that has it.
-pub(crate) type RowCheck = (Option<String>, Expr);
 
 impl Binder<'_> {
     /// Whether policies decide for the statement's role which rows of a collection there are.

@@ -12,9 +12,9 @@ use super::record::call;
 use super::set::no_columns;
 use super::{Binder, type_of};
 use crate::expr::Expr;
+use crate::expr::rel::Rel;
 use crate::function::populate::POPULATE;
 use crate::function::resolve::undefined;
-use crate::rel::Rel;
 
 /// One of these functions.
 #[derive(Clone, Copy)]

@@ -9,10 +9,11 @@ use sqlparser::tokenizer::Span;
 use super::operator::{comparison, symbol, without_negation};
 use super::record::call;
 use super::{Binder, array, type_of};
+use crate::coercion::plain;
 use crate::expr::Expr;
-use crate::expr::types::plain;
-use crate::function::Volatility;
-use crate::function::quantified::QUANTIFIED;
+use crate::expr::quantified::QUANTIFIED;
+use crate::type_name::array_type;
+use crate::volatility::Volatility;
 
 /// The array behind `LIKE ANY` or `LIKE ALL`, and whether it is the former. The parser reads `ALL (…)` as a call.
 pub(super) fn quantifier(pattern: &ast::Expr, is_any: bool) -> Option<(&ast::Expr, bool)> {
@@ -104,7 +105,7 @@ impl Binder<'_> {
         }
         let arguments = vec![
             left,
-            self.coerce(right, array::of(to)?)?,
+            self.coerce(right, array_type(to)?)?,
             Expr::Constant(Value::from(name), DataType::Text(None)),
             Expr::bool(is_negated),
             Expr::bool(any),

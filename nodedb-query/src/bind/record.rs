@@ -13,14 +13,15 @@ use sqlparser::ast;
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::tokenizer::Span;
 
-use super::name::{NamedRelation, Scope, fold_case, name_parts, schema_and_name};
+use super::name::{NamedRelation, Scope, fold_case};
 use super::row::row_of;
 use super::{Binder, type_of};
-use crate::expr::types::{casts_on_assignment, plain};
+use crate::coercion::{casts_on_assignment, plain};
+use crate::expr::rel::{ColumnId, JoinKind, Rel};
 use crate::expr::{Expr, Unknown};
 use crate::function::Function;
 use crate::function::record::{FIELD_AT, FIELDS_ARE_NULL, ROW};
-use crate::rel::{ColumnId, JoinKind, Rel};
+use crate::name::{name_parts, schema_and_name};
 
 /// What the binder remembers about row values.
 #[derive(Default)]

@@ -7,16 +7,15 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
-use super::{Binder, Query, type_of};
-use crate::catalog::SessionInfo;
+use super::{Binder, type_of};
+use crate::catalog::lookup::NameLookup;
 use crate::catalog::{CatalogType, Registry};
-use crate::catalog_tables::AccessLookup;
-use crate::expr::types::casts_on_assignment;
-use crate::expr::types::is_integer;
+use crate::catalog_tables::Lookup;
+use crate::coercion::{casts_on_assignment, is_integer};
+use crate::expr::rel::{Query, Rel};
 use crate::expr::{Expr, Unknown};
 use crate::function::registry::{LOOKUP, NAME};
 use crate::function::{Argument, overloads};
-use crate::rel::Rel;
 
 const TEXT: DataType = DataType::Text(None);
 
@@ -129,11 +128,7 @@ impl Binder<'_> {
                 Expr::Constant(oid, DataType::Int8)
             }
             (_, Expr::Unknown(Unknown::Text(name, _))) => {
-                let session = SessionInfo {
-                    path: self.path.clone(),
-                    ..self.context.session.clone()
-                };
-                let oid = AccessLookup::new(&self.context.catalog, &session)
+                let oid = Lookup::new(self.context.snapshot().along(&self.path))
                     .oid_of(registry, &name, must_exist)?;
                 Expr::Constant(oid.into(), DataType::Int8)
             }

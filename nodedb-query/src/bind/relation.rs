@@ -9,12 +9,13 @@ use sqlparser::ast;
 
 use super::Binder;
 use super::from::named;
-use super::name::{NamedColumn, NamedRelation, fold_case, name_parts, schema_and_name};
+use super::name::{NamedColumn, NamedRelation, fold_case};
 use super::permit::Relation;
 use crate::catalog::{VirtualTable, similar};
-use crate::catalog_tables::{self, PG_CATALOG};
+use crate::catalog_tables;
 use crate::expr::Expr;
-use crate::rel::{ColumnId, Rel, Scan, VirtualRef};
+use crate::expr::rel::{ColumnId, Rel, Scan, VirtualRef};
+use crate::name::{PG_CATALOG, name_parts, schema_and_name};
 use crate::routine::is_listing;
 
 impl Binder<'_> {
@@ -111,7 +112,7 @@ impl Binder<'_> {
             return self.system_table(found, alias).map(Some);
         }
         let found = match catalog.virtual_table(schema, name) {
-            None => catalog_tables::table(schema, name, catalog, self.context.session)?,
+            None => catalog_tables::table(schema, name, &**catalog, || self.context.snapshot())?,
             provided => provided,
         };
         match found {

@@ -10,9 +10,10 @@ use nodedb_types::access::Condition;
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, DataType, RelationName, Result};
 
+use super::Binder;
 use super::name::{NamedColumn, Scope};
-use super::{BindContext, Binder};
-use crate::rel::ColumnId;
+use crate::context::BindContext;
+use crate::expr::rel::ColumnId;
 
 /// The meaning of one name. Equal meanings compare equal across schema changes.
 #[derive(Clone, PartialEq, Eq, Debug)]

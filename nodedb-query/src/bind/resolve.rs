@@ -27,12 +27,15 @@ use nodedb_types::{Collection, RelationName, Result};
 use sqlparser::ast::{self, Expr, Ident, SelectItem, Spanned};
 use sqlparser::tokenizer::{Location, Span};
 
-use super::name::{NamedColumn, NamedRelation, Scope, fold_case, name_parts};
+use super::Binder;
+use super::name::{NamedColumn, NamedRelation, Scope, fold_case};
 use super::select::output_name;
-use super::{BindContext, Binder};
-use crate::catalog::{ObjectLiteral, Registry, qualified};
-use crate::catalog_tables::{PG_CATALOG, is_system_relation};
-use crate::rel::ColumnId;
+use crate::ObjectLiteral;
+use crate::catalog::Registry;
+use crate::catalog_tables::is_system_relation;
+use crate::context::BindContext;
+use crate::expr::rel::ColumnId;
+use crate::name::{PG_CATALOG, name_parts, qualified};
 
 /// Another name for a table or for one of its columns.
 #[derive(Debug, Clone)]
@@ -413,7 +416,8 @@ impl Binder<'_> {
             false => Arc::default(),
         };
         let literal = ObjectLiteral { registry, text };
-        if let Some(stored) = literal.respelled(self.context, &self.path, &stored_path) {
+        if let Some(stored) = literal.respelled(&self.context.snapshot(), &self.path, &stored_path)
+        {
             resolver.edits.operands.insert(value.span.start, stored);
         }
     }

@@ -4,15 +4,15 @@
 //! which the planner and indexes understand. Elsewhere a constructor is a value ([`super::record`]).
 
 use nodedb_sql::extension::lower_bound;
-use nodedb_types::budget;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast;
 
 use super::Binder;
 use super::record::expanded_row;
 use super::select::exact;
-use crate::expr::{CompareOp, Expr};
-use crate::rel::{Rel, Subquery, SubqueryKind};
+use crate::expr::Expr;
+use crate::expr::rel::{Rel, Subquery, SubqueryKind};
+use crate::function::compare::CompareOp;
 
 /// Whether a call is `ROW(…)`.
 pub(super) fn is_row_call(call: &ast::Function) -> bool {

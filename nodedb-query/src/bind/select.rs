@@ -18,18 +18,20 @@ use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
 use self::limit::Limits;
-pub(super) use self::limit::with_limit;
 use super::aggregate::{Around, Grouping};
-use super::name::{Scope, fold_case, schema_and_name};
+use super::name::{Scope, fold_case};
 use super::sequence::called_last;
 use super::set::{expanded, no_columns};
-use super::{Binder, Query, array, common_type_of, type_of, unsized_type};
+use super::{Binder, array, common_type_of, type_of, unsized_type};
 use crate::catalog::ResultColumn;
-use crate::expr::types::plain;
-use crate::expr::{Expr, Unknown};
-use crate::rel::{
-    AggregateCall, AggregateKind, ColumnId, Rel, SetKind, SortKey, Subquery, SubqueryKind,
+use crate::coercion::plain;
+use crate::expr::rel::{
+    AggregateCall, AggregateKind, ColumnId, Query, Rel, SetKind, SortKey, Subquery, SubqueryKind,
 };
+use crate::expr::{Expr, Unknown};
+use crate::name::schema_and_name;
+
+pub(super) use self::limit::with_limit;
 
 /// What a query does beyond its body.
 struct Tail<'q> {

@@ -6,10 +6,11 @@ use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
-use super::{Binder, Query};
-use crate::catalog_tables as tables;
+use super::Binder;
+use crate::catalog::lookup::AccessLookup;
+use crate::expr::rel::{ColumnId, Query, Rel};
 use crate::expr::{Expr, Unknown};
-use crate::rel::{ColumnId, Rel};
+use crate::oid::sequence_of_oid;
 
 pub(super) fn is_default(e: &ast::Expr) -> bool {
     matches!(e, ast::Expr::Identifier(ident)
@@ -201,10 +202,8 @@ impl Binder<'_> {
             other => super::registry::unmarked(other),
         };
         if let Expr::Constant(Value::Int8(oid), _) = &sequence
-            && tables::sequence_of_oid(*oid).is_none()
-            && let Some(other) =
-                tables::AccessLookup::new(&self.context.catalog, self.context.session)
-                    .relation(&Value::Int8(*oid))?
+            && sequence_of_oid(*oid).is_none()
+            && let Some(other) = self.context.lookup().relation(&Value::Int8(*oid))?
         {
             let message = format!("\"{}\" is not a sequence", other.name);
             return Err(Failure::new(SqlState::WrongObjectType, message));

@@ -9,22 +9,24 @@ use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
 use super::from::named;
-use super::name::{NamedColumn, NamedRelation, Scope, fold_case, schema_and_name};
+use super::name::{NamedColumn, NamedRelation, Scope, fold_case};
 use super::populate::Populate;
 use super::{Binder, type_of};
 use crate::algorithm::Algorithm;
-use crate::catalog::CatalogType;
-use crate::catalog::Registry;
-use crate::catalog_tables::PG_CATALOG;
-use crate::expr::{CompareOp, Expr};
+use crate::catalog::{CatalogType, Registry};
+use crate::expr::Expr;
+use crate::expr::rel::{ColumnId, JoinKind, Rel, SetCall, SetCallKind};
 use crate::function::catalog::PARTITION_ANCESTORS;
+use crate::function::compare::CompareOp;
 use crate::function::notification::CHANNELS;
 use crate::function::range;
 use crate::function::resolve::undefined;
-use crate::function::set::{ANCESTORS, EXPAND_ARRAY, EXPAND_POSITION};
-use crate::function::set::{LISTENING_CHANNELS, is_set_function, record, set_function};
+use crate::function::set::{
+    ANCESTORS, EXPAND_ARRAY, EXPAND_POSITION, LISTENING_CHANNELS, is_set_function, record,
+    set_function,
+};
 use crate::function::text_search::rows::UNNEST;
-use crate::rel::{ColumnId, JoinKind, Rel, SetCall, SetCallKind};
+use crate::name::{PG_CATALOG, schema_and_name};
 
 /// The rows of a relation, once for each value of these calls.
 pub(super) fn expanded(rel: Rel, mut calls: Vec<(ColumnId, SetCall)>) -> Rel {
@@ -158,7 +160,7 @@ impl Binder<'_> {
                 let ranges = super::record::call(
                     &range::AS_ARRAY,
                     vec![array],
-                    super::array::of(kind.range)?,
+                    crate::type_name::array_type(kind.range)?,
                 );
                 self.unnested(ranges)
             }
@@ -233,9 +235,10 @@ impl Binder<'_> {
         }
         let function =
             set_function(name, arguments.len()).ok_or_else(|| undefined(name, &types))?;
-        let fits = types.iter().zip(function.arguments).all(|(from, to)| {
-            from.is_none_or(|from| crate::expr::types::casts_implicitly(from, *to))
-        });
+        let fits = types
+            .iter()
+            .zip(function.arguments)
+            .all(|(from, to)| from.is_none_or(|from| crate::coercion::casts_implicitly(from, *to)));
         if !fits {
             return Err(undefined(name, &types));
         }
@@ -539,7 +542,7 @@ impl Binder<'_> {
         if !(2..=3).contains(&arguments.len()) {
             return Err(undefined());
         }
-        let bounds = crate::expr::types::common_type("generate_series", types[..2].to_vec())?;
+        let bounds = crate::coercion::common_type("generate_series", types[..2].to_vec())?;
         let is_date = types[..2]
             .iter()
             .flatten()

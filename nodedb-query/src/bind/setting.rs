@@ -8,11 +8,12 @@ use sqlparser::tokenizer::Span;
 
 use super::record::call;
 use super::{Binder, type_of};
+use crate::coercion::casts_implicitly;
 use crate::expr::Expr;
-use crate::expr::types::casts_implicitly;
 use crate::extension::Package;
 use crate::function::text_search::{self, CURRENT_CONFIGURATION};
-use crate::function::{Function, Returns, Volatility, trigram};
+use crate::function::{Function, Returns, trigram};
+use crate::volatility::Volatility;
 
 const TEXT: DataType = DataType::Text(None);
 

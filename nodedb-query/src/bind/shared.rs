@@ -10,7 +10,8 @@ use sqlparser::ast::{self, Spanned};
 
 use super::Binder;
 use super::row::row_of;
-use crate::expr::{CompareOp, Expr};
+use crate::expr::Expr;
+use crate::function::compare::CompareOp;
 
 /// Nodes up to which an operand is copied.
 const COPIED_NODES_MAX: usize = 64;

@@ -11,9 +11,10 @@ use nodedb_types::schema::View;
 use nodedb_types::{Collection, DataType, Failure, Result, Value, text};
 use sqlparser::ast;
 
+use super::Binder;
 use super::expression::string_value;
 use super::resolve::Resolver;
-use super::{BindContext, Binder};
+use crate::context::BindContext;
 
 /// Where the text of a definition stands.
 #[derive(Clone, Copy)]

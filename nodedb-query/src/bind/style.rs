@@ -10,8 +10,8 @@ use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::Binder;
+use crate::coercion::plain;
 use crate::expr::Expr;
-use crate::expr::types::plain;
 use crate::function::Function;
 use crate::function::record::{READ_IN_STYLE, SHOWN_IN_STYLE, TEXT_IN_STYLE, type_in_style};
 

@@ -8,12 +8,10 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use super::Binder;
 use super::name::{NamedColumn, NamedRelation};
 use crate::catalog::CatalogType;
-use crate::catalog::ColumnSource;
-use crate::catalog_tables::table_oid;
-use crate::expr::ColumnId;
 use crate::expr::Expr;
+use crate::expr::rel::Scan;
 use crate::function::registry::TID_OF_ROW;
-use crate::rel::{Rel, Scan};
+use crate::oid::table_oid;
 
 pub(super) const CTID: &str = "ctid";
 pub(super) const TABLEOID: &str = "tableoid";
@@ -98,29 +96,6 @@ impl Binder<'_> {
             name: name.to_owned(),
             id,
             data_type: if name == CTID { TID } else { DataType::Int8 },
-        }
-    }
-}
-
-impl Rel {
-    /// The column of a table that one of its columns is, unchanged.
-    pub(super) fn source_of(&self, id: ColumnId) -> Option<ColumnSource> {
-        match self {
-            Rel::Scan(scan) => Some(ColumnSource {
-                number: scan.position(id)? as u16 + 1,
-                table: table_oid(&scan.collection) as u32,
-            }),
-            Rel::Project { input, expressions } => input.source_of(
-                expressions
-                    .iter()
-                    .find(|(own, _)| *own == id)?
-                    .1
-                    .as_column()?,
-            ),
-            _ => self
-                .inputs()
-                .into_iter()
-                .find_map(|input| input.source_of(id)),
         }
     }
 }

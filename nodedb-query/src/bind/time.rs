@@ -11,12 +11,7 @@ use sqlparser::tokenizer::Span;
 use super::Binder;
 use super::row::row_of;
 use crate::expr::Expr;
-
-/// A date or time type with its declared precision. More digits than there are mean all of them.
-pub(super) fn with_precision(of: DataType, digits: Option<u64>) -> DataType {
-    let digits = digits.map(|digits| digits.min(PRECISION_MAX.into()) as u8);
-    digits.and_then(|n| of.with_precision(n)).unwrap_or(of)
-}
+use crate::type_name::with_precision;
 
 impl Binder<'_> {
     /// Converts to a type with a precision: first to the type without it, in the session's time zone.

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use arrow::array::{Array, RecordBatch};
 use nodedb_types::{Collection, Result};
 
-use super::{BindContext, Binder};
+use super::Binder;
+use crate::catalog::environment::Environment;
+use crate::context::BindContext;
 use crate::expr::compiled::positioned;
 use crate::expr::fold::Given;
 use crate::expr::{Expr, eval};
-use crate::plan::Environment;
 
 /// A new value for a column, in terms of the rows that there are.
 pub struct Trial {

@@ -5,15 +5,15 @@ use nodedb_types::datatype::{RowType, oid};
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{self, Spanned};
 
-use super::name::schema_and_name;
 use super::record::call;
-use super::{BindContext, Binder, type_of};
+use super::{Binder, type_of};
 use crate::catalog::Catalog;
-
+use crate::coercion::common_type;
+use crate::context::BindContext;
 use crate::expr::Expr;
-use crate::expr::types::common_type;
 use crate::function::resolve::undefined;
 use crate::function::user_type::{ENUM_FIRST, ENUM_LAST, ENUM_RANGE};
+use crate::name::schema_and_name;
 use crate::user_type::{Declared, declared};
 
 /// The type that a declaration names. Fails with 42704 for an unknown name, and with 0A000 for a domain and for a type
@@ -110,7 +110,7 @@ impl Binder<'_> {
         let (of, function, returns) = match (of, name, arguments.len()) {
             (Some(of), "enum_first", 1) => (of, &ENUM_FIRST, of),
             (Some(of), "enum_last", 1) => (of, &ENUM_LAST, of),
-            (Some(of), "enum_range", 1 | 2) => (of, &ENUM_RANGE, super::array::of(of)?),
+            (Some(of), "enum_range", 1 | 2) => (of, &ENUM_RANGE, crate::type_name::array_type(of)?),
             _ => return Err(undefined(name, &types)),
         };
         if self.defines {

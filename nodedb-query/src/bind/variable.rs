@@ -18,7 +18,7 @@ use super::from::named;
 use super::name::{NamedColumn, NamedRelation, fold_case};
 use crate::catalog::Registry;
 use crate::expr::Expr;
-use crate::rel::Rel;
+use crate::expr::rel::Rel;
 
 /// The variables that a statement can name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -5,8 +5,8 @@ use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
 use super::{Binder, type_of};
+use crate::coercion::casts_implicitly;
 use crate::expr::Expr;
-use crate::expr::types::casts_implicitly;
 use crate::function::record::internal;
 use crate::function::resolve::undefined;
 use crate::function::{Argument, Function, Kernel, Returns, overloads};
@@ -64,7 +64,7 @@ impl Binder<'_> {
         for (at, (e, declared)) in given.into_iter().zip(function.arguments).enumerate() {
             let to = match (*declared, types[at]) {
                 (Argument::Is(to), _) if at < fixed.len() => to,
-                (Argument::Is(element), _) => super::array::of(element)?,
+                (Argument::Is(element), _) => crate::type_name::array_type(element)?,
                 (_, Some(array @ DataType::Array(_))) => array,
                 _ => {
                     let message = "VARIADIC argument must be an array";

@@ -2,18 +2,19 @@
 
 use std::sync::Arc;
 
-use super::resolution::view_resolutions;
-use super::resolve::Resolver;
 use nodedb_sql::{parse, print};
 use nodedb_types::schema::View;
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast;
 
+use super::Binder;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation};
-use super::{BindContext, Binder, Query};
-use crate::catalog_tables::PG_CATALOG;
-use crate::rel::Rel;
+use super::resolution::view_resolutions;
+use super::resolve::Resolver;
+use crate::context::BindContext;
+use crate::expr::rel::{Query, Rel};
+use crate::name::PG_CATALOG;
 
 /// A view of a query, with its names resolved. Its id is not set yet. `names`: those given for its first columns.
 /// Fails with 42701 when two columns have one name.

@@ -10,9 +10,9 @@ use super::select::sort_key;
 use super::{Binder, Clause, common_type_of, type_of};
 use crate::aggregate::Aggregate;
 use crate::expr::Expr;
+use crate::expr::rel::{WindowCall, WindowKind};
 use crate::function::compare::require_equality;
 use crate::function::resolve::undefined;
-use crate::rel::{WindowCall, WindowKind};
 
 pub(super) fn kind(name: &str) -> Option<WindowKind> {
     Some(match name {

@@ -11,18 +11,17 @@ use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use nodedb_sql::query::written_in;
 use nodedb_types::arrow_map::BatchBuilder;
-use nodedb_types::budget;
-use nodedb_types::{DataType, Failure, Result, SqlState};
+use nodedb_types::{DataType, Failure, Result, SqlState, budget};
 use sqlparser::ast;
 
 use super::from::{Cte, CteBody};
 use super::name::fold_case;
-use super::{Binder, Query, Template};
+use super::{Binder, Template};
+use crate::batch::arrow_failure;
 use crate::catalog::{ResultColumn, VirtualTable};
 use crate::expr::Expr;
-use crate::expr::eval::arrow_failure;
+use crate::expr::rel::{Query, Rel, VirtualRef};
 use crate::plan::Command;
-use crate::rel::{Rel, VirtualRef};
 
 /// What a statement does beside its main read or write.
 #[derive(Default)]

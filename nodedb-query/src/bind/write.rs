@@ -34,31 +34,31 @@ use nodedb_types::trigger::Event;
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
-use super::name::{Scope, fold_case, schema_and_name};
-use super::policy::RowCheck;
+use super::name::{Scope, fold_case};
 use super::select::exact;
 use super::sequence::is_default;
-use super::{Binder, Query, Template, type_of};
+use super::{Binder, Template, type_of};
 use crate::catalog::ResultColumn;
-use crate::expr::checks::Checks;
+use crate::coercion::casts_on_assignment;
 use crate::expr::fold::Given;
-use crate::expr::rewrite::Change;
-use crate::expr::types::casts_on_assignment;
+use crate::expr::rel::{ColumnId, JoinKind, Query, Rel, Scan};
 use crate::expr::{Expr, Unknown};
+use crate::name::schema_and_name;
+use crate::plan::rewrite::Change;
+use crate::plan::row_checks::{Checks, RowCheck};
 use crate::plan::trigger::Triggers;
 use crate::plan::{
     CheckQuery, Checked, Command, Plan, Returning, Sink, SinkKind, WritePlan, WriteSource,
     distinct, insert_row, shard_of,
 };
-use crate::rel::{ColumnId, JoinKind, Rel, Scan};
 use crate::rules;
 use assignment::{single_assignments, with_generated};
 use check_query::Conditions;
 use conflict::Conflict;
 use document::Fields;
-pub use maker::{NewRow, RowMaker};
-pub use partition::{PartitionedWrite, Routed, Router};
 use target::Target;
+
+pub use maker::{NewRow, RowMaker};
 pub use target::updatable_columns;
 pub use trigger::{async_trigger, trigger_condition, truncate_triggers};
 
@@ -571,7 +571,7 @@ impl Binder<'_> {
             all = Some(match all {
                 None => one,
                 Some(before) => Rel::SetOperation {
-                    kind: crate::rel::SetKind::Union,
+                    kind: crate::expr::rel::SetKind::Union,
                     all: true,
                     left: Box::new(before),
                     right: Box::new(one),

@@ -12,10 +12,11 @@ use nodedb_types::{DataType, Failure, Result, Value};
 use sqlparser::tokenizer::Span;
 
 use super::Binder;
+use crate::coercion::plain;
 use crate::expr::Expr;
-use crate::expr::types::plain;
 use crate::function::record::{READ_IN_STYLE, SHOWN_IN_STYLE, TEXT_IN_STYLE, type_in_style};
-use crate::function::{Function, Volatility, zone};
+use crate::function::{Function, zone};
+use crate::volatility::Volatility;
 
 const TEXT: DataType = DataType::Text(None);
 const MOMENTS: DataType = DataType::Array(Element::TimestampTz);

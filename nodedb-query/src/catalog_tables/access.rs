@@ -4,19 +4,15 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use nodedb_types::DatabaseId;
-use nodedb_types::access::Condition;
 use nodedb_types::access::{
-    Access, Grant, ObjectKind, Part, Policy, PolicyCommand, Privilege, Privileges, merge,
+    Access, Condition, Grant, ObjectKind, Part, Policy, PolicyCommand, Privilege, Privileges, merge,
 };
 use nodedb_types::acl::AclItem;
 use nodedb_types::role::{DefaultGrant, Role};
-use nodedb_types::{Collection, NamespaceId, RelationName, RoleId, Value};
+use nodedb_types::{Collection, DatabaseId, NamespaceId, RelationName, RoleId, Value};
 
-use super::lookup::{namespace_id_oid, policy_oid};
-use super::table_oid;
 use super::{NULL, Snapshot, Table, Values, oid, table_of, text};
-use crate::bind::CallSite;
+use crate::oid::{namespace_id_oid, policy_oid, table_oid};
 
 pub(super) static TABLES: &[Table] = &[
     table_of(
@@ -198,10 +194,8 @@ fn defaults(snapshot: &Snapshot) -> Vec<Values> {
 }
 
 fn condition(snapshot: &Snapshot, table: &Arc<Collection>, kept: Option<&Condition>) -> Value {
-    kept.map(|kept| {
-        super::stored::parenthesized(&snapshot.definition(CallSite::Policy(table, kept)))
-    })
-    .into()
+    kept.map(|kept| super::stored::parenthesized(&snapshot.policy_text(table, kept)))
+        .into()
 }
 
 fn each_policy(

@@ -10,11 +10,12 @@ use nodedb_types::DataType;
 use nodedb_types::datatype::TYPES;
 use nodedb_types::datatype::table::Comparison;
 
-use super::lookup::{OWNER_OID, PG_CATALOG_OID};
 use super::pg_type::built_in_types;
 use super::{Row, Snapshot, Table, named, numbers};
-use crate::expr::types::{casts_explicitly, casts_implicitly, casts_on_assignment};
-use crate::function::{Argument, Function, Returns, Volatility, reference};
+use crate::coercion::{casts_explicitly, casts_implicitly, casts_on_assignment};
+use crate::function::{Argument, Function, Returns, reference};
+use crate::oid::{OWNER_OID, PG_CATALOG_OID};
+use crate::volatility::Volatility;
 
 pub(super) static TABLES: &[Table] = &[
     named("pg_aggregate", aggregates),

@@ -14,6 +14,7 @@ use nodedb_types::name::SearchPath;
 use super::Snapshot;
 use super::names::Maps;
 use super::privilege::Relations;
+use crate::catalog::CatalogCache;
 
 /// The oldest entry makes room for a new one.
 const READERS_MAX: usize = 8;
@@ -22,9 +23,9 @@ const READERS_MAX: usize = 8;
 const KEPT: &str = "columns key_column_usage pg_attrdef pg_attribute pg_class pg_constraint pg_depend pg_description \
     pg_index pg_indexes pg_inherits pg_opclass pg_operator pg_proc pg_sequence pg_type table_constraints tables";
 
-/// See the module. A new one is empty.
+/// The entries of one snapshot, newest first.
 #[derive(Default)]
-pub struct CatalogCache(Mutex<VecDeque<(Reader, Arc<Computed>)>>);
+struct Entries(Mutex<VecDeque<(Reader, Arc<Computed>)>>);
 
 #[derive(PartialEq)]
 struct Reader {
@@ -41,16 +42,14 @@ pub(super) struct Computed {
     pub maps: Maps,
 }
 
-impl std::fmt::Debug for CatalogCache {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("CatalogCache")
-    }
-}
-
 impl Computed {
     /// A new one if the catalog has no cache.
     pub fn of(snapshot: &Snapshot) -> Arc<Computed> {
-        let Some(cache) = snapshot.catalog.cache() else {
+        let Some(cache) = snapshot
+            .catalog
+            .cache()
+            .and_then(CatalogCache::get::<Entries>)
+        else {
             return Arc::default();
         };
         let reader = Reader {

@@ -9,13 +9,13 @@ use nodedb_types::schema::{Check, Reference, ReferenceAction, ReferenceTiming};
 use nodedb_types::{Collection, RelationName, Value};
 
 use super::index::{self, Listed};
-use super::lookup::{
-    check_oid, constraint_oid, domain_check_oid, namespace_of, quoted_columns, reference_oid,
-    table_oid, unique_oid,
-};
+use super::lookup::{namespace_of, quoted_columns};
 use super::stored::{bare, columns_in, parenthesized};
 use super::{Row, Snapshot, Table, built_in, list_or_null, named, yes_or_no};
 use crate::catalog::Catalog;
+use crate::oid::{
+    check_oid, constraint_oid, domain_check_oid, reference_oid, table_oid, unique_oid,
+};
 use crate::user_type::UserType;
 
 pub(super) static TABLES: &[Table] = &[
@@ -86,8 +86,8 @@ pub(super) fn all(catalog: &Arc<dyn Catalog>) -> Vec<Constraint> {
                 .get(&key.to)
                 .into_iter()
                 .flat_map(|to| index::of_table(catalog, to));
-            if let Some(to) =
-                indexes.find(|to| crate::is_referable(&to.index) && key.is_to(&to.index.columns))
+            if let Some(to) = indexes
+                .find(|to| crate::catalog::is_referable(&to.index) && key.is_to(&to.index.columns))
             {
                 add(
                     reference_oid(table, at),
@@ -142,7 +142,7 @@ impl Constraint {
             )),
             Kind::Foreign(table, key, _) => Some(reference_oid(
                 &parent,
-                crate::partition::parent_reference(&parent, table, key)?,
+                crate::expr::partition::parent_reference(&parent, table, key)?,
             )),
             Kind::OfDomain(..) => None,
         }

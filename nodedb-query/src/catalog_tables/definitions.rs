@@ -14,9 +14,8 @@ use nodedb_types::name::PUBLIC;
 use nodedb_types::{Collection, RelationName, Value};
 use sqlparser::ast::ObjectName;
 
-use super::lookup::collection_oid;
 use super::{NULL, Snapshot, Table, Values, oid, table_of, text};
-use crate::bind::{is_policy_shadowed, is_view_shadowed};
+use crate::oid::collection_oid;
 use crate::property_graph::PropertyGraph;
 
 pub(super) static TABLES: &[Table] = &[
@@ -46,7 +45,7 @@ pub(super) static TABLES: &[Table] = &[
 /// The OID, the schema and the name of a table.
 fn table_columns(table: &Collection) -> Values {
     vec![
-        super::table_oid(table).into(),
+        crate::oid::table_oid(table).into(),
         table.name.schema().into(),
         (*table.name).into(),
     ]
@@ -102,8 +101,7 @@ fn property_graphs(snapshot: &Snapshot) -> Vec<Values> {
     let row = |graph: Arc<PropertyGraph>| {
         let owner = roles.iter().find(|role| role.id == graph.view.access.owner);
         let mut shown = PropertyGraph::clone(&graph);
-        Arc::make_mut(&mut shown.view).query =
-            snapshot.definition(crate::CallSite::View(&graph.view));
+        Arc::make_mut(&mut shown.view).query = snapshot.view_text(&graph.view);
         vec![
             oid(collection_oid(graph.view.id)),
             text(graph.name().schema()),
@@ -125,7 +123,8 @@ fn omit_public(snapshot: &Snapshot, table: &mut ObjectName) {
     let parts = table.0.iter().filter_map(|part| part.as_ident());
     if let [schema, own] = Vec::from_iter(parts)[..]
         && schema.value == PUBLIC
-        && snapshot.shown_name(&RelationName::new(PUBLIC, &own.value)) == super::quoted(&own.value)
+        && snapshot.shown_name(&RelationName::new(PUBLIC, &own.value))
+            == nodedb_types::quote::quoted(&own.value)
     {
         table.0.remove(0);
     }
@@ -154,14 +153,18 @@ fn shadowed(snapshot: &Snapshot) -> Vec<Values> {
     let row = |kind: &str, name: &str, id| vec![text(kind), text(name), oid(collection_oid(id))];
     let mut rows = Vec::new();
     for view in snapshot.catalog.views() {
-        if is_view_shadowed(&view, &context) {
+        if snapshot.binder.is_view_shadowed(&view, &context) {
             rows.push(row("view", &view.name, view.id));
         }
     }
     for table in snapshot.catalog.collections() {
         for policy in &table.policies.all {
             let mut conditions = [&policy.using, &policy.check].into_iter().flatten();
-            if conditions.any(|condition| is_policy_shadowed(&table, condition, &context)) {
+            if conditions.any(|condition| {
+                snapshot
+                    .binder
+                    .is_policy_shadowed(&table, condition, &context)
+            }) {
                 rows.push(row("policy", &policy.name, table.first_id()));
             }
         }

@@ -12,15 +12,14 @@ use nodedb_types::{Collection, CollectionId, Column, DataType, RelationName};
 use super::constraint::{self, Kind as ConstraintKind};
 use super::extension::extension_oid;
 use super::layout::Layout;
-use super::lookup::{collection_oid, default_oid, namespace_of, policy_oid, rule_oid, table_oid};
+use super::lookup::namespace_of;
 use super::pg_class::{all_views, has_default};
 use super::pg_type::{EXTENSION_TYPES, built_in_types};
-use super::sequence::sequence_oid;
 use super::stored::{Kind, columns_in};
 use super::{Row, Snapshot, Table, index, named, routine_oid};
-use crate::bind::CallSite;
 use crate::catalog::Registry;
 use crate::extension::PLPGSQL;
+use crate::oid::{collection_oid, default_oid, policy_oid, rule_oid, sequence_oid, table_oid};
 use crate::user_type::Body;
 
 pub(super) static TABLES: &[Table] = &[named("pg_depend", dependencies)];
@@ -307,7 +306,10 @@ impl Graph<'_> {
         {
             return;
         }
-        let needed = CallSite::View(view).needed_indexes(&self.snapshot.context());
+        let needed = self
+            .snapshot
+            .binder
+            .needed_indexes(view, &self.snapshot.context());
         for listed in indexes {
             let (id, required) = match listed.is_primary {
                 true => (
@@ -344,7 +346,11 @@ impl Graph<'_> {
                 .iter()
                 .any(|routine| view.query.contains(&*routine.name))
             {
-                for called in CallSite::View(&view).routines(&self.snapshot.context()) {
+                for called in self
+                    .snapshot
+                    .binder
+                    .called_routines(&view, &self.snapshot.context())
+                {
                     self.add(rule, Object("pg_proc", collection_oid(called), 0), NORMAL);
                 }
             }
@@ -486,7 +492,7 @@ fn names(reads: &[(RelationName, usize)]) -> impl Iterator<Item = &RelationName>
 }
 
 /// The system-versioned tables whose history a view, an unquoted routine or a policy may read. Their primary keys show
-/// [`crate::VERSIONING_OPTION`].
+/// [`crate::catalog::VERSIONING_OPTION`].
 pub(super) fn read_histories(
     snapshot: &Snapshot,
     tables: &[Arc<Collection>],

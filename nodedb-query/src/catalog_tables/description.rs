@@ -4,15 +4,12 @@ use std::sync::Arc;
 
 use nodedb_types::comment::{Comments, Described};
 
-use super::Snapshot;
-use super::lookup::{
-    check_oid, collection_oid, constraint_oid, index_oid, key_index_oid, namespace_oid,
-    reference_oid, unique_oid,
-};
-use super::sequence::sequence_oid;
-use super::table_oid;
-use super::{Row, Table, named};
+use super::{Row, Snapshot, Table, named};
 use crate::catalog::Catalog;
+use crate::oid::{
+    check_oid, collection_oid, constraint_oid, index_oid, key_index_oid, namespace_oid,
+    reference_oid, sequence_oid, table_oid, unique_oid,
+};
 
 /// A comment with what it is about, as PostgreSQL numbers it.
 pub(crate) struct Description {
@@ -135,7 +132,7 @@ fn outside_of_schemas(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
         && catalog.schema_access(nodedb_types::name::PUBLIC).is_some()
     {
         all.push(Description {
-            object: super::lookup::PUBLIC_OID,
+            object: crate::oid::PUBLIC_OID,
             class: NAMESPACE,
             column: 0,
             text: "standard public schema".to_owned(),

@@ -1,9 +1,11 @@
 //! `pg_extension`, and the views of the extensions that can be installed.
 
 use super::access::owner_oid;
-use super::lookup::{collection_oid, namespace_names};
-use super::{NO, NULL, PG_CATALOG, Snapshot, Table, Values, YES, oid, table_of, text};
+use super::lookup::namespace_names;
+use super::{NO, NULL, Snapshot, Table, Values, YES, oid, table_of, text};
 use crate::extension::{Extension, PACKAGES, PLPGSQL, Package};
+use crate::name::PG_CATALOG;
+use crate::oid::collection_oid;
 
 pub(super) static TABLES: &[Table] = &[
     table_of(

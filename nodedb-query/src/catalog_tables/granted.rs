@@ -2,14 +2,13 @@
 //!
 //! Each table shows the rows that concern the session's role: grants by it, to it, or to PUBLIC.
 
-use nodedb_types::access::Privileges;
-use nodedb_types::access::{Access, Authority, Grant, ObjectKind, Part, Privilege};
+use nodedb_types::access::{Access, Authority, Grant, ObjectKind, Part, Privilege, Privileges};
 use nodedb_types::{RoleId, Value};
 
 use super::access::Roles;
-use super::privilege::{Relation, relations};
-use super::{Row, named, yes_or_no};
-use super::{Snapshot, Table, Values, table_of, text};
+use super::privilege::relations;
+use super::{Row, Snapshot, Table, Values, named, table_of, text, yes_or_no};
+use crate::catalog::lookup::Relation;
 
 const TABLE_GRANTS: &str = "grantor, grantee, table_catalog, table_schema, table_name, privilege_type, is_grantable, with_hierarchy";
 

@@ -3,15 +3,18 @@
 use std::sync::Arc;
 
 use nodedb_types::properties::ReplicaIdentity;
+use nodedb_types::quote::quoted;
 use nodedb_types::schema::{IndexState, ReferenceTiming, Unique};
 use nodedb_types::{Collection, Index, IndexId};
 use sqlparser::ast;
 
-use super::lookup::{index_oid, key_index_oid, qualified, quoted_columns, table_oid};
+use super::lookup::quoted_columns;
 use super::pg_class::collation_of;
 use super::stored::{bare, parenthesized};
-use super::{Row, Snapshot, Table, built_in, named, numbers, quoted};
+use super::{Row, Snapshot, Table, built_in, named, numbers};
 use crate::catalog::Catalog;
+use crate::name::qualified;
+use crate::oid::{index_oid, key_index_oid, table_oid};
 
 pub(super) static TABLES: &[Table] = &[named("pg_index", indexes), named("pg_indexes", index_view)];
 

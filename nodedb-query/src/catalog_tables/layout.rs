@@ -47,9 +47,9 @@ impl Layout {
         let is_in_schema = || {
             schema
                 == if name.starts_with("pg_") {
-                    super::PG_CATALOG
+                    crate::name::PG_CATALOG
                 } else {
-                    super::INFORMATION_SCHEMA
+                    crate::name::INFORMATION_SCHEMA
                 }
         };
         match BY_NAME.get(name) {

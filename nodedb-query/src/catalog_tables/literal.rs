@@ -10,9 +10,10 @@ use nodedb_types::name::SearchPath;
 use sqlparser::ast::{self, Expr};
 use sqlparser::tokenizer::Location;
 
-use super::AccessLookup;
-use crate::bind::{BindContext, catalog_type};
-use crate::catalog::{CatalogType, Registry, SessionInfo};
+use super::{Lookup, Snapshot};
+use crate::catalog::lookup::NameLookup;
+use crate::catalog::{CatalogType, Registry};
+use crate::type_name::catalog_type;
 
 /// A string literal that is cast to an object identifier type.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -52,36 +53,28 @@ impl ObjectLiteral {
     }
 
     /// The OID of the object that the literal names under a search path, if there is one.
-    pub fn oid(&self, context: &BindContext<'_>, path: &Arc<SearchPath>) -> Option<i64> {
-        let found = lookup(context, path).oid_of(self.registry, &self.text, false);
+    pub(crate) fn oid(&self, snapshot: &Snapshot, path: &Arc<SearchPath>) -> Option<i64> {
+        let found = Lookup::new(snapshot.along(path)).oid_of(self.registry, &self.text, false);
         found.ok().flatten()
     }
 
     /// A string that names under the path `to` what the literal names under `from`. `None` if the literal itself does,
     /// or if it names nothing.
-    pub fn respelled(
+    pub(crate) fn respelled(
         &self,
-        context: &BindContext<'_>,
+        snapshot: &Snapshot,
         from: &Arc<SearchPath>,
         to: &Arc<SearchPath>,
     ) -> Option<Expr> {
         // A lookup lists the whole catalog, and a dump has a qualified literal for each serial column.
-        let is_qualified = matches!(super::relation_name(&self.text), Ok((Some(_), _)));
+        let is_qualified = matches!(crate::name::relation_name(&self.text), Ok((Some(_), _)));
         if from == to || self.registry == Registry::Relation && is_qualified {
             return None;
         }
-        let oid = self.oid(context, from)?;
-        (self.oid(context, to) != Some(oid)).then(|| {
-            let name = lookup(context, to).name_of(self.registry, oid);
+        let oid = self.oid(snapshot, from)?;
+        (self.oid(snapshot, to) != Some(oid)).then(|| {
+            let name = Lookup::new(snapshot.along(to)).name_of(self.registry, oid);
             Expr::value(ast::Value::SingleQuotedString(name))
         })
     }
-}
-
-fn lookup(context: &BindContext<'_>, path: &Arc<SearchPath>) -> AccessLookup {
-    let session = SessionInfo {
-        path: path.clone(),
-        ..context.session.clone()
-    };
-    AccessLookup::new(&context.catalog, &session)
 }

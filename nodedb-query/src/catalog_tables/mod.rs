@@ -44,32 +44,39 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_types::arrow_map::BatchBuilder;
+use nodedb_types::name::SearchPath;
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use crate::catalog::{Catalog, CatalogType, Registry, ResultColumn, SessionInfo, VirtualTable};
-pub use crate::function::quoted;
-pub use cache::CatalogCache;
-pub use index::index_definition;
 use layout::Layout;
+
+pub use index::index_definition;
 pub use literal::ObjectLiteral;
-pub(crate) use lookup::{
-    INFORMATION_SCHEMA, PG_CATALOG, namespace_names, relation_oid, type_names,
-};
-pub use lookup::{names_in, no_relation, qualified, relation_name, sized, table_oid};
+pub use lookup::sized;
+pub(crate) use lookup::{namespace_names, relation_oid};
 pub(crate) use monitoring::is_secret;
-pub(crate) use names::Definition;
-pub(crate) use privilege::{AccessLookup, Relation};
+pub(crate) use privilege::Lookup;
 pub(crate) use routine::{RoutineName, routine_oid};
 pub use search::{find_relation, is_system_relation};
-pub(crate) use sequence::{sequence_of_oid, sequence_table};
+pub(crate) use sequence::sequence_table;
+pub(crate) use stored::DefinitionBinder;
 
 /// What a table's rows are made from.
-struct Snapshot {
-    catalog: Arc<dyn Catalog>,
-    session: SessionInfo,
+#[derive(Clone)]
+pub(crate) struct Snapshot {
+    pub catalog: Arc<dyn Catalog>,
+    pub session: SessionInfo,
+    pub binder: &'static dyn DefinitionBinder,
 }
 
 impl Snapshot {
+    /// A copy whose session has another search path.
+    pub(crate) fn along(&self, path: &Arc<SearchPath>) -> Snapshot {
+        let mut copy = self.clone();
+        copy.session.path = path.clone();
+        copy
+    }
+
     /// The collections that are no materialized views.
     fn plain_tables(&self) -> Vec<Arc<nodedb_types::Collection>> {
         let mut all = self.catalog.collections();
@@ -230,10 +237,10 @@ impl Bound {
 pub(crate) fn table(
     schema: &str,
     name: &str,
-    catalog: &Arc<dyn Catalog>,
-    session: &SessionInfo,
+    catalog: &dyn Catalog,
+    snapshot: impl FnOnce() -> Snapshot,
 ) -> Result<Option<Arc<dyn VirtualTable>>> {
-    let of_extension = || monitoring::extension_view(schema, name, &**catalog);
+    let of_extension = || monitoring::extension_view(schema, name, catalog);
     let Some(layout) = Layout::find(schema, name)?.or_else(of_extension) else {
         return Ok(None);
     };
@@ -242,14 +249,10 @@ pub(crate) fn table(
         .copied()
         .flatten()
         .find(|table| table.name == name);
-    let snapshot = Snapshot {
-        catalog: catalog.clone(),
-        session: session.clone(),
-    };
     Ok(Some(Arc::new(Bound {
         layout,
         rows: table.map(|table| &table.rows),
-        snapshot,
+        snapshot: snapshot(),
     })))
 }
 

@@ -9,9 +9,10 @@ use nodedb_types::role::{Right, Role};
 
 use super::layout::Layout;
 use super::pg_other::configuration;
-use super::{NULL, PG_CATALOG, Row, Snapshot, Table, named};
+use super::{NULL, Row, Snapshot, Table, named};
 use crate::catalog::{Catalog, StateView};
 use crate::extension::STAT_STATEMENTS;
+use crate::name::PG_CATALOG;
 
 pub(super) static TABLES: &[Table] = &[
     named("pg_authid", roles),

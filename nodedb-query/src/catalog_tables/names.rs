@@ -6,6 +6,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
 
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
+use nodedb_types::quote::quoted;
 use nodedb_types::schema::View;
 use nodedb_types::trigger::Trigger;
 use nodedb_types::{Collection, RelationName, Result};
@@ -13,16 +14,16 @@ use nodedb_types::{Collection, RelationName, Result};
 use super::constraint::{self, Constraint};
 use super::description::descriptions;
 use super::index::{self, Listed};
-use super::lookup::{collection_oid, format_type, role_names, rule_oid};
+use super::lookup::{format_type, role_names};
 use super::pg_type::{EXTENSION_TYPES, POLYMORPHIC};
-use super::privilege::{AccessLookup, relations};
+use super::privilege::{Lookup, relations};
 use super::user_type::named_types;
-use super::{
-    PG_CATALOG, RoutineName, Snapshot, built_in, namespace_names, qualified, quoted, routine_oid,
-    type_names,
-};
+use super::{RoutineName, Snapshot, built_in, namespace_names, routine_oid};
 use crate::catalog::Registry;
+use crate::catalog::lookup::{Definition, NameLookup};
 use crate::function::registry::{canonical, missing};
+use crate::name::{PG_CATALOG, qualified, type_names};
+use crate::oid::{collection_oid, rule_oid};
 use crate::routine::Routine;
 
 /// The objects of one kind.
@@ -50,25 +51,6 @@ pub(super) struct Maps {
     triggers: OnceLock<HashMap<i64, TableTrigger>>,
     routines: OnceLock<HashMap<i64, Arc<Routine>>>,
     comments: OnceLock<HashMap<i64, Comments>>,
-}
-
-/// What a function such as `pg_get_indexdef` gives.
-#[derive(Clone, Copy)]
-pub(crate) enum Definition {
-    Index,
-    /// One column of an index, from 1.
-    IndexColumn(usize),
-    Constraint,
-    Trigger,
-    View,
-    Rule,
-    Routine,
-    Arguments,
-    IdentityArguments,
-    Result,
-    Body,
-    PartitionKey,
-    PartitionConstraint,
 }
 
 impl Names {
@@ -197,14 +179,37 @@ fn with_visibility(
         .collect()
 }
 
-impl AccessLookup {
+impl Lookup {
     fn names(&self, registry: Registry) -> &Names {
         self.computed.maps.names[registry as usize]
             .get_or_init(|| Names::of(&self.snapshot, registry))
     }
 
-    /// The name of an object, or its number if there is none.
-    pub(crate) fn name_of(&self, registry: Registry, oid: i64) -> String {
+    /// Whether an extension that is installed has this type or its elements.
+    fn is_installed(&self, oid: i64) -> bool {
+        let of = nodedb_types::DataType::from_oid(oid as u32).map(|of| of.element_or_self().oid());
+        self.snapshot
+            .catalog
+            .extensions()
+            .iter()
+            .any(|own| of.is_some_and(|of| own.package.types.contains(&of)))
+    }
+
+    fn table(&self, oid: i64) -> Option<&Arc<Collection>> {
+        let all = || {
+            self.snapshot
+                .catalog
+                .collections()
+                .into_iter()
+                .map(|own| (crate::oid::table_oid(&own), own))
+                .collect()
+        };
+        self.computed.maps.tables.get_or_init(all).get(&oid)
+    }
+}
+
+impl NameLookup for Lookup {
+    fn name_of(&self, registry: Registry, oid: i64) -> String {
         match self.names(registry).shown.get(&oid) {
             Some(name) => name.clone(),
             None if oid == 0 => "-".to_owned(),
@@ -217,13 +222,7 @@ impl AccessLookup {
         }
     }
 
-    /// The OID of an object by its name. Without such an object the result is `None`, unless it `must_exist`.
-    pub(crate) fn oid_of(
-        &self,
-        registry: Registry,
-        text: &str,
-        must_exist: bool,
-    ) -> Result<Option<i64>> {
+    fn oid_of(&self, registry: Registry, text: &str, must_exist: bool) -> Result<Option<i64>> {
         if must_exist && let Ok(oid) = (if text == "-" { "0" } else { text }).parse::<u32>() {
             return Ok(Some(oid.into()));
         }
@@ -246,11 +245,11 @@ impl AccessLookup {
         }
     }
 
-    pub(crate) fn is_visible(&self, registry: Registry, oid: i64) -> bool {
+    fn is_visible(&self, registry: Registry, oid: i64) -> bool {
         !self.names(registry).hidden.contains(&oid)
     }
 
-    pub(crate) fn format_type(&self, oid: i64, modifier: i32) -> String {
+    fn format_type(&self, oid: i64, modifier: i32) -> String {
         let built_in = format_type(oid, modifier);
         let is_of_extension =
             oid >= EXTENSION_TYPES && oid < collection_oid(nodedb_types::CollectionId(0));
@@ -263,17 +262,7 @@ impl AccessLookup {
         }
     }
 
-    /// Whether an extension that is installed has this type or its elements.
-    fn is_installed(&self, oid: i64) -> bool {
-        let of = nodedb_types::DataType::from_oid(oid as u32).map(|of| of.element_or_self().oid());
-        self.snapshot
-            .catalog
-            .extensions()
-            .iter()
-            .any(|own| of.is_some_and(|of| own.package.types.contains(&of)))
-    }
-
-    pub(crate) fn temporary_schema(&self) -> i64 {
+    fn temporary_schema(&self) -> i64 {
         let own = self.snapshot.session.path.temporary.as_deref();
         namespace_names(&self.snapshot.catalog)
             .into_iter()
@@ -281,15 +270,14 @@ impl AccessLookup {
             .map_or(0, |(oid, _)| oid)
     }
 
-    pub(crate) fn role_name(&self, oid: i64) -> Option<String> {
+    fn role_name(&self, oid: i64) -> Option<String> {
         role_names(&self.snapshot.catalog)
             .into_iter()
             .find(|(known, _)| *known == oid)
             .map(|(_, name)| name)
     }
 
-    /// `class`: the catalog's table that has the object. `column`: 0 for the object itself.
-    pub(crate) fn comment(&self, oid: i64, class: Option<&str>, column: i32) -> Option<&str> {
+    fn comment(&self, oid: i64, class: Option<&str>, column: i32) -> Option<&str> {
         let all = self.computed.maps.comments.get_or_init(|| {
             let mut all: HashMap<i64, Comments> = HashMap::new();
             for one in descriptions(&self.snapshot.catalog) {
@@ -306,30 +294,16 @@ impl AccessLookup {
         found.map(|own| &*own.2)
     }
 
-    fn table(&self, oid: i64) -> Option<&Arc<Collection>> {
-        let all = || {
-            self.snapshot
-                .catalog
-                .collections()
-                .into_iter()
-                .map(|own| (super::table_oid(&own), own))
-                .collect()
-        };
-        self.computed.maps.tables.get_or_init(all).get(&oid)
-    }
-
-    /// The OIDs of a table and of those that it is a partition of. None unless it is partitioned or a partition.
-    pub(crate) fn ancestors(&self, oid: i64) -> Vec<i64> {
+    fn ancestors(&self, oid: i64) -> Vec<i64> {
         let first = self
             .table(oid)
             .filter(|table| table.is_partitioned() || table.bound().is_some());
         std::iter::successors(first.cloned(), |own| self.snapshot.catalog.parent(own))
-            .map(|own| super::table_oid(&own))
+            .map(|own| crate::oid::table_oid(&own))
             .collect()
     }
 
-    /// `None` if there is no such object.
-    pub(crate) fn definition(&self, what: Definition, oid: i64, is_pretty: bool) -> Option<String> {
+    fn definition(&self, what: Definition, oid: i64, is_pretty: bool) -> Option<String> {
         let (snapshot, maps) = (&self.snapshot, &self.computed.maps);
         let (catalog, show) = (&snapshot.catalog, &|text: &str| snapshot.expression(text));
         let index = || {

@@ -6,19 +6,18 @@ use std::sync::Arc;
 use nodedb_types::access::{Access, ObjectKind, Part, Privilege};
 use nodedb_types::datatype::oid::of_type;
 use nodedb_types::properties::ReplicaIdentity;
-use nodedb_types::schema::Identity;
-use nodedb_types::schema::View;
+use nodedb_types::schema::{Identity, View};
 use nodedb_types::{Collection, Column, DataType, Engine, RelationName, Value};
 
 use super::access::{Roles, owner_oid};
 use super::layout::LAYOUTS;
-use super::lookup::{collection_oid, default_oid, namespace_of, rule_oid, table_oid};
+use super::lookup::namespace_of;
 use super::pg_type::{alignment, storage, type_of_column};
-use super::sequence::{self, sequence_oid};
 use super::stored::parenthesized;
-use super::{Row, Snapshot, Table, built_in, index, list_or_null, named};
-use crate::VERSIONING_OPTION;
+use super::{Row, Snapshot, Table, built_in, index, list_or_null, named, sequence};
 use crate::array::{DIMENSIONS, TILE_INDEX, is_array, is_tile_index};
+use crate::catalog::VERSIONING_OPTION;
+use crate::oid::{collection_oid, default_oid, rule_oid, sequence_oid, table_oid};
 use crate::user_type::Body;
 
 pub(super) static TABLES: &[Table] = &[

@@ -1,22 +1,21 @@
 //! Schemas, databases, roles, settings, collations and change streams in `pg_catalog`.
 
-use crate::collation;
 use std::sync::Arc;
 
-use nodedb_types::DatabaseId;
-use nodedb_types::Value;
-use nodedb_types::access::Part;
-use nodedb_types::access::{Access, ObjectKind, Privilege};
+use nodedb_types::access::{Access, ObjectKind, Part, Privilege};
 use nodedb_types::database::StoredSettings;
 use nodedb_types::role::{Right, Role};
 use nodedb_types::schema::Stream;
+use nodedb_types::{DatabaseId, Value};
 
 use super::access::{Roles, owner_oid};
 use super::layout::{LAYOUTS, Layout};
-use super::lookup::{OWNER_OID, PG_CATALOG_OID, namespace_names};
-use super::table_oid;
-use super::{NO, NULL, Snapshot, Table, Values, YES, int, oid, table_of, text};
-use super::{Row, list_or_null, named};
+use super::lookup::namespace_names;
+use super::{
+    NO, NULL, Row, Snapshot, Table, Values, YES, int, list_or_null, named, oid, table_of, text,
+};
+use crate::collation;
+use crate::oid::{OWNER_OID, PG_CATALOG_OID, table_oid};
 
 pub(super) static TABLES: &[Table] = &[
     table_of("pg_namespace", "oid, nspname, nspowner, nspacl",
@@ -49,8 +48,6 @@ named("collation_character_set_applicability", |snapshot| standard_collations(sn
     table_of("pg_tablespace", "oid, spcname, spcowner, spcacl, spcoptions",
         tablespaces,
     ),
-
-
 
 ];
 
@@ -115,7 +112,7 @@ fn initial_privileges(snapshot: &Snapshot) -> Vec<Row> {
     let schema = row(
         PG_CATALOG_OID,
         "pg_namespace",
-        roles.acl(&snapshot.schema_access(super::PG_CATALOG)),
+        roles.acl(&snapshot.schema_access(crate::name::PG_CATALOG)),
     );
     tables.chain([schema]).collect()
 }
@@ -140,7 +137,7 @@ fn groups(snapshot: &Snapshot) -> Vec<Row> {
 /// The rows of `information_schema` about each collation.
 fn standard_collations(snapshot: &Snapshot, more: &Row) -> Vec<Row> {
     let row = |own: Values| {
-        [row! { collation_catalog: snapshot.database(), collation_schema: super::PG_CATALOG, collation_name: own[1].clone() }, more.clone()].concat()
+        [row! { collation_catalog: snapshot.database(), collation_schema: crate::name::PG_CATALOG, collation_name: own[1].clone() }, more.clone()].concat()
     };
     collations(snapshot).into_iter().map(row).collect()
 }
@@ -229,7 +226,7 @@ fn streams(snapshot: &Snapshot) -> Vec<Values> {
         let options = &stream.options;
         let listed = |columns: &Vec<usize>| {
             let kept = collection.kept().filter(|at| columns.contains(at));
-            kept.map(|at| super::quoted(&collection.columns[at].name))
+            kept.map(|at| nodedb_types::quote::quoted(&collection.columns[at].name))
                 .collect::<Vec<_>>()
                 .join(", ")
         };

@@ -6,10 +6,9 @@ use nodedb_types::datatype::{CatalogType, TYPES};
 use nodedb_types::{CollectionId, Column, DataType, RelationName};
 
 use super::access::owner_oid;
-use super::lookup::{
-    OWNER_OID, PG_CATALOG_OID, PUBLIC_OID, collection_oid, namespace_of, table_oid,
-};
+use super::lookup::namespace_of;
 use super::{Row, Snapshot, Table, built_in, named};
+use crate::oid::{OWNER_OID, PG_CATALOG_OID, PUBLIC_OID, collection_oid, table_oid};
 use crate::user_type::{Body, Declared};
 
 pub(super) static TABLES: &[Table] = &[named("pg_type", types), named("pg_range", ranges)];
@@ -256,7 +255,7 @@ fn types(snapshot: &Snapshot) -> Vec<Row> {
                     .map(|text| snapshot.expression(text));
                 let own = Type {
                     length: stored_as.typlen(),
-                    category: crate::expr::types::category(stored_as),
+                    category: crate::coercion::category(stored_as),
                     stored_as,
                     collation: collation(None, stored_as),
                     functions: "domain_".to_owned(),

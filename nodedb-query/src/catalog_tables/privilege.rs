@@ -8,82 +8,26 @@ use std::sync::Arc;
 
 use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
 use nodedb_types::database::Database;
-use nodedb_types::schema::View;
-use nodedb_types::sequence::Sequence;
-use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState, Value};
+use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState, Value};
 
 use super::cache::Computed;
-use super::lookup::{collection_oid, namespace_names, no_relation, relation_name};
-use super::sequence::sequence_oid;
-use super::table_oid;
+use super::lookup::namespace_names;
 use super::{RoutineName, Snapshot, routine_oid, table};
-use crate::bind::denied;
-use crate::catalog::{Catalog, Registry, SessionInfo};
+use crate::catalog::lookup::{AccessLookup, Object, Relation};
+use crate::catalog::{Catalog, Registry};
 use crate::function::registry::{canonical, missing};
+use crate::name::{denied, no_relation, relation_name};
+use crate::oid::{collection_oid, sequence_oid, table_oid};
 use crate::routine::Routine;
 
-/// A relation with what says who may use it.
-#[derive(Clone)]
-pub(crate) struct Relation {
-    pub name: RelationName,
-    object: Object,
-}
-
-#[derive(Clone)]
-enum Object {
-    Table(Arc<Collection>),
-    View(Arc<View>),
-    Sequence(Arc<Sequence>),
-    /// An index, a property graph, a composite type or a table of the catalog.
-    Other(Access),
-}
-
-impl Relation {
-    fn system(name: RelationName) -> Relation {
-        let access = match super::is_secret(&name) {
-            true => Access::default(),
-            false => Access::open(ObjectKind::Table, Privilege::Select),
-        };
-        Relation {
-            name,
-            object: Object::Other(access),
-        }
-    }
-
-    pub(crate) fn kind(&self) -> ObjectKind {
-        match self.object {
-            Object::Sequence(_) => ObjectKind::Sequence,
-            _ => ObjectKind::Table,
-        }
-    }
-
-    pub(crate) fn access(&self) -> &Access {
-        match &self.object {
-            Object::Table(table) => &table.access,
-            Object::View(view) => &view.access,
-            Object::Sequence(sequence) => &sequence.access,
-            Object::Other(access) => access,
-        }
-    }
-
-    /// The columns of a table or a view, with their positions.
-    pub(crate) fn columns(&self) -> Vec<(usize, &str)> {
-        match &self.object {
-            Object::Table(table) => {
-                let shown = table.shown();
-                shown.map(|(at, column)| (at, &*column.name)).collect()
-            }
-            Object::View(view) => {
-                let names = view.columns.iter().map(|(name, _)| name.as_str());
-                names.enumerate().collect()
-            }
-            _ => Vec::new(),
-        }
-    }
-
-    /// A table or a view that a user has created.
-    pub(super) fn has_rows(&self) -> bool {
-        matches!(self.object, Object::Table(_) | Object::View(_))
+fn system_relation(name: RelationName) -> Relation {
+    let access = match super::is_secret(&name) {
+        true => Access::default(),
+        false => Access::open(ObjectKind::Table, Privilege::Select),
+    };
+    Relation {
+        name,
+        object: Object::Other(access),
     }
 }
 
@@ -134,7 +78,7 @@ pub(super) fn relations(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Relation)> {
     all.extend(
         super::layout::LAYOUTS
             .iter()
-            .map(|layout| (layout.oid, Relation::system(layout.name.clone()))),
+            .map(|layout| (layout.oid, system_relation(layout.name.clone()))),
     );
     all
 }
@@ -145,7 +89,7 @@ pub(super) struct Relations {
 }
 
 /// The catalog that a statement with such functions was bound against.
-pub(crate) struct AccessLookup {
+pub(crate) struct Lookup {
     pub(super) snapshot: Snapshot,
     pub(super) computed: Arc<Computed>,
 }
@@ -160,55 +104,12 @@ fn role_of_oid(oid: i64) -> RoleId {
     RoleId(u32::try_from(oid).unwrap_or(u32::MAX))
 }
 
-impl AccessLookup {
-    pub(crate) fn new(catalog: &Arc<dyn Catalog>, session: &SessionInfo) -> AccessLookup {
-        let snapshot = Snapshot {
-            catalog: catalog.clone(),
-            session: session.clone(),
-        };
-        AccessLookup {
+impl Lookup {
+    pub(crate) fn new(snapshot: Snapshot) -> Lookup {
+        Lookup {
             computed: Computed::of(&snapshot),
             snapshot,
         }
-    }
-
-    /// The session's own role.
-    pub(crate) fn own_role(&self) -> RoleId {
-        self.snapshot.session.role
-    }
-
-    pub(crate) fn authority(&self, role: RoleId) -> Authority {
-        self.snapshot.catalog.authority(role)
-    }
-
-    /// The role that a name or an OID stands for. 42704 for a name that there is not.
-    pub(crate) fn role(&self, named: &Value) -> Result<RoleId> {
-        match named {
-            Value::Int8(oid) => Ok(role_of_oid(*oid)),
-            Value::Text(name) => {
-                let mut roles = self.snapshot.catalog.roles().into_iter();
-                let found = roles.find(|role| *role.name == **name);
-                found.map(|role| role.id).ok_or_else(|| no_role(name))
-            }
-            other => Err(Failure::internal(format!("a role named by {other:?}"))),
-        }
-    }
-
-    /// Whether a role belongs to another, by any way, and whether it may let others in.
-    pub(crate) fn membership(&self, member: RoleId, of: RoleId) -> (bool, bool) {
-        let roles = self.snapshot.catalog.roles();
-        let (mut all, mut at, mut is_admin) = (vec![member], 0, false);
-        while let Some(id) = all.get(at).copied() {
-            at += 1;
-            let found = roles.iter().find(|role| role.id == id);
-            for membership in found.iter().flat_map(|role| &role.member_of) {
-                is_admin |= membership.of == of && membership.is_admin;
-                if !all.contains(&membership.of) {
-                    all.push(membership.of);
-                }
-            }
-        }
-        (all.contains(&of), is_admin)
     }
 
     fn relations(&self) -> &Relations {
@@ -220,50 +121,6 @@ impl AccessLookup {
                 by_oid: all.into_iter().collect(),
             }
         })
-    }
-
-    /// A relation by its OID; `None` where there is none. Or by its name; 42P01 where there is none.
-    pub(crate) fn relation(&self, named: &Value) -> Result<Option<Relation>> {
-        let known = self.relations();
-        let text = match named {
-            Value::Int8(oid) => return Ok(known.by_oid.get(oid).cloned()),
-            Value::Text(text) => text,
-            other => return Err(Failure::internal(format!("a relation named by {other:?}"))),
-        };
-        let Snapshot { catalog, session } = &self.snapshot;
-        let (schema, name) = relation_name(text)?;
-        if let Some(schema) = &schema {
-            self.check_usage(schema)?;
-        }
-        let exists = |name: &RelationName| {
-            known.oids.contains_key(name) && (schema.is_some() || self.uses(name.schema()))
-        };
-        let found = super::find_relation(&session.path, schema.as_deref(), &name, exists);
-        if let Some(found) = known.oids.get(&found) {
-            return Ok(known.by_oid.get(found).cloned());
-        }
-        let schema = found.schema();
-        let is_system = table(schema, &name, catalog, session)?.is_some()
-            || catalog.virtual_table(schema, &name).is_some();
-        match is_system {
-            true => Ok(Some(Relation::system(RelationName::new(schema, name)))),
-            false => Err(no_relation(text)),
-        }
-    }
-
-    /// A routine by its OID; `None` where there is none. Or by its signature; 42883 where there is none.
-    pub(crate) fn routine(&self, named: &Value) -> Result<Option<Arc<Routine>>> {
-        let Snapshot { catalog, session } = &self.snapshot;
-        let Value::Text(text) = named else {
-            let mut all = catalog.routines().into_iter();
-            return Ok(all.find(|routine| *named == Value::Int8(routine_oid(routine))));
-        };
-        let wanted = canonical(Registry::Signature, text)?;
-        let mut names = RoutineName::all(catalog, session).into_iter();
-        match names.find(|name| name.accepted(true).contains(&wanted)) {
-            Some(name) => Ok(Some(name.routine)),
-            None => Err(missing(Registry::Signature, text)),
-        }
     }
 
     fn uses(&self, schema: &str) -> bool {
@@ -286,9 +143,92 @@ impl AccessLookup {
             false => Err(denied("schema", schema)),
         }
     }
+}
 
-    /// Who may use a schema, by its OID; `None` where there is none. Or by its name; 3F000 where there is none.
-    pub(crate) fn schema(&self, named: &Value) -> Result<Option<Access>> {
+impl AccessLookup for Lookup {
+    fn own_role(&self) -> RoleId {
+        self.snapshot.session.role
+    }
+
+    fn authority(&self, role: RoleId) -> Authority {
+        self.snapshot.catalog.authority(role)
+    }
+
+    fn role(&self, named: &Value) -> Result<RoleId> {
+        match named {
+            Value::Int8(oid) => Ok(role_of_oid(*oid)),
+            Value::Text(name) => {
+                let mut roles = self.snapshot.catalog.roles().into_iter();
+                let found = roles.find(|role| *role.name == **name);
+                found.map(|role| role.id).ok_or_else(|| no_role(name))
+            }
+            other => Err(Failure::internal(format!("a role named by {other:?}"))),
+        }
+    }
+
+    fn membership(&self, member: RoleId, of: RoleId) -> (bool, bool) {
+        let roles = self.snapshot.catalog.roles();
+        let (mut all, mut at, mut is_admin) = (vec![member], 0, false);
+        while let Some(id) = all.get(at).copied() {
+            at += 1;
+            let found = roles.iter().find(|role| role.id == id);
+            for membership in found.iter().flat_map(|role| &role.member_of) {
+                is_admin |= membership.of == of && membership.is_admin;
+                if !all.contains(&membership.of) {
+                    all.push(membership.of);
+                }
+            }
+        }
+        (all.contains(&of), is_admin)
+    }
+
+    fn relation(&self, named: &Value) -> Result<Option<Relation>> {
+        let known = self.relations();
+        let text = match named {
+            Value::Int8(oid) => return Ok(known.by_oid.get(oid).cloned()),
+            Value::Text(text) => text,
+            other => return Err(Failure::internal(format!("a relation named by {other:?}"))),
+        };
+        let Snapshot {
+            catalog, session, ..
+        } = &self.snapshot;
+        let (schema, name) = relation_name(text)?;
+        if let Some(schema) = &schema {
+            self.check_usage(schema)?;
+        }
+        let exists = |name: &RelationName| {
+            known.oids.contains_key(name) && (schema.is_some() || self.uses(name.schema()))
+        };
+        let found = super::find_relation(&session.path, schema.as_deref(), &name, exists);
+        if let Some(found) = known.oids.get(&found) {
+            return Ok(known.by_oid.get(found).cloned());
+        }
+        let schema = found.schema();
+        let is_system = table(schema, &name, &**catalog, || self.snapshot.clone())?.is_some()
+            || catalog.virtual_table(schema, &name).is_some();
+        match is_system {
+            true => Ok(Some(system_relation(RelationName::new(schema, name)))),
+            false => Err(no_relation(text)),
+        }
+    }
+
+    fn routine(&self, named: &Value) -> Result<Option<Arc<Routine>>> {
+        let Snapshot {
+            catalog, session, ..
+        } = &self.snapshot;
+        let Value::Text(text) = named else {
+            let mut all = catalog.routines().into_iter();
+            return Ok(all.find(|routine| *named == Value::Int8(routine_oid(routine))));
+        };
+        let wanted = canonical(Registry::Signature, text)?;
+        let mut names = RoutineName::all(catalog, session).into_iter();
+        match names.find(|name| name.accepted(true).contains(&wanted)) {
+            Some(name) => Ok(Some(name.routine)),
+            None => Err(missing(Registry::Signature, text)),
+        }
+    }
+
+    fn schema(&self, named: &Value) -> Result<Option<Access>> {
         let mut known = namespace_names(&self.snapshot.catalog).into_iter();
         let found = match named {
             Value::Int8(wanted) => known.find(|(oid, _)| oid == wanted),
@@ -305,8 +245,7 @@ impl AccessLookup {
         Ok(found.map(|(_, name)| self.snapshot.schema_access(&name)))
     }
 
-    /// The same for a database; 3D000 for an unknown name.
-    pub(crate) fn database(&self, named: &Value) -> Result<Option<Access>> {
+    fn database(&self, named: &Value) -> Result<Option<Access>> {
         let is_it = |database: &Arc<Database>| match named {
             Value::Text(name) => **name == *database.name,
             oid => *oid == Value::Int8(database.id.oid().into()),

@@ -6,17 +6,20 @@ use std::sync::Arc;
 use nodedb_types::access::ObjectKind;
 use nodedb_types::datatype::RowType;
 use nodedb_types::name::PUBLIC;
+use nodedb_types::quote::quoted;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, RelationName, Value};
 
 use super::access::{Roles, owner_oid};
-use super::lookup::{PG_CATALOG, collection_oid, namespace_of};
-use super::yes_or_no;
-use super::{NO, NULL, Snapshot, Table, Values, YES, int, oid, qualified, quoted, table_of, text};
-use super::{listed, named};
+use super::lookup::namespace_of;
+use super::{
+    NO, NULL, Snapshot, Table, Values, YES, int, listed, named, oid, table_of, text, yes_or_no,
+};
 use crate::catalog::{Catalog, SessionInfo};
-use crate::function::Volatility;
+use crate::name::{PG_CATALOG, qualified};
+use crate::oid::collection_oid;
 use crate::routine::{Declared, Form, Language, Mode, Parallel, Parameter, Routine, RoutineKind};
+use crate::volatility::Volatility;
 
 pub(super) static TABLES: &[Table] = &[
     named("pg_proc", |snapshot| super::built_in::procedures().chain(procedures(snapshot).into_iter().map(|own| listed(PROCEDURE_COLUMNS, own))).collect()),

@@ -7,8 +7,7 @@ use nodedb_types::access::{Access, ObjectKind};
 use nodedb_types::datatype::CatalogType;
 use nodedb_types::datatype::table::bit::is_bit_string;
 use nodedb_types::name::PUBLIC;
-use nodedb_types::schema::Identity;
-use nodedb_types::schema::View;
+use nodedb_types::schema::{Identity, View};
 use nodedb_types::sequence::Sequence;
 use nodedb_types::view::CheckOption;
 use nodedb_types::{Column, DataType, RelationName};
@@ -16,9 +15,8 @@ use nodedb_types::{Column, DataType, RelationName};
 use super::access::Roles;
 use super::layout::LAYOUTS;
 use super::pg_type::EXTENSION_TYPES;
-use super::{PG_CATALOG, Row, Snapshot, Table, named, namespace_names, yes_or_no};
-use crate::bind::updatable_columns;
-use crate::plan::Command;
+use super::{Row, Snapshot, Table, named, namespace_names, yes_or_no};
+use crate::name::PG_CATALOG;
 use crate::user_type::Body;
 
 const TABLE: ObjectKind = ObjectKind::Table;
@@ -171,7 +169,7 @@ fn tables(snapshot: &Snapshot) -> Vec<Row> {
 
 /// For each column of a view, whether it can be written. Empty if the view is not automatically updatable.
 fn updatable(snapshot: &Snapshot, view: &Arc<View>) -> Vec<bool> {
-    updatable_columns(view, Command::Update, &snapshot.context()).unwrap_or_default()
+    snapshot.binder.updatable_columns(view, &snapshot.context())
 }
 
 fn views(snapshot: &Snapshot) -> Vec<Row> {

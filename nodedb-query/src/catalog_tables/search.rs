@@ -7,7 +7,8 @@ use nodedb_types::RelationName;
 use nodedb_types::name::{OWN_TEMPORARY, SearchPath};
 
 use super::layout::Layout;
-use super::{INFORMATION_SCHEMA, PG_CATALOG, monitoring};
+use super::monitoring;
+use crate::name::{INFORMATION_SCHEMA, PG_CATALOG};
 use crate::routine::is_listing;
 
 /// The relations of `pg_catalog` that the control plane provides.

@@ -6,15 +6,12 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::arrow_map::BatchBuilder;
-use nodedb_types::sequence::Sequence;
-use nodedb_types::{DataType, Failure, RelationName, Result, SequenceId, Value};
+use nodedb_types::{DataType, Failure, RelationName, Result, Value};
 
 use super::access::Roles;
 use super::{NULL, Snapshot, Table, Values, int, oid, table_of, text};
 use crate::catalog::{Catalog, ResultColumn, SequenceState, VirtualTable};
-
-/// First OID of sequences; above those of everything else.
-const SEQUENCE_OIDS: i64 = 1 << 30;
+use crate::oid::sequence_oid;
 
 pub(super) static TABLES: &[Table] = &[
     table_of("pg_sequence", "seqrelid, seqtypid, seqstart, seqincrement, seqmax, seqmin, seqcache, seqcycle",
@@ -31,15 +28,6 @@ pub(super) static TABLES: &[Table] = &[
         information,
     ),
 ];
-
-pub(crate) fn sequence_oid(sequence: &Sequence) -> i64 {
-    SEQUENCE_OIDS + i64::from(sequence.id.0)
-}
-
-pub(crate) fn sequence_of_oid(oid: i64) -> Option<SequenceId> {
-    let id = oid.checked_sub(SEQUENCE_OIDS)?;
-    u32::try_from(id).ok().map(SequenceId)
-}
 
 fn definitions(snapshot: &Snapshot) -> Vec<Values> {
     let row = |state: SequenceState| {

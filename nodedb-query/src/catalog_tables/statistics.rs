@@ -6,10 +6,9 @@ use std::sync::Arc;
 use nodedb_types::Collection;
 use nodedb_types::database::Database;
 
-use super::lookup::table_oid;
-use super::sequence::sequence_oid;
 use super::{Row, Snapshot, Table, index, named};
 use crate::catalog::Counted;
+use crate::oid::{sequence_oid, table_oid};
 
 pub(super) static TABLES: &[Table] = &[
     named("pg_stat_all_tables", counted_tables),

@@ -8,16 +8,59 @@ use std::sync::Arc;
 use nodedb_sql::name::{ident, lowered};
 use nodedb_sql::parse;
 use nodedb_sql::print::{Edits, Print};
+use nodedb_types::access::Condition;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, RelationName};
+use nodedb_types::{Collection, CollectionId, IndexId, RelationName, Result};
 use sqlparser::ast::{self, Expr};
 use sqlparser::tokenizer::Location;
 
-use super::{Snapshot, qualified, relation_name};
-use crate::bind::{BindContext, CallSite};
-use crate::catalog::{ObjectLiteral, Registry};
+use super::{ObjectLiteral, Snapshot};
+use crate::catalog::Registry;
+use crate::context::BindContext;
 use crate::extension::Package;
+use crate::name::{qualified, relation_name};
+
+/// What only the binder can tell about a stored definition. The binder reads the catalog's tables, so it passes itself in.
+pub(crate) trait DefinitionBinder: Send + Sync {
+    /// Whether a built-in function has this name.
+    fn is_built_in(&self, name: &str) -> bool;
+
+    /// The query of a view in which every name of an object has its schema.
+    fn qualified_view(&self, view: &View, context: &BindContext<'_>) -> Result<String>;
+
+    /// The condition of a policy in which every name of an object has its schema.
+    fn qualified_policy(
+        &self,
+        table: &Arc<Collection>,
+        condition: &Condition,
+        context: &BindContext<'_>,
+    ) -> Result<String>;
+
+    /// The routines that a view calls.
+    fn called_routines(&self, view: &View, context: &BindContext<'_>) -> Vec<CollectionId>;
+
+    /// The full-text indexes that a view searches, and as `None` the primary keys by which it groups other columns.
+    fn needed_indexes(
+        &self,
+        view: &View,
+        context: &BindContext<'_>,
+    ) -> Vec<(CollectionId, Option<IndexId>)>;
+
+    /// Whether a column that was added later would change the meaning of a view's text.
+    fn is_view_shadowed(&self, view: &Arc<View>, context: &BindContext<'_>) -> bool;
+
+    /// Whether a column that was added later would change the meaning of a policy's text.
+    fn is_policy_shadowed(
+        &self,
+        table: &Arc<Collection>,
+        condition: &Condition,
+        context: &BindContext<'_>,
+    ) -> bool;
+
+    /// For each column of a view, whether an `UPDATE` can set it. Empty if the view cannot be updated.
+    fn updatable_columns(&self, view: &Arc<View>, context: &BindContext<'_>) -> Vec<bool>;
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -132,7 +175,7 @@ impl Snapshot {
     /// The types, routines and relations that the literals of a stored text name, by their OIDs.
     pub(super) fn literal_targets(&self, text: &str) -> Vec<(Registry, i64)> {
         let target = |literal: ObjectLiteral| {
-            let oid = literal.oid(&self.context(), &Arc::default())?;
+            let oid = literal.oid(self, &Arc::default())?;
             Some((literal.registry, oid))
         };
         let all = ObjectLiteral::all_in(text).into_iter();
@@ -164,7 +207,7 @@ impl Snapshot {
             }
             Kind::Routine => {
                 !self.catalog.routines_named(&name).is_empty()
-                    && (schema.is_some() || !crate::is_built_in(&name))
+                    && (schema.is_some() || !self.binder.is_built_in(&name))
             }
             _ => self.catalog.user_type(&name).is_some(),
         };
@@ -203,7 +246,7 @@ impl Snapshot {
         Edits::default().text_with(&tree, &mut |part| {
             let (location, literal) = ObjectLiteral::of(part)?;
             if literal.registry != Registry::Relation {
-                let shown = literal.respelled(&self.context(), &Arc::default(), &self.session.path);
+                let shown = literal.respelled(self, &Arc::default(), &self.session.path);
                 edits.operands.insert(location, shown?);
             }
             None
@@ -211,17 +254,26 @@ impl Snapshot {
         edits.text(&tree)
     }
 
-    /// The same for a definition that can read tables.
-    pub(super) fn definition(&self, site: CallSite<'_>) -> String {
-        let with_schemas = (!self.sees_public()).then(|| site.with_every_schema(&self.context()));
-        with_schemas
-            .and_then(Result::ok)
-            .unwrap_or_else(|| site.text().to_owned())
+    /// The stored query of a view or a property graph as this session would write it.
+    pub(super) fn view_text(&self, view: &View) -> String {
+        let qualify = || self.binder.qualified_view(view, &self.context());
+        let qualified = (!self.sees_public()).then(qualify).and_then(Result::ok);
+        qualified.unwrap_or_else(|| view.query.to_string())
+    }
+
+    /// The stored condition of a policy as this session would write it.
+    pub(super) fn policy_text(&self, table: &Arc<Collection>, condition: &Condition) -> String {
+        let qualify = || {
+            self.binder
+                .qualified_policy(table, condition, &self.context())
+        };
+        let qualified = (!self.sees_public()).then(qualify).and_then(Result::ok);
+        qualified.unwrap_or_else(|| condition.text.to_string())
     }
 
     /// The query of a view, as `pg_get_viewdef` gives it.
     pub(super) fn query_of(&self, view: &View) -> String {
-        format!("{};", self.definition(CallSite::View(view)))
+        format!("{};", self.view_text(view))
     }
 
     /// The schema of `pg_trgm`, unless it is in the search path.
@@ -236,7 +288,7 @@ impl Snapshot {
         let exists = |other: &RelationName| self.catalog.has_relation(other);
         let meant = super::find_relation(&self.session.path, None, name, exists);
         match meant == *name && self.is_in_path(name) {
-            true => super::quoted(name),
+            true => nodedb_types::quote::quoted(name),
             false => qualified(name),
         }
     }
@@ -260,7 +312,8 @@ fn literal_mention(literal: &Expr) -> Option<Mention> {
     };
     let (schema, name) = relation_name(text).ok()?;
     let is_of_user = schema.is_some()
-        || !super::is_system_relation(super::PG_CATALOG, &name) && name.parse::<u32>().is_err();
+        || !super::is_system_relation(crate::name::PG_CATALOG, &name)
+            && name.parse::<u32>().is_err();
     is_of_user.then(|| Mention {
         kind: Kind::Relation,
         unqualified_at: schema.is_none().then_some(span.start),

@@ -11,11 +11,10 @@ use nodedb_types::trigger::{Event, Timing, Trigger};
 use nodedb_types::{Collection, RelationName, Value};
 use sqlparser::ast::{Expr, ObjectName};
 
-use super::lookup::collection_oid;
 use super::stored::{bare, parenthesized};
-use super::table_oid;
 use super::{NULL, Snapshot, Table, Values, int, oid, table_of, text};
 use crate::catalog::Catalog;
+use crate::oid::{collection_oid, table_oid};
 
 pub(super) static TABLES: &[Table] = &[
     table_of(

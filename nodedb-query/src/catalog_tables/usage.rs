@@ -6,10 +6,10 @@ use std::sync::Arc;
 use nodedb_types::{Collection, Column};
 
 use super::depend::{Edge, Object, edges};
-use super::lookup::rule_oid;
 use super::pg_class::all_views;
 use super::stored::columns_in;
 use super::{Row, Snapshot, Table, constraint, named, routine_oid};
+use crate::oid::rule_oid;
 
 pub(super) static TABLES: &[Table] = &[
     named("view_table_usage", |snapshot| {

@@ -25,7 +25,7 @@ use nodedb_types::{DataType, Value};
 use super::distinct::Distinct;
 use super::error::wrap;
 use crate::aggregate::SUMMED_DIGITS_MAX;
-use crate::expr::builder::array_of;
+use crate::batch::array_of;
 use crate::function::compare::order;
 
 /// `sum(bigint | numeric)` and `avg(bigint | numeric)`.
@@ -143,7 +143,7 @@ impl Accumulator for Best {
     }
 
     fn size(&self) -> usize {
-        size_of::<Best>() + crate::expr::fold::bytes(&self.value)
+        size_of::<Best>() + crate::size::heap_bytes(&self.value)
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {

@@ -18,10 +18,10 @@ use nodedb_types::{DataType, Failure, Value};
 
 use super::error::wrap;
 use super::stop;
+use crate::batch::array_of;
 use crate::expr::Expr;
-use crate::expr::builder::array_of;
+use crate::expr::rel::{AggregateCall, AggregateKind};
 use crate::function::compare;
-use crate::rel::{AggregateCall, AggregateKind};
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct AtTime {

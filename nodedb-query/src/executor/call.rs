@@ -14,7 +14,7 @@ use super::cell::Computed;
 use super::error::wrap;
 use super::operator::{Input, operator};
 use super::threads;
-use crate::expr::builder::batch_of;
+use crate::batch::batch_of;
 use crate::expr::{Expr, call};
 use crate::routine::{Callee, Pieces, Routines};
 

@@ -13,7 +13,7 @@ use nodedb_types::vector::as_elements;
 use nodedb_types::{DataType, Failure, SqlState, Value};
 
 use super::error::wrap;
-use crate::expr::builder::array_of;
+use crate::batch::array_of;
 use crate::function::vector::computed_halfvec;
 
 #[derive(Debug, PartialEq, Eq, Hash)]

@@ -15,18 +15,17 @@ use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
 use nodedb_types::arrow_map::{arrow_type, value_at};
-use nodedb_types::budget;
 use nodedb_types::datatype::table::json::jsonb_from_written;
 use nodedb_types::json::{self, Json};
-use nodedb_types::{DataType, Failure, SqlState, Value};
+use nodedb_types::{DataType, Failure, SqlState, Value, budget};
 
 use super::error::wrap;
 use super::stop;
+use crate::batch::array_of;
 use crate::expr::Expr;
-use crate::expr::builder::array_of;
+use crate::expr::rel::{AggregateCall, AggregateKind};
 use crate::function::json_text::{aggregated_array, aggregated_object};
 use crate::function::{compare, key_of};
-use crate::rel::{AggregateCall, AggregateKind};
 
 /// How the values of a call are put together.
 #[derive(Debug, Clone)]
@@ -138,7 +137,7 @@ pub(super) struct Collected {
 }
 
 fn bytes_of(value: &Value) -> usize {
-    crate::expr::fold::bytes(value) + size_of::<Value>()
+    crate::size::heap_bytes(value) + size_of::<Value>()
 }
 
 /// The order of two values, NULL being greatest before the direction is looked at.

@@ -28,7 +28,7 @@ use nodedb_types::value::one_nan_f64;
 use nodedb_types::{DataType, Result, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::expr::builder::array_of;
+use crate::batch::array_of;
 use crate::function::compare::{is_compared_by_key, order, sortable};
 
 #[derive(Clone)]

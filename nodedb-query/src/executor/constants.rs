@@ -5,9 +5,9 @@
 
 use nodedb_types::{DataType, Value};
 
-use crate::expr::builder::{rows_only, single};
+use crate::batch::{rows_only, single};
+use crate::expr::rel::Rel;
 use crate::expr::{ColumnId, Expr, eval};
-use crate::rel::Rel;
 
 type Constants = Vec<(ColumnId, Expr)>;
 

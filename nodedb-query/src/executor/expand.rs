@@ -9,17 +9,16 @@ use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion_common::{DataFusionError, Result};
 use futures::{StreamExt, TryStreamExt, stream};
 use nodedb_types::arrow_map::{arrow_type, value_at};
-use nodedb_types::budget;
-use nodedb_types::{DataType, Value};
+use nodedb_types::{DataType, Value, budget};
 
 use super::call::Port;
 use super::cell::single_rows;
 use super::error::wrap;
 use super::operator::{Input, operator};
 use super::series::Series;
-use crate::expr::builder::array_of;
+use crate::batch::array_of;
+use crate::expr::rel::SetCallKind;
 use crate::expr::{Expr, eval};
-use crate::rel::SetCallKind;
 use crate::routine::Routines;
 
 /// Most values that one call may give for one row, which are in memory at once.

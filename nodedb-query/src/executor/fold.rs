@@ -12,9 +12,9 @@ use nodedb_types::{DataType, Value};
 
 use super::error::wrap;
 use crate::aggregate::Fold;
+use crate::batch::array_of;
 use crate::expr::Expr;
-use crate::expr::builder::array_of;
-use crate::rel::AggregateCall;
+use crate::expr::rel::AggregateCall;
 
 /// The function for a call of a fold.
 pub(super) fn of(fold: &'static Fold, call: &AggregateCall) -> Arc<AggregateUDF> {

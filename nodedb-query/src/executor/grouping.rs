@@ -18,19 +18,13 @@ use datafusion_physical_plan::aggregates::{AggregateExec, AggregateMode, Physica
 use futures::{StreamExt, stream};
 use nodedb_types::{DataType, Value};
 
-use super::aggregate;
-use super::at_time;
 use super::cell::{Cell, Computed, Form, compute, schema_of_cells};
-use super::centroid;
-use super::collect;
-use super::fold;
-use super::key;
 use super::operator::{Input, operator};
-use super::sketch;
 use super::variance::{self, Statistic};
+use super::{aggregate, at_time, centroid, collect, fold, key, sketch};
+use crate::expr::rel::{AggregateCall, AggregateKind};
 use crate::expr::{ColumnId, Expr};
-use crate::function::compare::is_compared_by_key;
-use crate::rel::{AggregateCall, AggregateKind};
+use crate::function::compare::{has_canonical, is_compared_by_key, is_its_key};
 
 /// Columns that are computed for an aggregation, each once.
 #[derive(Default)]
@@ -147,7 +141,7 @@ impl Prepared {
 
 /// The form in which a key is grouped by.
 pub(super) fn key_form(data_type: DataType) -> Form {
-    match key::is_its_key(data_type) {
+    match is_its_key(data_type) {
         true => Form::Plain,
         false => Form::Key,
     }
@@ -320,7 +314,7 @@ impl Part {
             // What is only counted is not shown.
             AggregateKind::Count if call.distinct => Form::Key,
             AggregateKind::Hyperloglog | AggregateKind::ApproxCountDistinct => Form::Key,
-            _ if call.distinct && !collects && key::has_canonical(e.data_type()) => Form::Canonical,
+            _ if call.distinct && !collects && has_canonical(e.data_type()) => Form::Canonical,
             _ => Form::Plain,
         };
         let mut arguments: Vec<Arc<dyn PhysicalExpr>> = call

@@ -16,9 +16,9 @@ use nodedb_types::arrow_map::{arrow_type, value_at};
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
 use nodedb_types::{DataType, Result, Value};
 
-use crate::expr::builder::array_of;
-use crate::function::compare;
-use crate::rel::AggregateKind;
+use crate::batch::array_of;
+use crate::expr::rel::AggregateKind;
+use crate::function::compare::{self, is_float};
 
 pub(super) use crate::function::compare::key_form as of;
 
@@ -27,21 +27,6 @@ pub(super) fn type_of_key(data_type: &DataType) -> Arrow {
         _ if compare::is_compared_by_key(data_type) => Arrow::Binary,
         _ => compare::sortable_type(&arrow_type(data_type)),
     }
-}
-
-/// Whether [`of`] changes nothing.
-pub(crate) fn is_its_key(data_type: DataType) -> bool {
-    let has_form = data_type == DataType::Interval || compare::is_compared_by_key(&data_type);
-    !has_form && !has_canonical(data_type)
-}
-
-fn is_float(data_type: DataType) -> bool {
-    matches!(data_type, DataType::Float4 | DataType::Float8)
-}
-
-/// Whether equal values of a type may differ in bits that [`canonical`] makes the same.
-pub(super) fn has_canonical(data_type: DataType) -> bool {
-    is_float(data_type) || data_type == DataType::Numeric(None)
 }
 
 /// Equal bits for equal values, of their own type.

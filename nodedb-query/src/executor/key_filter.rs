@@ -22,10 +22,10 @@ use nodedb_types::{DataType, Result, key};
 use super::key_set::{JoinKeys, KeyTest};
 use super::operator::{Input, operator};
 use crate::array::is_array;
-use crate::expr::types::is_integer;
+use crate::coercion::is_integer;
+use crate::expr::rel::{JoinKind, Rel, Scan, SetKind};
 use crate::expr::{ColumnId, Expr};
 use crate::planner::{Graph, visible};
-use crate::rel::{JoinKind, Rel, Scan, SetKind};
 use crate::rules::lookup::{FEW_KEYS, Lookup, covers};
 use crate::rules::slice::tiles_of_keys;
 

@@ -17,7 +17,7 @@ use nodedb_bridge::plan::SortedKeys;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Result, threshold};
 
-use crate::expr::types::is_integer;
+use crate::coercion::is_integer;
 use crate::rules::lookup::keys_of_values;
 
 const BITS_PER_KEY: usize = 128;

@@ -17,16 +17,19 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::vector::Metric;
 use nodedb_types::{DataType, Result, key};
 
-use super::probe::{is_in_recursion, known};
+use super::probe::known;
 use super::temporary::TemporaryFiles;
-use super::{RelationalPlan, RunContext, session};
-use crate::bind::Query;
+use super::{RunContext, session};
 use crate::catalog::ResultColumn;
+use crate::catalog::environment::Environment;
 use crate::expr::list::ConstantSet;
-use crate::expr::{ColumnId, CompareOp, Expr, fold};
-use crate::plan::Environment;
+use crate::expr::rel::recursion::is_in_recursion;
+use crate::expr::rel::{Query, Rel, Subquery, SubqueryKind};
+use crate::expr::{ColumnId, Expr};
+use crate::function::compare::CompareOp;
+use crate::plan::relational::RelationalPlan;
 use crate::planner::visible;
-use crate::rel::{Rel, Subquery, SubqueryKind};
+use crate::size::heap_bytes;
 
 /// The only column of a subquery that is evaluated. Neither the binder nor the planner gives this id.
 const KEY: ColumnId = ColumnId(u32::MAX - 1);
@@ -236,7 +239,7 @@ async fn evaluate(
         let (batch, mut bytes) = (batch?, 0);
         for row in 0..batch.num_rows() {
             let value = value_at(batch.column(0), row, &data_type)?;
-            bytes += BYTES_PER_KEY + 3 * fold::bytes(&value);
+            bytes += BYTES_PER_KEY + 3 * heap_bytes(&value);
             values.extend((!value.is_null()).then_some(value));
         }
         if charge.add(bytes).is_err() || charge.bytes() > context.account.limit() / MEMORY_SHARE {

@@ -61,13 +61,10 @@ use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::plan::{Get, ScanReport, SetQuery};
 use nodedb_types::Result;
 
-use crate::bind::Query;
-use crate::catalog::ResultColumn;
-use crate::plan::Environment;
+use crate::plan::relational::RelationalPlan;
 use crate::routine::Routines;
 
 pub(crate) use join::uses_tree;
-pub(crate) use key::is_its_key;
 pub use outline::Outline;
 pub use temporary::{TemporaryFile, TemporaryFiles, TemporaryFilesConfig};
 pub use threads::{Executor, ExecutorConfig, RowStream};
@@ -90,33 +87,6 @@ pub enum ScanItem {
     Batch(RecordBatch),
     Count(u64),
     Report(Box<ScanReport>),
-}
-
-/// A query for the relational executor, parameters filled in.
-pub struct RelationalPlan {
-    pub(crate) query: Query,
-    pub(crate) environment: Environment,
-}
-
-impl RelationalPlan {
-    pub(crate) fn new(query: Query, environment: Environment) -> RelationalPlan {
-        RelationalPlan { query, environment }
-    }
-
-    pub fn calls_routines(&self) -> bool {
-        self.query.rel.calls_routine()
-    }
-
-    /// Whether it is one row of calls with little work around them. Such a plan needs no thread of its own.
-    pub fn is_only_calls(&self) -> bool {
-        let expressions = session::one_row(self).unwrap_or_default();
-        let mut all = expressions.iter().map(|(_, e)| e);
-        all.clone().any(crate::expr::Expr::calls_routine) && all.all(crate::expr::call::is_light)
-    }
-
-    pub fn columns(&self) -> Vec<ResultColumn> {
-        self.query.columns.iter().map(|(_, c)| c.clone()).collect()
-    }
 }
 
 /// What a run reads from and charges to.

@@ -6,14 +6,15 @@ use std::convert::Infallible;
 use nodedb_bridge::plan::{Get, SetQuery};
 use nodedb_types::{DataType, Result, Value};
 
+use super::RunContext;
 use super::probe::{self, ahead, folded};
 use super::scan::{self, Read, ReadSource, Ready};
 use super::session::sizes;
-use super::{RelationalPlan, RunContext};
+use crate::catalog::environment::Environment;
 use crate::expr::Expr;
-use crate::plan::Environment;
+use crate::expr::rel::{Rel, Scan};
+use crate::plan::relational::RelationalPlan;
 use crate::planner::{self, Columns, Graph, Wanted, of_parts};
-use crate::rel::{Rel, Scan};
 use crate::rules::grouped::grouped;
 
 /// What `EXPLAIN` shows of a relational plan.

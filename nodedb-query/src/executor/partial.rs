@@ -20,17 +20,15 @@ use futures::StreamExt;
 use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::{DataType, Failure, Value};
 
-use super::RunContext;
 use super::cell::{Cell, Computed, Form, compute};
 use super::grouping::{Prepared, key_form, or_totals, output, results};
-use super::key;
 use super::key_filter::ScanFilters;
 use super::operator::Input;
-use super::scan;
 use super::stream::source;
+use super::{RunContext, key, scan};
+use crate::batch::{array_of, batch_of};
 use crate::expr::Expr;
-use crate::expr::builder::{array_of, batch_of};
-use crate::rel::{AggregateCall, AggregateKind};
+use crate::expr::rel::{AggregateCall, AggregateKind};
 use crate::rules::grouped::{Grouped, States, varying};
 
 /// Merges the groups that a query gives. Gives the keys in order, then the calls.

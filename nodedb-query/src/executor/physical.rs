@@ -14,7 +14,6 @@ use datafusion_physical_plan::limit::GlobalLimitExec;
 use futures::{StreamExt, stream};
 use nodedb_types::{DataType, Failure, Value};
 
-use super::RunContext;
 use super::algorithm::algorithm;
 use super::cell::{Cell, Computed, Form, compute, single_rows};
 use super::error::wrap;
@@ -23,7 +22,6 @@ use super::grouping::{Keys, group};
 use super::join::{JoinKey, JoinMode, JoinSpec, join};
 use super::key_filter::{KeyFilter, ScanFilters, below};
 use super::operator::{Input, operator};
-use super::partial;
 use super::recursion::{Working, recursive};
 use super::scan::{self, schema_of};
 use super::series::Series;
@@ -31,14 +29,18 @@ use super::shared::SharedRows;
 use super::sort::sort;
 use super::stream::{renamed, source};
 use super::window::windows;
+use super::{RunContext, partial};
+use crate::batch::{array_of, batch_of, result_schema, rows_only};
 use crate::catalog::VirtualTable;
-use crate::expr::builder::{array_of, batch_of, result_schema, rows_only};
+use crate::catalog::environment::Environment;
 use crate::expr::compiled::positioned;
-use crate::expr::{ColumnId, CompareOp, Expr};
-use crate::plan::Environment;
+use crate::expr::rel::{
+    AggregateCall, Rel, Scan, SetCall, SetCallKind, SetKind, SortKey, WindowCall, row_count,
+};
+use crate::expr::{ColumnId, Expr};
+use crate::function::compare::CompareOp;
 use crate::planner::{Columns, Graph, Wanted, of_inputs, of_parts, visible, with_effects};
-use crate::rel::{AggregateCall, Rel, Scan, SetCall, SetCallKind, SetKind, SortKey, WindowCall};
-use crate::rules::{self, grouped::grouped};
+use crate::rules::grouped::grouped;
 
 /// An operator and its columns, one per position.
 #[derive(Clone)]
@@ -259,7 +261,7 @@ impl Physical {
                 offset,
             } => {
                 let count = |e: &Option<Expr>, what| match e {
-                    Some(e) => rules::row_count(e, what).map_err(wrap),
+                    Some(e) => row_count(e, what).map_err(wrap),
                     None => Ok(None),
                 };
                 let rows = |n: u64| usize::try_from(n).unwrap_or(usize::MAX);
@@ -580,8 +582,7 @@ fn virtual_table(table: Arc<dyn VirtualTable>, columns: Columns, wanted: &Wanted
         }),
         false => source("Catalog Table", schema_of(&columns), move || {
             let project = |all: arrow::array::RecordBatch| {
-                all.project(&positions)
-                    .map_err(crate::expr::eval::arrow_failure)
+                all.project(&positions).map_err(crate::batch::arrow_failure)
             };
             stream::iter([table.rows().and_then(project)]).boxed()
         }),

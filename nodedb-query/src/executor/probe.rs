@@ -17,17 +17,18 @@ use nodedb_types::vector::Metric;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, key};
 
 use super::temporary::TemporaryFiles;
-use super::{RelationalPlan, RunContext, constants, key_subquery, session};
-use crate::bind::Query;
+use super::{RunContext, constants, key_subquery, session};
+use crate::batch::{rows_only, single};
 use crate::catalog::ResultColumn;
-use crate::expr::builder::{rows_only, single};
+use crate::catalog::environment::Environment;
 use crate::expr::fold::cast_constant;
 use crate::expr::list::ConstantSet;
+use crate::expr::rel::recursion::is_in_recursion;
+use crate::expr::rel::{Query, Rel, Subquery, SubqueryKind};
 use crate::expr::{Expr, eval};
 use crate::function::search::{ERROR_OF, FUSED_KEYS, KEYS};
 use crate::function::{Argument, Function, Kernel, Returns};
-use crate::plan::Environment;
-use crate::rel::{Rel, Subquery, SubqueryKind};
+use crate::plan::relational::RelationalPlan;
 
 /// What the evaluation of a subquery gave.
 type Outcome = std::result::Result<Value, Failure>;
@@ -85,34 +86,6 @@ pub(super) fn known(outcome: Outcome, returns: DataType) -> Expr {
         function: &FAILED,
         arguments: parts.map(text).into(),
         returns,
-    }
-}
-
-/// Whether a part reads the rows of a recursion that is not its own, and so has a value only
-/// within it.
-pub(crate) fn is_in_recursion(rel: &mut Rel, own: &mut Vec<String>) -> bool {
-    match rel {
-        Rel::Working { name, .. } => !own.contains(name),
-        Rel::Recursive {
-            name, start, step, ..
-        } => {
-            own.push(name.clone());
-            let found = is_in_recursion(start, own) || is_in_recursion(step, own);
-            own.pop();
-            found
-        }
-        other => {
-            let mut found = false;
-            for slot in other.expressions_mut() {
-                slot.visit(&mut |part| {
-                    if let Expr::Subquery(s) = part {
-                        found |= is_in_recursion(&mut s.rel.clone(), own);
-                    }
-                });
-            }
-            let mut inputs = other.inputs_mut().into_iter();
-            found || inputs.any(|input| is_in_recursion(input, own))
-        }
     }
 }
 

@@ -12,18 +12,18 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{Get, Order, Output, ScanReport, SetQuery};
 use nodedb_types::arrow_map::arrow_type;
-use nodedb_types::budget;
-use nodedb_types::{DataType, Failure};
+use nodedb_types::{DataType, Failure, budget};
 
 use super::cores::Cores;
 use super::key_filter::ScanFilters;
 use super::operator::Input;
 use super::stream::{Batches, source};
 use super::{Reports, RunContext, ScanItem, ScanRun, ScanStream};
+use crate::catalog::environment::Environment;
+use crate::expr::rel::{Rel, Scan};
 use crate::expr::{ColumnId, Expr, eval};
-use crate::plan::{Environment, Merge};
+use crate::plan::Merge;
 use crate::planner::{Columns, Wanted};
-use crate::rel::{Rel, Scan};
 use crate::rules::{self, ScanRequest, chain_of, plan_scan};
 
 /// The Arrow schema of columns by id.

@@ -9,24 +9,24 @@ use datafusion_execution::config::SessionConfig;
 use datafusion_execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion_execution::runtime_env::RuntimeEnvBuilder;
 use futures::future::try_join_all;
-use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt, stream};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt};
 use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::plan::{SetExpr, SetQuery};
-use nodedb_types::budget;
-use nodedb_types::{Failure, Result};
+use nodedb_types::{Failure, Result, budget};
 
 use super::call::Port;
 use super::error::unwrap;
 use super::memory::AccountPool;
 use super::physical::Physical;
 use super::temporary::TemporaryFiles;
-use super::{Outline, RelationalPlan, Reports, RunContext, key_subquery, probe, scan};
-use crate::expr::builder::{batch_of, result_schema, rows_only};
+use super::{Outline, Reports, RunContext, key_subquery, probe, scan};
+use crate::batch::{batch_of, result_schema, rows_only};
+use crate::expr::rel::Rel;
 use crate::expr::{ColumnId, Expr, call, eval};
 use crate::plan::Cost;
+use crate::plan::relational::{RelationalPlan, one_row};
 use crate::planner::{self, Sizes};
-use crate::rel::Rel;
 
 /// Most memory that a sort keeps for merging what it has put aside: DataFusion's default.
 const SORT_RESERVATION_BYTES_MAX: usize = 10 << 20;
@@ -149,19 +149,6 @@ fn constant<'p>(plan: &'p RelationalPlan, context: &RunContext) -> Option<&'p [(
         return None;
     }
     one_row(plan)
-}
-
-/// The expressions of a query that is a select list without subqueries.
-pub(super) fn one_row(plan: &RelationalPlan) -> Option<&[(ColumnId, Expr)]> {
-    let Rel::Project { input, expressions } = &plan.query.rel else {
-        return None;
-    };
-    let one_row =
-        matches!(&**input, Rel::Values { columns, rows } if columns.is_empty() && rows.len() == 1);
-    if !one_row || expressions.iter().any(|(_, e)| e.has_subquery()) {
-        return None;
-    }
-    Some(expressions)
 }
 
 fn constant_row(plan: &RelationalPlan, expressions: &[(ColumnId, Expr)]) -> Result<RecordBatch> {

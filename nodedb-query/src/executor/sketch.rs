@@ -16,7 +16,7 @@ use nodedb_types::Failure;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::error::wrap;
-use crate::rel::AggregateKind;
+use crate::expr::rel::AggregateKind;
 use crate::sketch::{Distinct, Quantiles, Sketch};
 
 #[derive(Debug, PartialEq, Eq, Hash)]

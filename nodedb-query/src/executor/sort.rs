@@ -11,7 +11,7 @@ use nodedb_types::DataType;
 use super::cell::{Cell, Computed, Form, compute};
 use super::grouping::{Cells, output};
 use super::operator::Input;
-use crate::rel::SortKey;
+use crate::expr::rel::SortKey;
 
 /// A computed column in the direction of a key.
 pub(super) fn direction(expr: Arc<dyn PhysicalExpr>, key: &SortKey) -> PhysicalSortExpr {
@@ -42,7 +42,7 @@ pub(super) fn sort(
         cells.push(Cell::new(output(at, *data_type), Form::Plain));
     }
     let order = keys.iter().map(|key| {
-        let form = match super::key::is_its_key(key.expr.data_type()) {
+        let form = match crate::function::compare::is_its_key(key.expr.data_type()) {
             true => Form::Plain,
             false => Form::Key,
         };

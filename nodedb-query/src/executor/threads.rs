@@ -28,10 +28,10 @@ use nodedb_types::{Failure, Result, SqlState};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
-use super::session;
 use super::stop::{self, Stop};
 use super::temporary::TemporaryFiles;
-use super::{RelationalPlan, RunContext};
+use super::{RunContext, session};
+use crate::plan::relational::RelationalPlan;
 
 /// Batches that wait between a query and its reader.
 const RESULT_BATCHES: usize = 2;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use crate::expr::rel::{AggregateCall, AggregateKind, Rel, SetCallKind, WindowCall, WindowKind};
 use crate::expr::{ColumnId, Expr};
 use crate::planner::Graph;
-use crate::rel::{AggregateCall, AggregateKind, Rel, SetCallKind, WindowCall, WindowKind};
 
 /// Longest name in characters; the rest of a computed column's expression is left out.
 const NAME_LENGTH_MAX: usize = 60;

@@ -9,8 +9,8 @@ use crate::executor::outline::{Asked, Planned, ScanOutline};
 use crate::executor::probe::ahead;
 use crate::executor::uses_tree;
 use crate::expr::Expr;
+use crate::expr::rel::{JoinKind, Rel, Scan, SetKind, SortKey};
 use crate::planner::{Wanted, of_inputs};
-use crate::rel::{JoinKind, Rel, Scan, SetKind, SortKey};
 use crate::{Outline, ScanRun};
 
 struct Tree<'a> {

@@ -2,8 +2,8 @@
 
 use super::Lines;
 use super::names::Names;
+use crate::expr::rel::walk::{Selector, Walk};
 use crate::planner::Wanted;
-use crate::rel::walk::{Selector, Walk};
 
 impl Lines<'_> {
     pub(super) fn walk(&mut self, walk: &Walk, names: &Names, wanted: &Wanted, depth: usize) {

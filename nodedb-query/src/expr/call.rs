@@ -15,12 +15,12 @@ use futures::future::BoxFuture;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Result, Value, budget};
 
-use super::builder::{array_of, batch_of};
-use super::eval::{self, arrow_failure, true_only};
-use super::fold::{bytes, may_be_long};
+use super::eval::{self, true_only};
+use super::fold::may_be_long;
 use super::{ColumnId, Expr};
-use crate::function::check_length;
+use crate::batch::{array_of, arrow_failure, batch_of};
 use crate::routine::{Callee, Routines};
+use crate::size::{check_length, heap_bytes};
 
 /// Calls that are sent to the session at once.
 const CALLS_PER_REQUEST: usize = 64;
@@ -204,7 +204,7 @@ async fn call(
         let rows = first..batch.num_rows().min(first + CALLS_PER_REQUEST);
         let given = budget::scope(|| rows.map(row).collect())?;
         let values = routines.call(callee, given).await?;
-        size += values.iter().map(bytes).sum::<usize>();
+        size += values.iter().map(heap_bytes).sum::<usize>();
         check_length(size)?;
         results.extend(values);
     }

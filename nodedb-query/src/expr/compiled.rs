@@ -1,19 +1,21 @@
 //! Expressions as the cores receive them.
 
+use std::cell::RefCell;
+use std::fmt;
+use std::sync::Arc;
+
 use arrow::array::{ArrayRef, RecordBatch};
 use nodedb_bridge::expression::{BatchExpression, Bounds, Input};
 use nodedb_types::json::Path;
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::list::LIST_MAX;
-use super::types::is_lossless;
-use super::{ColumnId, CompareOp, Expr, eval};
+use super::rel::Scan;
+use super::{ColumnId, Expr, eval};
+use crate::coercion::is_lossless;
 use crate::function::Kernel;
+use crate::function::compare::CompareOp;
 use crate::function::document::FIELD;
-use crate::rel::Scan;
-use std::cell::RefCell;
-use std::fmt;
-use std::sync::Arc;
 
 /// An expression whose columns are positions in the batch.
 #[derive(Clone)]

@@ -11,67 +11,23 @@ use std::sync::atomic::Ordering;
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, RecordBatch, new_empty_array, new_null_array,
 };
-use arrow::compute::{self, kernels::boolean};
+use arrow::compute;
+use arrow::compute::kernels::boolean;
 use arrow::datatypes::{Field, Fields, Schema};
 use nodedb_types::arrow_map::{arrow_type, value_at};
-use nodedb_types::budget;
-use nodedb_types::{DataType, Failure, Result, Value};
+use nodedb_types::{DataType, Failure, Result, Value, budget};
 
-use super::builder::{array_of, batch_of};
-use super::fold::{bytes, may_be_long};
+use super::Expr;
+use super::fold::may_be_long;
 use super::list::ConstantSet;
-use super::{CompareOp, Expr, cast};
-use crate::function::compare::with_one_nan;
-use crate::function::{Kernel, check_length, decimal};
+use crate::batch::{Evaluated, array_of, arrow_failure, batch_of};
+use crate::function::compare::{CompareOp, with_one_nan};
+use crate::function::{Kernel, cast, decimal};
 use crate::routine::not_callable;
+use crate::size::{check_length, heap_bytes};
 
 /// Rows of an operation over whole arrays that count as one unit of work.
 const ROWS_PER_UNIT: usize = 16;
-
-/// An array with a value per row, or one value for all of them.
-#[derive(Clone, Debug)]
-pub(crate) struct Evaluated {
-    pub array: ArrayRef,
-    pub scalar: bool,
-}
-
-impl Evaluated {
-    pub(crate) fn per_row(array: ArrayRef) -> Evaluated {
-        Evaluated {
-            array,
-            scalar: false,
-        }
-    }
-
-    /// The position of row `row`'s value.
-    pub(crate) fn at(&self, row: usize) -> usize {
-        if self.scalar { 0 } else { row }
-    }
-
-    pub(crate) fn value(&self, row: usize, data_type: &DataType) -> Result<Value> {
-        let value = value_at(&self.array, self.at(row), data_type)?;
-        budget::scan(bytes(&value));
-        Ok(value)
-    }
-
-    /// With a value for each of `rows` rows.
-    pub(crate) fn into_array(self, rows: usize) -> Result<ArrayRef> {
-        if !self.scalar {
-            return Ok(self.array);
-        }
-        if rows == 1 {
-            return Ok(self.array);
-        }
-        let bytes = self.array.to_data().get_slice_memory_size();
-        budget::reserve(bytes.map_err(arrow_failure)?.saturating_mul(rows));
-        let zeros = arrow::array::UInt32Array::from(vec![0; rows]);
-        compute::take(&self.array, &zeros, None).map_err(arrow_failure)
-    }
-}
-
-pub(crate) fn arrow_failure(error: arrow::error::ArrowError) -> Failure {
-    Failure::internal(format!("evaluating an expression: {error}"))
-}
 
 /// A value per row of `batch`. Without rows nothing is computed, constants neither: an operand with one
 /// value for all rows would meet one without any.
@@ -184,10 +140,10 @@ pub(crate) fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
                 return Err(Failure::internal("not a function of privileges"));
             };
             let values = match function.strict {
-                true => per_row(arguments, batch, |row| kernel(row, lookup))?,
+                true => per_row(arguments, batch, |row| kernel(row, &***lookup))?,
                 false => values_of(arguments, batch)?
                     .iter()
-                    .map(|row| kernel(row, lookup))
+                    .map(|row| kernel(row, &***lookup))
                     .collect::<Result<_>>()?,
             };
             Evaluated::per_row(array_of(returns, &values)?)
@@ -348,7 +304,7 @@ fn call(
             }
         };
         if is_long {
-            made += bytes(&result);
+            made += heap_bytes(&result);
             check_length(made.saturating_sub(given))?;
         }
         results.push(result);
@@ -362,7 +318,7 @@ fn call(
 /// Counts one pass over the arguments of a kernel, and room for a result of twice their size. A kernel that
 /// needs more time or memory counts that itself.
 pub(crate) fn pay_for_call(arguments: &[Value]) {
-    let size: usize = arguments.iter().map(bytes).sum();
+    let size: usize = arguments.iter().map(heap_bytes).sum();
     budget::scan(size);
     budget::reserve(2 * size);
 }

@@ -4,15 +4,16 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use nodedb_types::budget;
 use nodedb_types::datatype::Physical;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
-use super::builder::{rows_only, single};
 use super::list::ConstantSet;
-use super::{Expr, State, cast, eval, scalar};
-use crate::function::{Kernel, Volatility};
-use crate::plan::Environment;
+use super::{Expr, State, eval, scalar};
+use crate::batch::{rows_only, single};
+use crate::catalog::environment::Environment;
+use crate::function::{Kernel, cast};
+use crate::size::heap_bytes;
+use crate::volatility::Volatility;
 
 /// An odd number near 2^64 divided by the golden ratio: its multiples are spread evenly.
 const APART: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -46,7 +47,7 @@ impl<'a> Given<'a> {
                 format!("there is no parameter ${}", index + 1),
             )
         })?;
-        budget::reserve(bytes(value));
+        budget::reserve(heap_bytes(value));
         value.clone().coerce(data_type)
     }
 
@@ -194,7 +195,7 @@ impl Preparation {
             } => cast_constant(operand, to, explicit),
             other => constant(other),
         };
-        let Some(grown) = computed.constant().map(bytes) else {
+        let Some(grown) = computed.constant().map(heap_bytes) else {
             return e;
         };
         if grown > PREPARED_BYTES_MAX || self.kept_bytes + grown > PREPARED_BYTES_TOTAL {
@@ -220,21 +221,7 @@ pub(super) fn may_be_long(data_type: &DataType) -> bool {
 
 /// What the operands take, bytes, when all are constants.
 fn operand_bytes(e: &Expr) -> Option<usize> {
-    e.children().map(|c| c.constant().map(bytes)).sum()
-}
-
-/// What a value takes beside itself, bytes.
-pub(crate) fn bytes(value: &Value) -> usize {
-    match value {
-        Value::Text(text) | Value::Jsonb(text) => text.len(),
-        Value::Logical(value) => value.byte_length(),
-        Value::Bytea(bytes) | Value::Geometry(bytes) | Value::Geography(bytes) => bytes.len(),
-        Value::Vector(elements) => elements.len() * size_of::<f32>(),
-        Value::Array(array) => array.bytes().len(),
-        Value::Record(row) => row.bytes().len(),
-        Value::Numeric(number) => number.heap_bytes(),
-        _ => 0,
-    }
+    e.children().map(|c| c.constant().map(heap_bytes)).sum()
 }
 
 /// The body of an [`Expr::With`] with its value filled in.

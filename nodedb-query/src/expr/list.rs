@@ -258,7 +258,7 @@ impl fmt::Debug for ConstantSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::expr::builder::array_of;
+    use crate::batch::array_of;
     use nodedb_types::numeric::Numeric;
 
     /// A set answers as the list that it is made of, for every operand of every type.

@@ -5,31 +5,30 @@
 //! [`compiled`]), the writes and DataFusion (through `executor::opaque`) all use that evaluator, so
 //! an expression has one meaning everywhere.
 
-pub(crate) mod builder;
 pub(crate) mod call;
-pub(crate) mod cast;
-pub(crate) mod checks;
 pub(crate) mod compiled;
+pub(crate) mod equivalence;
 pub(crate) mod eval;
 pub(crate) mod fold;
 pub(crate) mod list;
-pub(crate) mod rewrite;
+pub mod partition;
+pub(crate) mod quantified;
+pub mod rel;
 pub(crate) mod scalar;
 pub(crate) mod simple;
-pub(crate) mod types;
 pub(crate) mod volatile;
 
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use nodedb_types::budget;
-use nodedb_types::{DataType, RoleId, Value};
+use nodedb_types::{DataType, RoleId, Value, budget};
 
+use self::rel::Subquery;
+use crate::catalog::lookup::SharedLookup;
 use crate::catalog::{Sequences, Sessions};
-use crate::catalog_tables::AccessLookup;
 use crate::function::Function;
-use crate::rel::Subquery;
+use crate::function::compare::CompareOp;
 use crate::routine::Callee;
 use list::ConstantSet;
 
@@ -41,51 +40,6 @@ pub(crate) struct ColumnId(pub u32);
 impl fmt::Debug for ColumnId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "c{}", self.0)
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum CompareOp {
-    Eq,
-    NotEq,
-    Lt,
-    LtEq,
-    Gt,
-    GtEq,
-}
-
-impl CompareOp {
-    pub(crate) fn symbol(self) -> &'static str {
-        match self {
-            CompareOp::Eq => "=",
-            CompareOp::NotEq => "<>",
-            CompareOp::Lt => "<",
-            CompareOp::LtEq => "<=",
-            CompareOp::Gt => ">",
-            CompareOp::GtEq => ">=",
-        }
-    }
-
-    /// The operator with its operands exchanged.
-    pub(crate) fn flipped(self) -> CompareOp {
-        match self {
-            CompareOp::Lt => CompareOp::Gt,
-            CompareOp::LtEq => CompareOp::GtEq,
-            CompareOp::Gt => CompareOp::Lt,
-            CompareOp::GtEq => CompareOp::LtEq,
-            same => same,
-        }
-    }
-
-    pub(crate) fn holds(self, order: std::cmp::Ordering) -> bool {
-        match self {
-            CompareOp::Eq => order.is_eq(),
-            CompareOp::NotEq => order.is_ne(),
-            CompareOp::Lt => order.is_lt(),
-            CompareOp::LtEq => order.is_le(),
-            CompareOp::Gt => order.is_gt(),
-            CompareOp::GtEq => order.is_ge(),
-        }
     }
 }
 
@@ -139,7 +93,7 @@ pub(crate) enum Expr {
         function: &'static Function,
         arguments: Vec<Expr>,
         returns: DataType,
-        lookup: Arc<AccessLookup>,
+        lookup: SharedLookup,
     },
     /// A call of a routine, which the session runs. Only [`call`] evaluates it.
     Routine {
@@ -294,7 +248,9 @@ impl Expr {
     /// The expression below casts that keep every value.
     pub(crate) fn without_widening(&self) -> &Expr {
         match self {
-            Expr::Cast { operand, to, .. } if types::is_lossless(operand.data_type(), *to) => {
+            Expr::Cast { operand, to, .. }
+                if crate::coercion::is_lossless(operand.data_type(), *to) =>
+            {
                 operand.without_widening()
             }
             other => other,

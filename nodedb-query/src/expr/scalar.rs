@@ -3,12 +3,13 @@
 //! A write by key computes one value, and making arrays of one row costs many times as much as `n + 1` does. This is
 //! a fast path: what it cannot do, and every failure, is left to [`super::eval`].
 
-use super::eval::pay_for_call;
 use nodedb_types::{DataType, Value};
 
+use super::eval::pay_for_call;
 use super::fold::may_be_long;
-use super::{ColumnId, Expr, cast};
-use crate::function::{Kernel, check_length};
+use super::{ColumnId, Expr};
+use crate::function::{Kernel, cast};
+use crate::size::check_length;
 
 /// Whether Arrow's form of a value gives back the very value. Open numerics lose trailing zeros
 /// there and intervals have another range.

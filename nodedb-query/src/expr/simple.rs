@@ -5,16 +5,18 @@
 
 use std::cmp::Ordering;
 
-use nodedb_types::text::Style;
-use nodedb_types::{DataType, Result, Value, budget, text};
+use nodedb_types::text::{self, Style};
+use nodedb_types::{DataType, Result, Value, budget};
 
-use super::builder::{rows_only, single};
+use super::Expr;
 use super::eval::{self, pay_for_call};
-use super::fold::{Given, bytes};
-use super::types::{casts_on_assignment, is_integer, plain};
-use super::{CompareOp, Expr, cast};
-use crate::function::{Function, Kernel, check_length};
-use crate::plan::Environment;
+use super::fold::Given;
+use crate::batch::{rows_only, single};
+use crate::catalog::environment::Environment;
+use crate::coercion::{casts_on_assignment, is_integer, plain};
+use crate::function::compare::CompareOp;
+use crate::function::{Function, Kernel, cast};
+use crate::size::{check_length, heap_bytes};
 
 /// Most nodes of an expression that counts as light.
 const LIGHT_NODES_MAX: usize = 64;
@@ -119,7 +121,7 @@ fn value(expr: &Expr, inputs: &impl Inputs) -> Result<Value> {
                     Value::Bool(false) => {}
                     _ => result = Value::Null,
                 }
-                budget::scan(bytes(&wanted));
+                budget::scan(heap_bytes(&wanted));
             }
             Ok(result)
         }
@@ -200,7 +202,7 @@ fn call(
             });
         }
     };
-    check_length(bytes(&result))?;
+    check_length(heap_bytes(&result))?;
     match returns {
         DataType::Numeric(Some(_)) => result.coerce(returns),
         _ => Ok(result),
@@ -325,5 +327,5 @@ pub fn is_same_type(left: DataType, right: DataType) -> bool {
 
 /// The memory that a value holds besides itself, bytes.
 pub fn value_bytes(value: &Value) -> usize {
-    bytes(value)
+    heap_bytes(value)
 }

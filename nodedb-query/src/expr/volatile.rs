@@ -6,7 +6,7 @@
 use nodedb_types::{Failure, Result};
 
 use super::Expr;
-use crate::rel::{Rel, SetCallKind};
+use super::rel::{Rel, SetCallKind};
 use crate::routine::{Callee, not_callable};
 
 /// Which calls are looked for.

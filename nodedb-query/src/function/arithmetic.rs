@@ -13,8 +13,8 @@ use super::{
     Argument, FLOAT4, FLOAT8, Function, INT2, INT4, INT8, Kernel, NUMERIC, NUMERIC_TYPE, Returns,
     arguments, array, decimal, row,
 };
-use crate::expr::eval::Evaluated;
-use crate::expr::types::digits;
+use crate::batch::Evaluated;
+use crate::coercion::digits;
 
 pub(crate) fn out_of_range(data_type: &str) -> Failure {
     Failure::new(

@@ -4,10 +4,8 @@
 
 use std::cmp::Ordering;
 
-use nodedb_types::budget;
-use nodedb_types::budget::ticking;
-use nodedb_types::value::Dimension;
-use nodedb_types::value::{Array, Element};
+use nodedb_types::budget::{self, ticking};
+use nodedb_types::value::{Array, Dimension, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
 
 use super::compare::order;
@@ -15,7 +13,7 @@ use super::subscript::{self, subscript_error};
 use super::{
     Argument, Function, INT4, Kernel, Returns, TEXT, TEXT_TYPE, arguments, row, wrong_arguments,
 };
-use crate::expr::fold::bytes;
+use crate::size::heap_bytes;
 
 /// The constructor's name, which SQL cannot call.
 pub(crate) const MADE: &str = "ARRAY";
@@ -64,7 +62,7 @@ fn filled(values: &[Value], returns: &DataType) -> Result<Value> {
         .map(|(length, lower)| Dimension { length, lower })
         .collect();
     let size = Dimension::elements(&all)?;
-    super::check_size(size.saturating_mul(size_of::<Value>() + 2 * bytes(&values[0])))?;
+    crate::size::check_size(size.saturating_mul(size_of::<Value>() + 2 * heap_bytes(&values[0])))?;
     shaped(&all, &vec![values[0].clone(); size], returns)
 }
 
@@ -335,7 +333,7 @@ fn replaced(values: &[Value], returns: &DataType) -> Result<Value> {
     let mut items = array.items()?;
     for item in &mut items {
         if is_same(item, old)? {
-            budget::reserve(bytes(new));
+            budget::reserve(heap_bytes(new));
             item.clone_from(new);
         }
     }
@@ -455,7 +453,7 @@ fn to_text(array: &Array, separator: &str, null: Option<&str>) -> Result<Value> 
             (Value::Null, Some(null)) => out.push_str(null),
             (item, _) => text::format(item, &mut out),
         }
-        super::check_size(out.len())?;
+        crate::size::check_size(out.len())?;
     }
     Ok(Value::Text(out))
 }
@@ -484,7 +482,7 @@ pub(super) fn of_text(values: &[Value]) -> Result<Value> {
         Some("") => 1,
         Some(separator) => text.matches(separator).count() + 1,
     };
-    super::check_size(count.saturating_mul(2 * size_of::<Value>()))?;
+    crate::size::check_size(count.saturating_mul(2 * size_of::<Value>()))?;
     let items = parts(text, separator).into_iter().map(Value::Text);
     let items: Vec<Value> = items
         .map(|item| {

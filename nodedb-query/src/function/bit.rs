@@ -8,7 +8,7 @@ use super::bytes::index;
 use super::string::span;
 use super::vector::stored_distances;
 use super::{Argument, Function, INT4, array, row, wrong_arguments};
-use crate::expr::eval::Evaluated;
+use crate::batch::Evaluated;
 
 const BITS: Argument = Argument::Is(BIT);
 const VARYING: Argument = Argument::Is(VARBIT);

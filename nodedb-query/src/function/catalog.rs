@@ -1,26 +1,23 @@
 //! Functions that read the catalog: definitions, comments, and the names behind OIDs.
 
-use nodedb_types::RoleId;
 use nodedb_types::access::{Access, ObjectKind};
 use nodedb_types::acl::AclItem;
 use nodedb_types::datatype::table::bit::BIT;
 use nodedb_types::value::{Array, Element};
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
 
-use super::TEXTS;
-use super::registry::{LOOKUP, NAME, missing};
-use super::registry::{OIDS, OIDS_TYPE};
+use super::registry::{LOOKUP, NAME, OIDS, OIDS_TYPE, missing};
 use super::{
-    Argument, BOOL, Function, INT4, INT8, Kernel, Returns, TEXT, TEXT_TYPE, arguments,
+    Argument, BOOL, Function, INT4, INT8, Kernel, Returns, TEXT, TEXT_TYPE, TEXTS, arguments,
     wrong_arguments,
 };
 use crate::catalog::Registry;
-use crate::catalog_tables::{AccessLookup, Definition};
+use crate::catalog::lookup::{CatalogLookup, Definition};
 
 /// The function behind `pg_partition_ancestors`.
 pub(crate) const PARTITION_ANCESTORS: &str = "partition_ancestors";
 
-type Look = fn(&[Value], &AccessLookup) -> Result<Value>;
+type Look = fn(&[Value], &dyn CatalogLookup) -> Result<Value>;
 
 const fn lookup(
     name: &'static str,
@@ -233,7 +230,7 @@ fn registry(kind: &str) -> Result<Registry> {
 }
 
 /// The arguments are the OID, and at the end whether the text is for people.
-fn definition(what: Definition, values: &[Value], lookup: &AccessLookup) -> Result<Value> {
+fn definition(what: Definition, values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     let [Value::Int8(oid), more @ ..] = values else {
         return Err(wrong_arguments(values));
     };
@@ -242,7 +239,7 @@ fn definition(what: Definition, values: &[Value], lookup: &AccessLookup) -> Resu
         .into())
 }
 
-fn view(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
+fn view(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     match values {
         [Value::Text(name), ..] => definition(
             Definition::View,
@@ -253,7 +250,7 @@ fn view(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
     }
 }
 
-fn comment(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
+fn comment(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     Ok(match values {
         [Value::Int8(oid)] => lookup.comment(*oid, None, 0),
         [Value::Int8(oid), Value::Text(class)] => lookup.comment(*oid, Some(class), 0),
@@ -265,11 +262,11 @@ fn comment(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
     .into())
 }
 
-fn is_visible(registry: Registry, values: &[Value], lookup: &AccessLookup) -> Result<Value> {
+fn is_visible(registry: Registry, values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     arguments!(values, Value::Int8(oid) => Ok(lookup.is_visible(registry, *oid).into()))
 }
 
-fn format_type(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
+fn format_type(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     Ok(match values {
         // `character` would be read as `character(1)`.
         [Value::Int8(oid), Value::Int8(-1)] if *oid == i64::from(DataType::BPCHAR.oid()) => {
@@ -287,7 +284,7 @@ fn format_type(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
     })
 }
 
-fn default_acl(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
+fn default_acl(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     let [Value::Text(letter), Value::Int8(owner)] = values else {
         return Err(wrong_arguments(values));
     };

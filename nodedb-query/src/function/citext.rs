@@ -3,7 +3,8 @@
 use nodedb_types::datatype::table::citext::{CITEXT, folded};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
-use super::{Argument, Function, INT4, TEXT, TEXT_TYPE, arguments, check_size, row};
+use super::{Argument, Function, INT4, TEXT, TEXT_TYPE, arguments, row};
+use crate::size::check_size;
 
 const C: Argument = Argument::Is(CITEXT);
 

@@ -15,15 +15,12 @@ use arrow::array::{
 use arrow::compute::kernels::cmp;
 use arrow::datatypes::{DataType as Arrow, IntervalUnit};
 use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numeric_at, value_at};
-use nodedb_types::budget;
 use nodedb_types::datatype::Comparison;
 use nodedb_types::datetime::Interval;
-use nodedb_types::key;
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, json};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, json, key};
 
-use crate::expr::CompareOp;
-use crate::expr::eval::{Evaluated, arrow_failure};
+use crate::batch::{Evaluated, arrow_failure};
 
 /// `l op r` for operands of one type; `rows` results.
 pub(crate) fn compare(
@@ -283,4 +280,64 @@ pub(crate) fn require_comparison(data_type: DataType, what: &str) -> Result<()> 
     let name = data_type.plain_name();
     let message = format!("could not identify {what} for type {name}");
     Err(Failure::new(SqlState::UndefinedFunction, message))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum CompareOp {
+    Eq,
+    NotEq,
+    Lt,
+    LtEq,
+    Gt,
+    GtEq,
+}
+
+impl CompareOp {
+    pub(crate) fn symbol(self) -> &'static str {
+        match self {
+            CompareOp::Eq => "=",
+            CompareOp::NotEq => "<>",
+            CompareOp::Lt => "<",
+            CompareOp::LtEq => "<=",
+            CompareOp::Gt => ">",
+            CompareOp::GtEq => ">=",
+        }
+    }
+
+    /// The operator with its operands exchanged.
+    pub(crate) fn flipped(self) -> CompareOp {
+        match self {
+            CompareOp::Lt => CompareOp::Gt,
+            CompareOp::LtEq => CompareOp::GtEq,
+            CompareOp::Gt => CompareOp::Lt,
+            CompareOp::GtEq => CompareOp::LtEq,
+            same => same,
+        }
+    }
+
+    pub(crate) fn holds(self, order: std::cmp::Ordering) -> bool {
+        match self {
+            CompareOp::Eq => order.is_eq(),
+            CompareOp::NotEq => order.is_ne(),
+            CompareOp::Lt => order.is_lt(),
+            CompareOp::LtEq => order.is_le(),
+            CompareOp::Gt => order.is_gt(),
+            CompareOp::GtEq => order.is_ge(),
+        }
+    }
+}
+
+/// Whether [`of`] changes nothing.
+pub(crate) fn is_its_key(data_type: DataType) -> bool {
+    let has_form = data_type == DataType::Interval || is_compared_by_key(&data_type);
+    !has_form && !has_canonical(data_type)
+}
+
+pub(crate) fn is_float(data_type: DataType) -> bool {
+    matches!(data_type, DataType::Float4 | DataType::Float8)
+}
+
+/// Whether equal values of a type may differ in bits that [`canonical`] makes the same.
+pub(crate) fn has_canonical(data_type: DataType) -> bool {
+    is_float(data_type) || data_type == DataType::Numeric(None)
 }

@@ -17,7 +17,7 @@ use super::{
     DATE, FLOAT8, Function, INT4, INTERVAL, NUMERIC_TYPE, TEXT, TIMESTAMP, TIMESTAMPTZ, arguments,
     array, row, wrong_arguments,
 };
-use crate::expr::eval::Evaluated;
+use crate::batch::Evaluated;
 
 const DAY_US: i64 = 86_400_000_000;
 const HOUR_US: i64 = 3_600_000_000;

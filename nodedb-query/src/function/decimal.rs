@@ -8,14 +8,12 @@ use std::sync::Arc;
 use arrow::array::types::{Decimal128Type, Int16Type, Int32Type, Int64Type};
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
 use arrow::buffer::NullBuffer;
-use nodedb_types::DataType;
-use nodedb_types::Result;
-use nodedb_types::arrow_map::arrow_type;
-use nodedb_types::arrow_map::open_numerics;
+use nodedb_types::arrow_map::{arrow_type, open_numerics};
 use nodedb_types::numeric::{DECIMAL_NAN, Numeric};
+use nodedb_types::{DataType, Result};
 
-use crate::expr::eval::Evaluated;
-use crate::expr::types::digits;
+use crate::batch::Evaluated;
+use crate::coercion::{digits, is_widening};
 
 pub(super) fn add(operands: &[Evaluated], returns: &DataType) -> Option<ArrayRef> {
     if *returns == DataType::Numeric(None) {
@@ -40,16 +38,6 @@ pub(super) fn multiply(operands: &[Evaluated], returns: &DataType) -> Option<Arr
         return None;
     }
     binary(operands, returns, product)
-}
-
-/// Whether every value of an integer or numeric type is one of the numeric type `to`.
-pub(crate) fn is_widening(from: DataType, to: DataType) -> bool {
-    match (digits(from), to) {
-        (Some((all, scale)), DataType::Numeric(Some((to_all, to_scale)))) => {
-            scale <= to_scale && all + to_scale <= to_all + scale
-        }
-        _ => false,
-    }
 }
 
 /// Integers or numerics as numerics of at least their scale.

@@ -6,18 +6,16 @@
 use std::sync::Arc;
 
 use arrow::array::{Array as _, ArrayRef, AsArray, StringBuilder};
-use nodedb_types::budget;
 use nodedb_types::datatype::table::json::jsonb_from_written;
 use nodedb_types::json::{self, Json, Path};
 use nodedb_types::numeric::Numeric;
 use nodedb_types::value::Array;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, text};
 
+use super::cast::cast;
 use super::json::{json, plain};
 use super::{Argument, Function, JSONB, Kernel, Returns, TEXT, TEXT_TYPE, arguments, array, row};
-use crate::expr::builder::array_of;
-use crate::expr::cast::cast;
-use crate::expr::eval::Evaluated;
+use crate::batch::{Evaluated, array_of};
 
 /// What a path leads to.
 pub(crate) const FIELD: &str = "field";
@@ -384,7 +382,7 @@ fn note_fields(at: &Json, path: &str, found: &mut Vec<(String, &'static str)>) {
     match at {
         Json::Object(members) => {
             for (name, value) in members {
-                let name = crate::catalog::quoted(name);
+                let name = nodedb_types::quote::quoted(name);
                 let path = match path {
                     "" => name,
                     path => format!("{path}.{name}"),

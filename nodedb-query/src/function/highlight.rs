@@ -13,7 +13,8 @@ use nodedb_bridge::op::text::highlight::Highlighter;
 use nodedb_bridge::op::text::{parse, parse_web};
 use nodedb_types::{Failure, Result, SqlState, Value, budget};
 
-use super::{Argument, Function, TEXT_TYPE, check_size, row, wrong_arguments};
+use super::{Argument, Function, TEXT_TYPE, row, wrong_arguments};
+use crate::size::check_size;
 
 /// A highlighter for a longer query is not kept, bytes.
 const KEPT_QUERY_BYTES_MAX: usize = 64 << 10;

@@ -7,7 +7,8 @@ use nodedb_types::json::{DEPTH_MAX, Json, canonical};
 use nodedb_types::{Failure, Result, SqlState, Value};
 
 use super::record::internal;
-use super::{Argument, Function, check_size, wrong_arguments};
+use super::{Argument, Function, wrong_arguments};
+use crate::size::check_size;
 
 /// Takes the document, the new part, and the subscripts as integers or texts.
 pub(crate) static WITH_JSON_PART: Function =

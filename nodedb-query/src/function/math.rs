@@ -1,6 +1,5 @@
 //! Numbers: rounding, powers, logarithms, trigonometry, random numbers.
 
-use crate::expr::types::digits;
 use nodedb_types::numeric::{Numeric, overflow};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use num_bigint::BigInt;
@@ -10,6 +9,7 @@ use super::{
     FLOAT4, FLOAT8, Function, INT2, INT4, INT8, Kernel, NUMERIC, NUMERIC_TYPE, Returns, arguments,
     row,
 };
+use crate::coercion::digits;
 
 fn no_power(message: &str) -> Failure {
     Failure::new(SqlState::InvalidPowerArgument, message)

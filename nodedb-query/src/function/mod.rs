@@ -11,8 +11,10 @@ pub(crate) mod arithmetic;
 pub(crate) mod array;
 pub(crate) mod bit;
 mod bytes;
+pub(crate) mod cast;
 pub(crate) mod catalog;
 mod citext;
+pub(crate) mod collation;
 pub(crate) mod compare;
 mod convert;
 mod crypto;
@@ -44,13 +46,12 @@ pub(crate) mod populate;
 mod posix;
 pub(crate) mod power;
 mod privilege;
-pub(crate) mod quantified;
 mod quote;
 pub(crate) mod range;
 pub(crate) mod record;
 mod regexp;
 pub(crate) mod registry;
-pub(crate) mod resolve;
+pub mod resolve;
 
 pub(crate) mod search;
 mod sequence;
@@ -73,20 +74,20 @@ pub(crate) mod vector;
 pub(crate) mod zone;
 
 pub(crate) use json::{jsonb_of, key_of};
-pub use quote::quoted;
 pub use zone::add_in;
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use arrow::array::ArrayRef;
-use nodedb_types::budget;
-use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value, limits};
+use nodedb_types::{DataType, Failure, Result, RoleId, Value};
 
+use crate::batch::Evaluated;
+use crate::catalog::environment::Environment;
+use crate::catalog::lookup::CatalogLookup;
 use crate::catalog::{AdvisoryLocks, Notifications, Sequences, Sessions};
-use crate::catalog_tables::AccessLookup;
-use crate::expr::eval::Evaluated;
-use crate::plan::Environment;
+use crate::volatility::Volatility;
+use json_edit::equality_key;
 
 /// What an argument must be.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -118,16 +119,6 @@ pub enum Returns {
     Of(fn(&[DataType]) -> DataType),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Volatility {
-    /// Depends on its arguments only.
-    Immutable,
-    /// Has one value per statement; folded when the plan is instantiated.
-    Stable,
-    /// Has a value per row.
-    Volatile,
-}
-
 type ArrayKernel = fn(&[Evaluated], usize, &DataType) -> Result<ArrayRef>;
 
 /// Computes the usual cases of a row kernel over whole arrays. `None` leaves the batch to the row kernel, which
@@ -155,7 +146,7 @@ pub(crate) enum Kernel {
     /// Queues a notification, in the same order.
     Notify(fn(&[Value], &dyn Notifications) -> Result<Value>),
     /// Reads the catalog.
-    Access(fn(&[Value], &AccessLookup) -> Result<Value>),
+    Access(fn(&[Value], &dyn CatalogLookup) -> Result<Value>),
 }
 
 /// A function or operator.
@@ -329,31 +320,11 @@ macro_rules! arguments {
     };
 }
 pub(crate) use arguments;
-use json_edit::equality_key;
 
 pub(crate) fn wrong_arguments(values: &[Value]) -> Failure {
     Failure::internal(format!(
         "a function met arguments of other types: {values:?}"
     ))
-}
-
-/// Checks the length of a value that is about to be built, and charges its memory. A kernel whose result can be much
-/// longer than its arguments calls this first.
-pub(crate) fn check_size(bytes: usize) -> Result<()> {
-    check_length(bytes)?;
-    budget::reserve(bytes);
-    Ok(())
-}
-
-/// Fails with 54000 for a value of more bytes than a statement may hold.
-pub(crate) fn check_length(bytes: usize) -> Result<()> {
-    match bytes > limits::STATEMENT_BYTES_MAX {
-        true => Err(Failure::new(
-            SqlState::ProgramLimitExceeded,
-            "requested length too large",
-        )),
-        false => Ok(()),
-    }
 }
 
 static TABLES: &[&[Function]] = &[

@@ -5,7 +5,7 @@ use nodedb_types::{DataType, Result, Value};
 
 use super::{Function, Kernel, Returns, TEXT, array, stable};
 use crate::catalog::Notifications;
-use crate::plan::Environment;
+use crate::catalog::environment::Environment;
 
 /// The channels as an array. `pg_listening_channels()` returns its elements.
 pub(crate) const CHANNELS: &str = "ndb_listening_channels";

@@ -6,12 +6,11 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, BooleanArray};
-use nodedb_types::budget;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
 use super::posix::{Options, Pattern};
 use super::{BYTEA, Function, TEXT, arguments, row};
-use crate::expr::eval::Evaluated;
+use crate::batch::Evaluated;
 
 /// Patterns that a thread keeps compiled.
 const PATTERNS_MAX: usize = 32;

@@ -45,7 +45,7 @@ fn populate(values: &[Value], returns: &DataType) -> Result<Value> {
         .into_iter()
         .map(|object| match object.kind() {
             "object" => row(of, base, object, &style)
-                .inspect(|row| nodedb_types::budget::reserve(crate::expr::fold::bytes(row))),
+                .inspect(|row| nodedb_types::budget::reserve(crate::size::heap_bytes(row))),
             _ => Err(invalid(format!(
                 "argument of {name} must be an array of objects"
             ))),

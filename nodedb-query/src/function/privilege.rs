@@ -7,9 +7,9 @@ use nodedb_types::access::{Access, Authority, ObjectKind, Part, Privilege, Privi
 use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
 
 use super::{Argument, Function, Kernel, Returns, TEXT, wrong_arguments};
-use crate::catalog_tables::{AccessLookup, Relation};
+use crate::catalog::lookup::{CatalogLookup, Relation};
 
-type Ask = fn(&[Value], &AccessLookup) -> Result<Value>;
+type Ask = fn(&[Value], &dyn CatalogLookup) -> Result<Value>;
 
 const fn ask(name: &'static str, arguments: &'static [Argument], kernel: Ask) -> Function {
     let returns = Returns::Is(DataType::Bool);
@@ -100,7 +100,7 @@ impl Wanted {
 /// Whose privileges are asked for, the `N` arguments that name the object, and the list of privileges.
 fn question<'v, const N: usize>(
     values: &'v [Value],
-    lookup: &AccessLookup,
+    lookup: &dyn CatalogLookup,
 ) -> Result<(Authority, &'v [Value; N], &'v str)> {
     let Some((Value::Text(list), rest)) = values.split_last() else {
         return Err(wrong_arguments(values));
@@ -123,7 +123,7 @@ fn columns_of(relation: &Relation) -> Vec<Part> {
     columns.map(|(at, _)| Part::Column(at)).collect()
 }
 
-fn table(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
+fn table(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     let (who, [table], list) = question(values, lookup)?;
     let relation = lookup.relation(table)?;
     let wanted = wanted(list, ObjectKind::Table)?;
@@ -132,7 +132,7 @@ fn table(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
     }))
 }
 
-fn any_column(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
+fn any_column(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     let (who, [table], list) = question(values, lookup)?;
     let relation = lookup.relation(table)?;
     let wanted = wanted(list, ObjectKind::Column)?;
@@ -142,7 +142,7 @@ fn any_column(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
     }))
 }
 
-fn column(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
+fn column(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     let (who, [table, column], list) = question(values, lookup)?;
     let relation = lookup.relation(table)?;
     let Some(relation) = relation else {
@@ -170,7 +170,7 @@ fn column(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
     }))
 }
 
-fn sequence(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
+fn sequence(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     let (who, [sequence], list) = question(values, lookup)?;
     let relation = lookup.relation(sequence)?;
     let wanted = wanted(list, ObjectKind::Sequence)?;
@@ -184,7 +184,7 @@ fn sequence(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
     }
 }
 
-fn routine(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
+fn routine(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     let (who, [routine], list) = question(values, lookup)?;
     let routine = lookup.routine(routine)?;
     let wanted = wanted(list, ObjectKind::Routine)?;
@@ -193,7 +193,7 @@ fn routine(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
     }))
 }
 
-fn schema(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
+fn schema(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     let (who, [schema], list) = question(values, lookup)?;
     let access = lookup.schema(schema)?;
     let wanted = wanted(list, ObjectKind::Schema)?;
@@ -202,7 +202,7 @@ fn schema(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
     }))
 }
 
-fn database(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
+fn database(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     let (who, [database], list) = question(values, lookup)?;
     let access = lookup.database(database)?;
     let wanted = wanted(list, ObjectKind::Database)?;
@@ -212,7 +212,7 @@ fn database(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
 }
 
 /// `MEMBER`: it may take the other role with `SET ROLE`; `USAGE`: it has its rights without that.
-fn role(values: &[Value], lookup: &AccessLookup) -> Result<Value> {
+fn role(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
     let (member, of, list) = match values {
         [of, Value::Text(list)] => (lookup.own_role(), of, list),
         [member, of, Value::Text(list)] => (lookup.role(member)?, of, list),

@@ -1,8 +1,7 @@
 //! Quoting of identifiers and literals, and `format`.
 
-use nodedb_types::budget;
-pub use nodedb_types::quote::quoted;
-use nodedb_types::{Failure, Result, SqlState, Value};
+use nodedb_types::quote::quoted;
+use nodedb_types::{Failure, Result, SqlState, Value, budget};
 
 use super::string::{as_text, shown};
 use super::{Argument, Function, TEXT, TEXT_TYPE, arguments, row};
@@ -87,7 +86,7 @@ fn format(values: &[Value]) -> Result<Value> {
                 "the width in format() is too large",
             ));
         }
-        super::check_size(out.len() + shown.len().max(width))?;
+        crate::size::check_size(out.len() + shown.len().max(width))?;
         let blanks = " ".repeat(width.saturating_sub(shown.chars().count()));
         match placeholder.width < 0 {
             true => out.extend([shown, blanks]),

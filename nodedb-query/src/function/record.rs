@@ -235,7 +235,7 @@ pub(super) fn compared(a: &Record, b: &Record) -> Result<Ordering> {
     let (left, right) = (a.fields(), b.fields());
     let mismatch = |message| Err(Failure::new(SqlState::DatatypeMismatch, message));
     for (at, (l, r)) in left.iter().zip(right.iter()).enumerate() {
-        let [l, r] = [l, r].map(|field| crate::expr::types::plain(field.data_type));
+        let [l, r] = [l, r].map(|field| crate::coercion::plain(field.data_type));
         if l != r && l.oid() != r.oid() {
             let (l, r, column) = (l.name(), r.name(), at + 1);
             return mismatch(format!(

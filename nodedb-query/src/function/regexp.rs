@@ -4,13 +4,13 @@
 
 use std::ops::Range;
 
-use nodedb_types::budget;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
 use super::array::{TEXTS, made};
 use super::pattern::{escape_of, with_regex};
 use super::posix::{Groups, Options, Pattern};
-use super::{Function, INT4, TEXT, TEXT_TYPE, check_size, row};
+use super::{Function, INT4, TEXT, TEXT_TYPE, row};
+use crate::size::check_size;
 
 /// A function that allows the flag `g` removes it first.
 fn with<T>(pattern: &str, flags: &str, f: impl FnOnce(&Pattern) -> Result<T>) -> Result<T> {

@@ -5,11 +5,12 @@
 
 use nodedb_types::datatype::table::tid;
 use nodedb_types::limits::NAME_BYTES_MAX;
+use nodedb_types::quote::quoted;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::{Function, INT8, TEXT, TEXT_TYPE, arguments, row};
-use crate::catalog::{Registry, names_in, no_relation, quoted, relation_name};
-use crate::catalog_tables::type_names;
+use crate::catalog::Registry;
+use crate::name::{names_in, no_relation, relation_name, type_names};
 
 /// The function from a name to an OID.
 pub(crate) const LOOKUP: &str = "registered_oid";

@@ -6,12 +6,14 @@
 
 use nodedb_bridge::op::text;
 use nodedb_types::datatype::table::range::Kind;
+use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use super::{Argument, Function, GEOGRAPHY, GEOMETRY, Returns, names, overloads};
 use crate::catalog::similar;
-use crate::expr::types::{casts_implicitly, category, common_type, digits, is_preferred, plain};
-use nodedb_types::value::Element;
+use crate::coercion::{casts_implicitly, category, common_type, digits, is_preferred, plain};
+use crate::extension::Package;
+use crate::routine::{Declared, Parameter, Routine};
 
 /// An overload and what its arguments are to be cast to.
 pub(crate) struct Resolved {
@@ -355,4 +357,19 @@ pub(crate) fn ambiguous(name: &str, types: &[Option<DataType>]) -> Failure {
     Failure::new(SqlState::AmbiguousFunction, message).with_hint(format!(
         "Could not choose a best candidate {what}. You might need to add explicit type casts."
     ))
+}
+
+/// Whether an extension has a function with the name and the parameter types of a routine.
+pub fn has_function_like(package: &Package, routine: &Routine) -> bool {
+    let built_in = |parameter: &Parameter| match parameter.declared {
+        Declared::Is(data_type) => Some(data_type),
+        _ => None,
+    };
+    let types: Vec<_> = routine.inputs().map(built_in).collect();
+    let is_same = |(own, given): (&Argument, &Option<DataType>)| matches!(own, Argument::Is(own) if Some(*own) == *given);
+    package.functions.contains(&&*routine.name)
+        && resolve(&routine.name, &types).is_ok_and(|found| {
+            let own = found.function.arguments;
+            own.len() == types.len() && own.iter().zip(&types).all(is_same)
+        })
 }

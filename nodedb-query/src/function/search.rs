@@ -16,7 +16,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use super::json::json;
 use super::set::SetFunction;
 use super::{Argument, Function, INT8, TEXT_TYPE, array, compare, row, wrong_arguments};
-use crate::expr::eval::Evaluated;
+use crate::batch::Evaluated;
 
 /// A ranking: the keys of its rows as bytes, best first.
 pub(crate) const KEYS: DataType = DataType::Array(Element::Bytea);

@@ -1,5 +1,5 @@
 //! Set-returning functions, in a select list and in FROM. In FROM, `generate_series` is a relation of its
-//! own ([`crate::rel::Rel::Series`]).
+//! own ([`crate::expr::rel::Rel::Series`]).
 
 use std::fmt;
 
@@ -305,7 +305,7 @@ fn keywords(part: fn(&str, bool) -> &str) -> Vec<Value> {
         .iter()
         .map(|word| word.to_lowercase());
     words
-        .map(|word| part(&word, super::quoted(&word) != word).into())
+        .map(|word| part(&word, nodedb_types::quote::quoted(&word) != word).into())
         .collect()
 }
 

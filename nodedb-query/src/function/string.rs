@@ -3,11 +3,11 @@
 use std::collections::{HashMap, HashSet};
 
 use md5::{Digest, Md5};
-use nodedb_types::budget;
-use nodedb_types::budget::ticking;
+use nodedb_types::budget::{self, ticking};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::{Argument, BYTEA, Function, INT4, INT8, TEXT, TEXT_TYPE, arguments, check_size, row};
+use super::{Argument, BYTEA, Function, INT4, INT8, TEXT, TEXT_TYPE, arguments, row};
+use crate::size::check_size;
 
 fn text(s: impl Into<String>) -> Result<Value> {
     Ok(Value::Text(s.into()))

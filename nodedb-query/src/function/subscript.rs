@@ -86,7 +86,7 @@ fn grown(whole: &Value, part: &[Dimension]) -> Result<(Vec<Dimension>, Vec<Value
     };
     let count = Dimension::elements(&new)?;
     if count > items.len() + 1 {
-        super::check_size(count * size_of::<Value>())?;
+        crate::size::check_size(count * size_of::<Value>())?;
     }
     items.resize(count, Value::Null);
     items.rotate_right(before);

@@ -13,7 +13,7 @@ use super::{
     Argument, DATE, Function, INTERVAL, Kernel, NUMERIC_TYPE, Returns, TEXT, TIMESTAMP,
     TIMESTAMPTZ, arguments, row, stable, wrong_arguments,
 };
-use crate::plan::Environment;
+use crate::catalog::environment::Environment;
 
 const TS: DataType = DataType::Timestamp;
 const TZ: DataType = DataType::TimestampTz;

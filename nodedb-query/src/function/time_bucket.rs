@@ -25,7 +25,7 @@ use super::{
     Argument, DATE, FLOAT8, Function, INT2, INT4, INT8, INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ,
     add_in, arguments, array, row, wrong_arguments,
 };
-use crate::expr::eval::Evaluated;
+use crate::batch::Evaluated;
 
 /// Monday, 2000-01-03, in days.
 const MONDAY: i64 = 10_959;

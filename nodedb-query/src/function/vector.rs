@@ -13,15 +13,10 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map, budget
 
 use super::compare::order;
 use super::{Argument, Function, INT4, VECTOR, arguments, array, row};
-use crate::expr::eval::Evaluated;
+use crate::batch::Evaluated;
 
 const HALF: Argument = Argument::Is(HALFVEC);
 const SPARSE: Argument = Argument::Is(SPARSEVEC);
-
-/// Whether it is one of the three types.
-pub(crate) fn is_vector(data_type: DataType) -> bool {
-    data_type.is_dense_vector() || data_type.without_length() == SPARSEVEC
-}
 
 /// The cast of an array of numbers to one of the three types.
 pub(crate) fn cast_from_array(array: &value::Array, to: &DataType) -> Result<Value> {

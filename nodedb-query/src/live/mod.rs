@@ -12,14 +12,14 @@ use std::sync::Arc;
 use nodedb_bridge::live::Clause;
 use nodedb_types::{CollectionId, Failure, Result};
 
-use crate::bind::Query;
+use crate::catalog::environment::Environment;
 use crate::expr::Expr;
 use crate::expr::fold::Given;
-use crate::function::Volatility;
-use crate::plan::Environment;
-use crate::rel::{ColumnId, Rel, SetCallKind};
+use crate::expr::rel::{ColumnId, Query, Rel, SetCallKind};
 use crate::routine::Callee;
 use crate::rules::{chain_of, fill_in};
+use crate::volatility::Volatility;
+
 pub use rows::{Matches, RowQuery};
 
 /// 400 days, an hour, a minute and a second: every function of the clock has another value after this time.

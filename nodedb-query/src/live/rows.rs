@@ -14,13 +14,14 @@ use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::row::{self, RowView, ValueRef};
 use nodedb_types::{DataType, Result, Value, budget};
 
-use crate::bind::Query;
+use crate::batch::arrow_failure;
 use crate::catalog::ResultColumn;
+use crate::catalog::environment::Environment;
 use crate::expr::compiled::positioned;
 use crate::expr::fold::Given;
+use crate::expr::rel::{ColumnId, Extra, Query, Scan};
 use crate::expr::{Expr, eval};
-use crate::plan::{Environment, Plan, Projection};
-use crate::rel::{ColumnId, Extra, Scan};
+use crate::plan::{Plan, Projection};
 use crate::rules::{Chain, extra_call, plan_chain};
 
 /// The test of one row against a text query.
@@ -190,7 +191,7 @@ impl RowQuery {
             if holds.true_count() < positions.len() {
                 let mut kept = holds.values().iter();
                 positions.retain(|_| kept.next() == Some(true));
-                batch = filter_record_batch(&batch, &holds).map_err(eval::arrow_failure)?;
+                batch = filter_record_batch(&batch, &holds).map_err(arrow_failure)?;
             }
         }
         let batch = self.projection.apply(&batch)?;

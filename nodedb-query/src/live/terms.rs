@@ -13,8 +13,9 @@ use nodedb_types::limits::LIVE_TERMS_MAX;
 use nodedb_types::{DataType, Value, key, threshold};
 
 use super::rows::TextTest;
-use crate::expr::{CompareOp, Expr};
-use crate::rel::Scan;
+use crate::expr::Expr;
+use crate::expr::rel::Scan;
+use crate::function::compare::CompareOp;
 use crate::rules::call_of;
 use crate::rules::expression_index::IndexedExpressions;
 

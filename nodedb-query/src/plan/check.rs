@@ -10,15 +10,13 @@ use arrow::array::RecordBatch;
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
 use nodedb_types::failure::Object;
 use nodedb_types::row::RowView;
-use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value, budget};
+use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value};
 
-use super::{Environment, Plan, failing_row};
-use crate::bind::Query;
+use super::failing_row;
+use crate::batch::arrow_failure;
+use crate::catalog::environment::Environment;
 use crate::catalog::{ResultColumn, VirtualTable};
-use crate::expr::eval::arrow_failure;
-use crate::expr::fold::Given;
-use crate::rel::{Rel, VirtualRef};
-use crate::rules;
+use crate::expr::rel::{Query, Rel, VirtualRef};
 
 /// Which rows of a write a condition is about.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -97,25 +95,9 @@ impl CheckQueries {
         self.queries.iter().any(|query| query.rows == rows)
     }
 
-    fn query(&self, rows: Checked) -> Result<&CheckQuery> {
+    pub(crate) fn query(&self, rows: Checked) -> Result<&CheckQuery> {
         let found = self.queries.iter().find(|query| query.rows == rows);
         found.ok_or_else(|| Failure::internal("rows without a check query"))
-    }
-
-    /// The plan that finds a violation among `rows`. Give its result to [`CheckQueries::verify`].
-    pub fn plan(&self, kind: Checked, rows: CheckedRows) -> Result<Plan> {
-        let mut query = self.query(kind)?.query.clone();
-        let table = VirtualRef {
-            name: self.collection.name.to_string(),
-            table: Arc::new(RowsTable {
-                collection: self.collection.clone(),
-                rows,
-            }),
-        };
-        budget::scope(|| {
-            put_rows(&mut query.rel, table);
-            rules::plan_query(query, &Given::new(&self.parameters, &self.environment))
-        })
     }
 
     /// Fails with 42501 or 44000 if the plan has found a row.
@@ -135,7 +117,7 @@ impl CheckQueries {
 }
 
 /// Replaces the placeholder at the end of a chain.
-fn put_rows(rel: &mut Rel, table: VirtualRef) {
+pub(crate) fn put_rows(rel: &mut Rel, table: VirtualRef) {
     if let Some(input) = rel.inputs_mut().pop() {
         return put_rows(input, table);
     }
@@ -143,9 +125,9 @@ fn put_rows(rel: &mut Rel, table: VirtualRef) {
     *rel = Rel::Virtual { table, columns };
 }
 
-struct RowsTable {
-    collection: Arc<Collection>,
-    rows: CheckedRows,
+pub(crate) struct RowsTable {
+    pub collection: Arc<Collection>,
+    pub rows: CheckedRows,
 }
 
 impl VirtualTable for RowsTable {

@@ -4,20 +4,14 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::AsArray;
-use arrow::array::RecordBatch;
+use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
 use nodedb_bridge::plan::{Expected, Lock, LockRow, LockWaiting};
-use nodedb_types::CollectionId;
-use nodedb_types::{Collection, DataType, Failure, Result, Value};
+use nodedb_types::{Collection, CollectionId, Failure, Result, Value};
 
 use super::write::Identity;
-use super::{Environment, Plan};
-use crate::bind::Query;
-use crate::expr::Expr;
-use crate::expr::fold::Given;
-use crate::rel::Rel;
-use crate::rules;
+use crate::catalog::environment::Environment;
+use crate::expr::rel::Query;
 
 /// Rows of this collection are locked.
 #[derive(Clone)]
@@ -55,27 +49,10 @@ impl LockPlan {
         }
     }
 
-    /// Reads the first `most` rows, or all.
-    pub fn read(&self, most: Option<u64>) -> Result<Plan> {
-        let mut query = self.query.clone();
-        if let Some(most) = most {
-            let most = i64::try_from(most).unwrap_or(i64::MAX);
-            query.rel = Rel::Limit {
-                input: Box::new(query.rel),
-                limit: Some(Expr::Constant(Value::Int8(most), DataType::Int8)),
-                offset: None,
-            };
-        }
-        let given = Given::new(&self.parameters, &self.environment);
-        rules::plan_query(query, &given)
-    }
-
     /// The columns that the client asked for.
     pub fn shown(&self, batch: &RecordBatch) -> Result<RecordBatch> {
         let columns: Vec<usize> = (0..self.shown).collect();
-        batch
-            .project(&columns)
-            .map_err(crate::expr::eval::arrow_failure)
+        batch.project(&columns).map_err(crate::batch::arrow_failure)
     }
 }
 
@@ -109,7 +86,7 @@ impl LockTarget {
         let columns: Vec<usize> = (self.first..self.first + 4).collect();
         let identity = batch
             .project(&columns)
-            .map_err(crate::expr::eval::arrow_failure)?;
+            .map_err(crate::batch::arrow_failure)?;
         let identity = Identity::of(&identity)?;
         let row = |at| {
             let staged = identity.staged(at, None)?;

@@ -8,7 +8,11 @@
 mod check;
 mod lock;
 mod merge;
+pub mod partition;
 mod projection;
+pub mod relational;
+pub(crate) mod rewrite;
+pub(crate) mod row_checks;
 mod stage;
 pub mod trigger;
 mod write;
@@ -18,12 +22,10 @@ use std::sync::Arc;
 use nodedb_bridge::plan::{Get, SetQuery};
 use nodedb_types::Collection;
 
-use crate::catalog::{Sequences, SessionInfo, Sessions, VirtualTable};
+use relational::RelationalPlan;
 
-pub use crate::bind::{PartitionedWrite, Routed, Router};
-pub use crate::executor::RelationalPlan;
 pub use check::{CheckQueries, Checked, CheckedRows};
-pub(crate) use check::{CheckQuery, Violation};
+pub(crate) use check::{CheckQuery, RowsTable, Violation, put_rows};
 pub use lock::{LockPlan, LockTarget};
 pub use merge::{Merge, MergeKey};
 pub use projection::{Cost, Projection};
@@ -35,34 +37,6 @@ pub(crate) use write::{
     ROW_IDENTITY, SinkKind, check_not_null, distinct, failing_row, insert_row, shard_of, types,
 };
 
-/// What a statement's values may depend on besides its parameters.
-#[derive(Clone)]
-pub struct Environment {
-    /// Microseconds since 1970-01-01 UTC: `now()` of the whole statement.
-    pub now_us: i64,
-    /// When the statement began. In a transaction that is later than `now()`.
-    pub statement_us: i64,
-    /// Seed of `random()` in this statement.
-    pub random_seed: u64,
-    /// Seed of the key hash and number of shards, as the data directory's manifest says.
-    pub key_seed: u64,
-    pub shards: u16,
-    /// Gives hidden row ids: each call others, never given before in this data directory.
-    pub row_ids: RowIds,
-    pub session: Arc<SessionInfo>,
-    /// Those of the node.
-    pub sessions: Arc<dyn Sessions>,
-    /// For a statement that calls functions of sequences; see [`crate::Bound::calls_sequences`].
-    pub sequences: Option<Arc<dyn Sequences>>,
-    /// What the earlier parts of the statement have returned so far, in their order.
-    pub written: Vec<Arc<dyn VirtualTable>>,
-    /// The number of trigger functions that the statement runs inside.
-    pub trigger_depth: usize,
-}
-
-/// A source of hidden row ids; the commit clock is one. It gives the first of so many neighbouring ones.
-pub type RowIds = Arc<dyn Fn(u64) -> u64 + Send + Sync>;
-
 /// A statement ready to run.
 pub enum Plan {
     Get(GetPlan),
@@ -70,27 +44,6 @@ pub enum Plan {
     Relational(Box<RelationalPlan>),
     Write(Box<WritePlan>),
     Lock(Box<LockPlan>),
-}
-
-impl Plan {
-    /// What of it the relational executor runs.
-    pub fn into_relational(self) -> Option<RelationalPlan> {
-        match self {
-            Plan::Get(_) | Plan::Set(_) => None,
-            Plan::Relational(plan) => Some(*plan),
-            Plan::Lock(lock) => lock.read(lock.limit).ok()?.into_relational(),
-            Plan::Write(write) => match write.source {
-                WriteSource::Keyed(_) | WriteSource::Ready { .. } | WriteSource::Partitions(_) => {
-                    None
-                }
-                WriteSource::Read { read, .. } => read.into_relational(),
-                WriteSource::RowByRow(rows) => match rows.input {
-                    trigger::Input::Ready(_) => None,
-                    trigger::Input::Read(read) => read.into_relational(),
-                },
-            },
-        }
-    }
 }
 
 /// Rows by full key: split `get.keys` by core, concatenate what comes back in the order of the

@@ -1,14 +1,14 @@
 //! Computes the select list from the columns that the cores send.
 
+use std::sync::Arc;
+
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
-use nodedb_types::budget;
-use nodedb_types::{Result, SqlState};
-use std::sync::Arc;
+use nodedb_types::{Result, SqlState, budget};
 
+use crate::batch::{arrow_failure, batch_of, result_schema};
 use crate::catalog::ResultColumn;
-use crate::expr::builder::{batch_of, result_schema};
 use crate::expr::fold::Given;
 use crate::expr::{ColumnId, Expr, call, eval};
 use crate::routine::Routines;
@@ -140,7 +140,7 @@ impl Projection {
             let rows = rows
                 .map(|row| self.compute(&row))
                 .collect::<Result<Vec<_>>>()?;
-            return concat_batches(&self.schema, &rows).map_err(eval::arrow_failure);
+            return concat_batches(&self.schema, &rows).map_err(arrow_failure);
         }
         let arrays = self
             .expressions
@@ -156,8 +156,7 @@ impl Projection {
             nodedb_types::Failure::new(SqlState::NumericOutOfRange, "bigint out of range")
         })?;
         let array: ArrayRef = Arc::new(Int64Array::from(vec![count]));
-        RecordBatch::try_from_iter_with_nullable([("count", array, false)])
-            .map_err(eval::arrow_failure)
+        RecordBatch::try_from_iter_with_nullable([("count", array, false)]).map_err(arrow_failure)
     }
 
     /// The one result row of a count.

@@ -11,9 +11,10 @@ use nodedb_types::arrow_map::{BatchBuilder, value_at};
 use nodedb_types::trigger::{Event, Timing, Trigger};
 use nodedb_types::{Collection, DataType, Failure, Result, Value, budget};
 
+use super::row_checks::Checks;
 use super::write::{Identity, encode, key_of};
 use super::{Command, Cost, Folded, Plan, ROW_IDENTITY, Sink, SinkKind, shard_of};
-use crate::expr::checks::Checks;
+use crate::batch::arrow_failure;
 use crate::expr::{Expr, eval};
 use crate::routine::Callee;
 
@@ -94,7 +95,7 @@ impl PlannedTrigger {
         };
         budget::scope(|| {
             let input = match reads.is_empty() {
-                true => crate::expr::builder::rows_only(1)?,
+                true => crate::batch::rows_only(1)?,
                 false => batch_of(reads.iter().map(|read| read.2), [reads.iter().map(value)])?,
             };
             Ok(eval::holds(expr, &input)?.value(0))
@@ -225,7 +226,7 @@ impl RowSink {
             new.columns().iter().cloned(),
         );
         let named = columns.into_iter().map(|column| ("", column, true));
-        RecordBatch::try_from_iter_with_nullable(named).map_err(eval::arrow_failure)
+        RecordBatch::try_from_iter_with_nullable(named).map_err(arrow_failure)
     }
 
     /// [`Sink::fold`] for one row of the input. `new`: the values that its triggers have returned.

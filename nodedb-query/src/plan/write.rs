@@ -25,10 +25,11 @@ use nodedb_types::{
     Collection, CommitTs, DataType, Failure, Result, ShardId, SqlState, Surrogate, Value, key, row,
 };
 
+use super::row_checks::Checks;
 use super::stage::{Arbiters, Change, Watched};
-use super::{CheckQueries, Environment, Plan, Projection};
-use crate::expr::checks::Checks;
-use crate::expr::eval::arrow_failure;
+use super::{CheckQueries, Plan, Projection};
+use crate::batch::arrow_failure;
+use crate::catalog::environment::Environment;
 use crate::plan::Cost;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,7 +115,7 @@ pub enum WriteSource {
         sink: Arc<Sink>,
     },
     RowByRow(Box<super::trigger::RowByRow>),
-    Partitions(Box<super::PartitionedWrite>),
+    Partitions(Box<super::partition::PartitionedWrite>),
 }
 
 /// What a batch of a read becomes.

@@ -2,7 +2,8 @@
 
 use nodedb_types::{DataType, Value};
 
-use crate::expr::{CompareOp, Expr};
+use crate::expr::Expr;
+use crate::function::compare::CompareOp;
 
 const DAY_US: i64 = 86_400_000_000;
 /// Covers time zones, and offsets in months of different lengths.

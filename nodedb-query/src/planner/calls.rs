@@ -6,8 +6,9 @@
 use nodedb_types::{Failure, Result};
 
 use super::graph::{Graph, extend, filter, one_row, visible};
-use crate::expr::{ColumnId, CompareOp, Expr};
-use crate::rel::{JoinKind, Rel};
+use crate::expr::rel::{JoinKind, Rel};
+use crate::expr::{ColumnId, Expr};
+use crate::function::compare::CompareOp;
 
 pub(super) fn lift(graph: &mut Graph) -> Result<()> {
     for part in 0..graph.parts.len() {

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use super::graph::{Graph, visible};
+use crate::expr::rel::Rel;
 use crate::expr::{ColumnId, Expr};
-use crate::rel::Rel;
 
 pub(crate) type Wanted = BTreeSet<ColumnId>;
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::graph::Graph;
 use super::size::Sizes;
 use crate::expr::ColumnId;
-use crate::rel::Rel;
+use crate::expr::rel::Rel;
 
 /// What is known of a collection's column.
 #[derive(Clone, Copy, Debug)]

@@ -15,10 +15,11 @@
 use nodedb_types::{DataType, Failure, Result};
 
 use super::graph::{Columns, Graph, Named, column, extend, filter, join, kept, one_row, visible};
-use crate::expr::{ColumnId, CompareOp, Expr};
-use crate::rel::{
+use crate::expr::rel::{
     JoinKind, Rel, SetCall, SetCallKind, SetKind, Subquery, SubqueryKind, WindowCall, WindowKind,
 };
+use crate::expr::{ColumnId, Expr};
+use crate::function::compare::CompareOp;
 
 /// Replaces every subquery of the plan.
 pub(super) fn flatten(graph: &mut Graph) -> Result<()> {

@@ -9,8 +9,8 @@ use nodedb_types::{DataType, budget};
 
 use super::domain::Domains;
 use super::size::Sizes;
+use crate::expr::rel::{JoinKind, Rel};
 use crate::expr::{ColumnId, Expr};
-use crate::rel::{JoinKind, Rel};
 
 pub(crate) type Columns = Vec<(ColumnId, DataType)>;
 

@@ -13,9 +13,8 @@ use std::convert::Infallible;
 use nodedb_types::{DataType, Value};
 
 use super::graph::{Graph, Named, filter, kept, one_row, visible};
+use crate::expr::rel::{JoinKind, Rel, SortKey, row_count};
 use crate::expr::{ColumnId, Expr};
-use crate::rel::{JoinKind, Rel, SortKey};
-use crate::rules::row_count;
 
 type Expressions = Vec<(ColumnId, Expr)>;
 

@@ -1,4 +1,4 @@
-//! The relational planner: passes over the bound tree ([`crate::rel::Rel`]) up to what the executor
+//! The relational planner: passes over the bound tree ([`crate::expr::rel::Rel`]) up to what the executor
 //! makes physical operators of.
 //!
 //! 1. [`limits`]: a limit moves below the subqueries of its select list; [`flatten`]: subqueries inside
@@ -28,6 +28,7 @@ mod order;
 mod pull;
 pub mod pushdown;
 pub mod set_operations;
+pub(crate) mod sides;
 mod size;
 mod unnest;
 mod walk;
@@ -37,7 +38,7 @@ use std::convert::Infallible;
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::expr::Expr;
-use crate::rel::Rel;
+use crate::expr::rel::Rel;
 
 pub(crate) use demand::{Wanted, of_inputs, of_parts, with_effects};
 pub(crate) use graph::{Columns, Graph, visible};

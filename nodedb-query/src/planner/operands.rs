@@ -7,8 +7,8 @@
 use nodedb_types::Value;
 
 use super::graph::{Graph, extend, one_row};
+use crate::expr::rel::Rel;
 use crate::expr::{ColumnId, Expr};
-use crate::rel::Rel;
 
 /// Rewrites one operator if it is a grouping or a window.
 pub(super) fn prepare(graph: &mut Graph, rel: &mut Rel) {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::graph::{Graph, Named, filter, join, one_row, visible};
 use crate::expr::Expr;
-use crate::rel::{JoinKind, Rel};
+use crate::expr::rel::{JoinKind, Rel};
 
 /// A condition, and the numbers of the relations that it refers to.
 type Term = (Expr, BTreeSet<usize>);

@@ -10,8 +10,9 @@ use nodedb_types::DataType;
 
 use super::graph::{Columns, Graph, Named, column, filter, join, kept, one_row, visible};
 use super::unnest::{count_or_zero, is_count};
-use crate::expr::{ColumnId, CompareOp, Expr};
-use crate::rel::{JoinKind, Rel};
+use crate::expr::rel::{JoinKind, Rel};
+use crate::expr::{ColumnId, Expr};
+use crate::function::compare::CompareOp;
 
 /// What became of a dependent join.
 pub(super) enum Pulled {

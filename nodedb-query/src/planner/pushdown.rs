@@ -11,7 +11,7 @@
 use super::graph::{Columns, Graph, Named, column, filter, join, one_row, visible};
 use super::{buckets, order, walk};
 use crate::expr::Expr;
-use crate::rel::{JoinKind, Rel};
+use crate::expr::rel::{JoinKind, Rel};
 
 pub(super) fn conditions(graph: &mut Graph) {
     for part in 0..graph.parts.len() {

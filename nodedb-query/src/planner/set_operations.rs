@@ -14,8 +14,9 @@ use nodedb_types::{DataType, Value};
 
 use super::graph::{Columns, Graph, column, filter, join, one_row, same};
 use super::unnest::row_number;
-use crate::expr::{ColumnId, CompareOp, Expr};
-use crate::rel::{AggregateCall, AggregateKind, JoinKind, Rel, SetKind};
+use crate::expr::rel::{AggregateCall, AggregateKind, JoinKind, Rel, SetKind};
+use crate::expr::{ColumnId, Expr};
+use crate::function::compare::CompareOp;
 
 pub(super) fn lower(graph: &mut Graph) {
     for part in 0..graph.parts.len() {

@@ -9,8 +9,9 @@ use nodedb_types::{CollectionId, Value, budget};
 
 use super::graph::Graph;
 use crate::algorithm::Call;
-use crate::expr::{CompareOp, Expr};
-use crate::rel::{JoinKind, Rel, Scan};
+use crate::expr::Expr;
+use crate::expr::rel::{JoinKind, Rel, Scan};
+use crate::function::compare::CompareOp;
 
 /// Rows of a collection whose number was not asked for.
 const UNKNOWN: f64 = 1000.0;

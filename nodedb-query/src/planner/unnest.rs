@@ -21,12 +21,13 @@ use super::graph::{
     Columns, Graph, Named, Part, column, filter, join, kept, one_row, same, visible,
 };
 use super::pull::{self, Pulled};
-use crate::expr::{ColumnId, CompareOp, Expr};
-use crate::function::resolve::resolve;
-use crate::rel::{
+use crate::expr::rel::{
     AggregateCall, AggregateKind, JoinKind, Rel, SetCall, SetCallKind, SetKind, SortKey,
     WindowCall, WindowKind,
 };
+use crate::expr::{ColumnId, Expr};
+use crate::function::compare::CompareOp;
+use crate::function::resolve::resolve;
 
 /// Rewrites every dependent join of the plan.
 pub(super) fn unnest(graph: &mut Graph) -> Result<()> {
@@ -523,7 +524,7 @@ impl Push<'_> {
     ) -> Result<WithDomain> {
         for (count, what) in [(&limit, "LIMIT"), (&offset, "OFFSET")] {
             if let Some(count) = count.as_ref().filter(|e| e.constant().is_some()) {
-                crate::rules::row_count(count, what)?;
+                crate::expr::rel::row_count(count, what)?;
             }
         }
         let (input, order) = match input {

@@ -11,9 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::graph::{Graph, Named, filter, join, kept, one_row, visible};
 use super::{Wanted, of_inputs, order};
-use crate::expr::{ColumnId, CompareOp, Expr};
-use crate::rel::walk::{Seed, Walk, WalkEnd};
-use crate::rel::{JoinKind, Rel};
+use crate::expr::rel::walk::{Seed, Walk, WalkEnd};
+use crate::expr::rel::{JoinKind, Rel};
+use crate::expr::{ColumnId, Expr};
+use crate::function::compare::CompareOp;
 
 /// The second end is read first, too, if it has no more rows than this, or than [`SECOND_END_FACTOR`] times the first.
 const SECOND_END_ROWS: f64 = 1000.0;
@@ -292,7 +293,7 @@ fn end_from_walk(paths: &Rel, table: &Rel, on: &Expr, wanted: &Wanted) -> Option
     for (own, (id, data_type)) in end.key.iter().zip(&end.columns) {
         let (column, to) = (own.as_column()?, own.without_widening().data_type());
         // Equal numerics and floats can be written differently.
-        crate::executor::is_its_key(to).then_some(())?;
+        crate::function::compare::is_its_key(to).then_some(())?;
         let is_link = |term: &Expr| term.equated() == Some((*id, column));
         others.remove(others.iter().position(is_link)?);
         let operand = Box::new(Expr::column(*id, *data_type));

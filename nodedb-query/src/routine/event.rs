@@ -8,7 +8,7 @@ use nodedb_types::{CollectionId, DataType, RelationName};
 use super::{
     Attributes, Declared, Form, Internal, Language, Mode, Parameter, Routine, RoutineKind,
 };
-use crate::catalog_tables::PG_CATALOG;
+use crate::name::PG_CATALOG;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EventFunction {

@@ -6,8 +6,8 @@ use nodedb_types::datatype::table::pseudo::VOID;
 use nodedb_types::{CollectionId, DataType, RelationName};
 
 use super::{Attributes, Declared, Form, Language, Mode, Parameter, Routine, RoutineKind};
-use crate::catalog_tables::PG_CATALOG;
-use crate::function::Volatility;
+use crate::name::PG_CATALOG;
+use crate::volatility::Volatility;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Internal {

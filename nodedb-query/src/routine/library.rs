@@ -9,7 +9,7 @@ use nodedb_types::{CollectionId, DataType, RelationName};
 
 use super::event::parameters;
 use super::{Attributes, Declared, Form, Language, Mode, Routine, RoutineKind};
-use crate::catalog_tables::PG_CATALOG;
+use crate::name::PG_CATALOG;
 
 /// Triggers store the ids, so new functions are appended.
 const FIRST_ID: u32 = 300;

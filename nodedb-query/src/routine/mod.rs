@@ -7,6 +7,7 @@
 mod event;
 mod internal;
 mod library;
+mod options;
 pub mod plpgsql;
 mod text;
 
@@ -21,7 +22,7 @@ use nodedb_types::comment::Comments;
 use nodedb_types::datatype::table::pseudo::{TRIGGER, VOID};
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, Value};
 
-use crate::function::Volatility;
+use crate::volatility::Volatility;
 
 pub use event::EventFunction;
 pub(crate) use event::is_listing;
@@ -288,7 +289,7 @@ impl Routine {
 
     /// The OID of its row in `pg_proc`.
     pub fn oid(&self) -> i64 {
-        crate::catalog_tables::routine_oid(self)
+        crate::oid::collection_oid(self.id)
     }
 
     /// The SQL texts that were bound when it was created: the defaults of its parameters, and an unquoted body.

@@ -2,16 +2,11 @@
 
 use std::sync::Arc;
 
-use nodedb_sql::build::Sql;
-use nodedb_sql::plpgsql::{self, Body, Returns, Signature, Type, compilation_context};
-use nodedb_sql::sql;
-use nodedb_types::datatype::RowType;
+use nodedb_sql::plpgsql::{self, Body, Returns, Signature};
+use nodedb_types::Result;
 use nodedb_types::datatype::table::pseudo::VOID;
-use nodedb_types::{DataType, Failure, Result, SqlState};
-use sqlparser::ast;
 
 use super::{Declared, Routine, RoutineKind};
-use crate::{BindContext, bind, resolve_type};
 
 /// The parsed body of a routine.
 pub fn body(routine: &Routine) -> Result<Arc<Body>> {
@@ -20,7 +15,7 @@ pub fn body(routine: &Routine) -> Result<Arc<Body>> {
         .get_or_try(|| plpgsql::parse(&routine.source, &signature(routine)))
 }
 
-fn signature(routine: &Routine) -> Signature<'_> {
+pub(crate) fn signature(routine: &Routine) -> Signature<'_> {
     let names = routine
         .parameters
         .iter()
@@ -38,76 +33,4 @@ fn signature(routine: &Routine) -> Signature<'_> {
             _ => Returns::Value,
         },
     }
-}
-
-/// Checks the syntax of a new body, and that the types of its variables exist.
-pub fn check(routine: &Routine, context: &BindContext<'_>) -> Result<()> {
-    // The tree is not kept: a dump creates many routines that never run.
-    let body = plpgsql::parse(&routine.source, &signature(routine))?;
-    for variable in &body.variables {
-        let resolved = match &variable.data_type {
-            Type::Named(written) => named_type(written, context).map(drop),
-            Type::RowOf(table) => row_type(table, context).map(drop),
-            Type::OfColumn(table, column) => column_type(table, column, context).map(drop),
-            _ => Ok(()),
-        };
-        let line = || compilation_context(&routine.name, variable.line);
-        resolved.map_err(|failure| failure.without_position().with_context(line()))?;
-    }
-    Ok(())
-}
-
-/// The type of a variable's values. A domain or a type such as `regclass` also has a query that casts `$1` to it.
-pub fn named_type(
-    written: &ast::DataType,
-    context: &BindContext<'_>,
-) -> Result<(DataType, Option<Sql>)> {
-    if let Ok(data_type) = resolve_type(written, context) {
-        return Ok((data_type, None));
-    }
-    let cast = ast::Expr::Cast {
-        kind: ast::CastKind::Cast,
-        expr: Box::new(Sql::parameter(1).expr()?),
-        data_type: written.clone(),
-        array: false,
-        format: None,
-    };
-    let query = sql!("SELECT {}", Sql::expression(&cast));
-    let bound = bind(&query.tree()?, &[], context)?;
-    Ok((bound.columns()[0].data_type, Some(query)))
-}
-
-/// `name%ROWTYPE`.
-pub fn row_type(name: &ast::ObjectName, context: &BindContext<'_>) -> Result<RowType> {
-    if let Ok(DataType::Record(row)) =
-        resolve_type(&ast::DataType::Custom(name.clone(), Vec::new()), context)
-    {
-        return Ok(row);
-    }
-    // The tables of the system define no types.
-    let bound = bind(
-        &sql!("SELECT * FROM {}", Sql::written(name)).tree()?,
-        &[],
-        context,
-    )?;
-    RowType::anonymous(
-        bound
-            .columns()
-            .iter()
-            .map(|column| (column.name.clone(), column.data_type)),
-    )
-}
-
-/// `table.column%TYPE`.
-pub fn column_type(
-    table: &ast::ObjectName,
-    column: &str,
-    context: &BindContext<'_>,
-) -> Result<DataType> {
-    let fields = row_type(table, context)?.fields().unwrap_or_default();
-    let found = fields.iter().find(|field| field.name == column);
-    found.map(|field| field.data_type).ok_or_else(|| {
-        let message = format!("column \"{column}\" of relation {table} does not exist");
-        Failure::new(SqlState::UndefinedColumn, message)
-    })
 }

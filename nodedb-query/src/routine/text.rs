@@ -3,10 +3,11 @@
 use std::fmt;
 
 use nodedb_types::name::PUBLIC;
+use nodedb_types::quote::quoted;
 
 use super::{Declared, Form, Mode, Parallel, Parameter, Routine, RoutineKind};
-use crate::catalog_tables::{qualified, quoted};
-use crate::function::Volatility;
+use crate::name::qualified;
+use crate::volatility::Volatility;
 
 impl fmt::Display for Declared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -8,8 +8,8 @@
 
 use std::convert::Infallible;
 
+use crate::expr::rel::{Rel, Subquery, SubqueryKind};
 use crate::expr::{ColumnId, Expr};
-use crate::rel::{Rel, Subquery, SubqueryKind};
 use crate::routine::{Internal, Language};
 
 /// The column of such a subquery. It is replaced by its value before it could meet another.

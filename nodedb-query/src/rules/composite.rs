@@ -12,7 +12,7 @@ use nodedb_types::{Index, Result};
 use super::scan::is_by_key;
 use super::{bare_column, call_of};
 use crate::expr::Expr;
-use crate::rel::{Scan, SortKey};
+use crate::expr::rel::{Scan, SortKey};
 
 /// Ordered indexes that [`super::scan`] and the rules for one condition do not know all about.
 fn indexes(scan: &Scan) -> impl Iterator<Item = &Index> {

@@ -11,8 +11,9 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Result, threshold};
 
 use crate::catalog::VirtualTable;
-use crate::expr::{CompareOp, Expr};
-use crate::rel::{ColumnId, JoinKind, Rel, SubqueryKind};
+use crate::expr::Expr;
+use crate::expr::rel::{ColumnId, JoinKind, Rel, SubqueryKind};
+use crate::function::compare::CompareOp;
 
 /// Most rows of a part that become a list of constants.
 const LISTED_ROWS_MAX: u64 = 1000;

@@ -6,8 +6,8 @@
 
 use nodedb_types::Value;
 
+use crate::expr::rel::Scan;
 use crate::expr::{ColumnId, Expr};
-use crate::rel::Scan;
 
 /// What the indexes of a scan hold for the rows that a query looks at.
 pub(crate) struct IndexedExpressions<'a> {

@@ -12,8 +12,9 @@ use std::convert::Infallible;
 use nodedb_types::{DataType, Value};
 
 use super::{Chain, bare_column, chain_of, composite};
-use crate::expr::{CompareOp, Expr};
-use crate::rel::{AggregateCall, AggregateKind, ColumnId, JoinKind, Rel, SortKey};
+use crate::expr::Expr;
+use crate::expr::rel::{AggregateCall, AggregateKind, ColumnId, JoinKind, Rel, SortKey};
+use crate::function::compare::CompareOp;
 
 /// Rewrites every such aggregate of a query, those of its subqueries included.
 pub(crate) fn rewrite_extremes(rel: &mut Rel) {

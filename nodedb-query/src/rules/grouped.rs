@@ -12,13 +12,13 @@ use nodedb_types::limits::CORE_GROUPING_SETS_MAX;
 use nodedb_types::{DataType, Result, threshold};
 
 use super::expression_index::IndexedExpressions;
-use super::hints::hints_of;
 use super::lookup::prefer_covering;
+use super::scan::hints_of;
 use super::{Chain, Sources, chain_of, get_of, is_outside};
+use crate::catalog::environment::Environment;
 use crate::expr::Expr;
 use crate::expr::compiled::Compiled;
-use crate::plan::Environment;
-use crate::rel::{AggregateCall, AggregateKind, Rel};
+use crate::expr::rel::{AggregateCall, AggregateKind, Rel};
 
 /// A set query that gives groups, and how the calls are put together from them.
 pub(crate) struct Grouped {

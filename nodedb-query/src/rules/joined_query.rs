@@ -5,8 +5,8 @@
 
 use nodedb_types::datatype::table::tsquery::TSQUERY;
 
+use crate::expr::rel::{JoinKind, Rel};
 use crate::expr::{ColumnId, Expr};
-use crate::rel::{JoinKind, Rel};
 
 /// The column and the value of a relation that is one constant `tsquery`.
 fn constant(rel: &Rel) -> Option<(ColumnId, Expr)> {

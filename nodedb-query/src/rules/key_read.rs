@@ -11,12 +11,12 @@ use nodedb_bridge::plan::{Get, GetRow, OutputColumn};
 use nodedb_types::{Collection, DataType, Result, Value, key};
 
 use super::{bare_column, chain_of, output_positions, within};
-use crate::bind::Query;
+use crate::expr::Expr;
 use crate::expr::fold::Given;
+use crate::expr::rel::{Query, Scan};
 use crate::expr::scalar::is_same_in_arrow;
-use crate::expr::{CompareOp, Expr};
+use crate::function::compare::CompareOp;
 use crate::plan::{GetPlan, Projection, shard_of};
-use crate::rel::Scan;
 
 /// A read by key that lacks the key's value only.
 pub(crate) struct KeyRead {

@@ -12,7 +12,7 @@ use nodedb_bridge::plan::{KeyList, SetQuery, SortedKeys, Source};
 use nodedb_types::{DataType, Index, IndexId, Result, Value, threshold};
 
 use super::within;
-use crate::rel::Scan;
+use crate::expr::rel::Scan;
 
 /// So many keys are looked up in a table of any size.
 pub(crate) const FEW_KEYS: usize = 1024;

@@ -7,9 +7,10 @@ use nodedb_types::partition::{self, KeyRange, Strategy};
 use nodedb_types::{DataType, Failure, Result, Value, threshold};
 
 use super::{bare_column, within};
-use crate::expr::{ColumnId, CompareOp, Expr};
-use crate::partition::{Child, Leaf, Level};
-use crate::rel::{Extra, JoinKind, Rel, Scan, SetKind};
+use crate::expr::partition::{Child, Leaf, Level};
+use crate::expr::rel::{Extra, JoinKind, Rel, Scan, SetKind};
+use crate::expr::{ColumnId, Expr};
+use crate::function::compare::CompareOp;
 
 /// The ids that are given here lie between those of the binder and those of the planner.
 const FIRST_ID: u32 = 1 << 28;
@@ -349,7 +350,10 @@ impl Ids {
         let values = leaf.positions.iter().zip(columns);
         let values =
             values.map(|(at, (_, of))| at.map_or(Expr::Constant(Value::Null, *of), column));
-        let oid = Expr::Constant(crate::table_oid(&scan.collection).into(), DataType::Int8);
+        let oid = Expr::Constant(
+            crate::oid::table_oid(&scan.collection).into(),
+            DataType::Int8,
+        );
         let extras = width + scan.identity.len();
         let values = values
             .chain((width..extras).map(column))

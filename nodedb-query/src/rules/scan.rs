@@ -1,17 +1,17 @@
 //! Plans a chain of operators as one set query, for the short path or for a scan of the relational
 //! executor.
 
-use nodedb_bridge::plan::{Direction, Order, Output, OutputColumn, SetExpr, SetQuery};
+use nodedb_bridge::plan::{Direction, Hints, Order, Output, OutputColumn, SetExpr, SetQuery};
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::expression_index::IndexedExpressions;
-use super::hints::hints_of;
 use super::lookup::prefer_covering;
 use super::{Chain, Sources, bare_column, composite, extra_rank, merge_keys, rank_of};
 use crate::expr::compiled::positioned;
+use crate::expr::rel::hints::shared_set;
+use crate::expr::rel::{Scan, SortKey};
 use crate::expr::{ColumnId, Expr};
 use crate::plan::Merge;
-use crate::rel::{Scan, SortKey};
 
 /// A set query and what is made of its output.
 pub(crate) struct ScanPlan {
@@ -291,5 +291,13 @@ impl ScanRequest<'_> {
             return Ok(Some(crate::plan::ROW_IDENTITY[at].clone()));
         }
         Ok(sources.truth(id)?.map(OutputColumn::Truth))
+    }
+}
+
+/// The hints of a query for the rows of `scan` that meet these conditions.
+pub(super) fn hints_of(scan: &Scan, conjuncts: &[Expr]) -> Hints {
+    Hints {
+        shared: shared_set(scan, conjuncts),
+        is_scored_only: false,
     }
 }

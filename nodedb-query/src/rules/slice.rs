@@ -14,8 +14,9 @@ use nodedb_types::{Result, Value};
 
 use super::bare_column;
 use crate::array::{Dimension, Shape, integer, is_tile_index};
-use crate::expr::{ColumnId, CompareOp, Expr};
-use crate::rel::Scan;
+use crate::expr::rel::Scan;
+use crate::expr::{ColumnId, Expr};
+use crate::function::compare::CompareOp;
 
 /// The longest list of tiles. A larger slice reads the range from its first tile to its last.
 const TILES_MAX: u64 = 1 << 16;

@@ -12,7 +12,7 @@ use crate::array::is_array;
 use crate::expr::Expr;
 use crate::expr::compiled::Compiled;
 use crate::expr::list::ConstantSet;
-use crate::rel::{ColumnId, Extra, Scan};
+use crate::expr::rel::{ColumnId, Extra, Scan};
 
 /// The sources of a set query under construction.
 pub(crate) struct Sources<'a> {

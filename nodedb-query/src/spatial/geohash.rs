@@ -4,7 +4,7 @@ use nodedb_types::geo::bounds::{self, Bounds};
 use nodedb_types::{Result, budget};
 
 use super::invalid;
-use crate::function::check_size;
+use crate::size::check_size;
 
 const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
 const WORLD: Bounds = [-180.0, -90.0, 180.0, 90.0];

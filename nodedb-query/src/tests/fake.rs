@@ -20,7 +20,6 @@ use nodedb_bridge::plan::{
 };
 use nodedb_types::access::{Access, Authority};
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
-
 use nodedb_types::role::Role;
 use nodedb_types::schema::{IndexState, Namespace, Stream};
 use nodedb_types::{
@@ -28,9 +27,11 @@ use nodedb_types::{
     Result, RoleId, SchemaVersion, ShardId, Value, row,
 };
 
+use crate::catalog::environment::Environment;
 use crate::catalog::{Catalog, SessionInfo, Setting, VirtualTable};
-use crate::plan::{Environment, Folded, Plan, Staging, WriteSource, existing_output};
-use crate::{BindContext, RunContext, ScanItem, ScanStream, Scans, bind, run_inline};
+use crate::context::BindContext;
+use crate::plan::{Folded, Plan, Staging, WriteSource, existing_output};
+use crate::{RunContext, ScanItem, ScanStream, Scans, bind, run_inline};
 
 pub(super) struct Fake {
     collections: Vec<Arc<Collection>>,
@@ -715,7 +716,7 @@ fn groups_of(
     let fields =
         fields.map(|(i, array)| Field::new(i.to_string(), array.data_type().clone(), true));
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-    crate::expr::builder::batch_of(schema, columns, rows.len())
+    crate::batch::batch_of(schema, columns, rows.len())
 }
 
 /// NULL where it does not count.
@@ -732,7 +733,7 @@ fn output(
     scores: &[Option<f64>],
 ) -> Result<RecordBatch> {
     if columns.is_empty() {
-        return crate::expr::builder::rows_only(rows.len());
+        return crate::batch::rows_only(rows.len());
     }
     let fields: Vec<(String, DataType)> = columns
         .iter()

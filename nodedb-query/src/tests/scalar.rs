@@ -2,9 +2,10 @@
 
 use nodedb_types::{DataType, Value};
 
-use crate::expr::builder::{rows_only, single};
-use crate::expr::{Expr, cast, eval, scalar};
-use crate::function::{Argument, Returns, Volatility, reference};
+use crate::batch::{rows_only, single};
+use crate::expr::{Expr, eval, scalar};
+use crate::function::{Argument, Returns, cast, reference};
+use crate::volatility::Volatility;
 
 const TYPES: [DataType; 17] = [
     DataType::Bool,

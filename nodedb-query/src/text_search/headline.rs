@@ -13,7 +13,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, text};
 use super::dictionary::Lexer;
 use super::matching::Hits;
 use super::parser::{Kind, tokens};
-use crate::function::check_length;
+use crate::size::check_length;
 
 /// Longest marker or delimiter, bytes: PostgreSQL's figure.
 const MARKER_BYTES_MAX: usize = i16::MAX as usize;

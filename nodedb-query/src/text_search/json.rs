@@ -96,7 +96,7 @@ pub(crate) fn with_strings(
             "key" => quote(&unquoted(part), &mut out),
             _ => out.push_str(part),
         }
-        crate::function::check_length(out.len())?;
+        crate::size::check_length(out.len())?;
     }
     Ok(out)
 }

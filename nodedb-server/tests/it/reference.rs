@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use nodedb_query::{Argument, Function, Returns, Volatility, functions};
+use nodedb_query::volatility::Volatility;
+use nodedb_query::{Argument, Function, Returns, functions};
 use nodedb_server::Node;
 use nodedb_server::config::SETTINGS;
 use nodedb_sql::statement::{STATEMENTS, UNSUPPORTED, UNSUPPORTED_OBJECTS};

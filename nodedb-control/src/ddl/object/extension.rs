@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_query::extension::{Extension, PACKAGES, PLPGSQL, Package};
+use nodedb_query::function::resolve::has_function_like;
 use nodedb_query::routine::Routine;
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::create_extension::CreateExtension;
@@ -105,7 +106,7 @@ pub async fn create(ddl: &DdlContext, new: &CreateExtension, stop: &mut Stop) ->
 /// Fails with 42723 if the extension has a function like this routine in the same schema.
 fn check_distinct(extension: &Extension, routine: &Routine) -> Result<()> {
     if extension.name.schema() == routine.name.schema()
-        && extension.package.has_function_like(routine)
+        && has_function_like(extension.package, routine)
     {
         let message = format!(
             "function \"{}\" already exists with same argument types",

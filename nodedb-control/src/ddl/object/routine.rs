@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use nodedb_query::catalog::SessionInfo;
+use nodedb_query::context::BindContext;
+use nodedb_query::declared_type;
 use nodedb_query::routine::{Declared, Form, Language, Mode, Parameter, Routine, RoutineKind};
-use nodedb_query::{BindContext, declared_type};
 use nodedb_sql::name;
 use nodedb_sql::statement::routine::{Alteration, CreateRoutine, RoutineStatement, Signature};
 use nodedb_types::access::ObjectKind;
@@ -122,7 +123,7 @@ fn check_body(
             text: &routine.source,
         };
         match routine.language {
-            Language::PlPgSql => nodedb_query::routine::plpgsql::check(routine, &context),
+            Language::PlPgSql => nodedb_query::plpgsql::check(routine, &context),
             _ => nodedb_query::check_body(routine, &context),
         }
     };

@@ -7,18 +7,16 @@
 
 use std::sync::Arc;
 
-use super::options;
-use crate::ddl::index::computed;
 use arrow::array::RecordBatch;
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::port::TableEvent;
 use nodedb_query::catalog::Files;
-use nodedb_query::{BindContext, denied};
+use nodedb_query::context::BindContext;
+use nodedb_query::name::denied;
 use nodedb_sql::build::Sql;
-use nodedb_sql::name;
-use nodedb_sql::sql;
 use nodedb_sql::statement::alter_table::{ColumnChange, Operation, TemporalChange};
 use nodedb_sql::statement::table::{Constraint, ConstraintKind};
+use nodedb_sql::{name, sql};
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::failure::Object;
@@ -27,7 +25,7 @@ use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState, V
 
 use super::readers::{NewName, Readers};
 use super::{
-    columns, constraint, create, definition, history, period, rename, rewrite, timeseries,
+    columns, constraint, create, definition, history, options, period, rename, rewrite, timeseries,
 };
 use crate::catalog::dependency::{self, Address};
 use crate::catalog::pending::Change;
@@ -35,6 +33,7 @@ use crate::catalog::snapshot::SessionCatalog;
 use crate::catalog::{Snapshot, key_value, system};
 use crate::ddl::attempt::Definition;
 use crate::ddl::change::{self, DdlContext, Outcome};
+use crate::ddl::index::computed;
 use crate::ddl::object::routine;
 use crate::ddl::object::view::{self, Altering};
 use crate::ddl::stop::Stop;

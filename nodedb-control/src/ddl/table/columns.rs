@@ -6,19 +6,17 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_query::catalog::quoted;
 use nodedb_query::{Reads, casts_on_assignment};
 use nodedb_sql::build::Sql;
-use nodedb_sql::name;
 use nodedb_sql::print::stored_expression;
 use nodedb_sql::statement::alter_table::ColumnChange;
 use nodedb_sql::statement::table::ColumnDefinition;
-use nodedb_sql::{parse, sql};
+use nodedb_sql::{name, parse, sql};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::datatype::CatalogType;
 use nodedb_types::failure::Object;
-use nodedb_types::limits::ADDED_DEFAULT_BYTES_MAX;
-use nodedb_types::limits::NAME_BYTES_MAX;
+use nodedb_types::limits::{ADDED_DEFAULT_BYTES_MAX, NAME_BYTES_MAX};
+use nodedb_types::quote::quoted;
 use nodedb_types::schema::DOCUMENT;
 use nodedb_types::{
     Collection, Column, DataType, Failure, RelationName, Result, SqlState, Value, row, threshold,
@@ -580,7 +578,10 @@ async fn set_type(
     super::sync::refuse_subscribed(collection, "changing the type of a column of")?;
     super::partition::refuse_key_column(ddl, collection, at, "alter")?;
     let declared = create::declared(to, &ddl.catalog())?;
-    let (to, shown_as) = (declared.data_type, nodedb_query::catalog_type(to));
+    let (to, shown_as) = (
+        declared.data_type,
+        nodedb_query::type_name::catalog_type(to),
+    );
     let mut changed = Collection::clone(collection);
     let column = &mut changed.columns[at];
     let (name, from) = (column.name.clone(), column.data_type);

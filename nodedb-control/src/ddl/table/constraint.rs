@@ -2,17 +2,19 @@
 //! foreign keys.
 
 use nodedb_bridge::op;
-use nodedb_query::is_referable;
+use nodedb_query::catalog::is_referable;
+use nodedb_sql::name::{fold, relation};
 use nodedb_sql::statement::table::{Constraint, ConstraintKind, ForeignKey};
-use nodedb_types::budget;
 use nodedb_types::limits::NAME_BYTES_MAX;
-use nodedb_types::schema::ReferenceTiming;
-use nodedb_types::schema::{AtCommit, IndexState, Reference, ReferenceAction, Unique};
-use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, IndexId, Result, SqlState};
+use nodedb_types::schema::{
+    AtCommit, IndexState, Reference, ReferenceAction, ReferenceTiming, Unique,
+};
+use nodedb_types::{
+    Collection, CollectionId, DataType, Failure, Index, IndexId, Result, SqlState, budget,
+};
 use sqlparser::ast::Ident;
 
 use crate::catalog::Snapshot;
-use nodedb_sql::name::{fold, relation};
 
 /// The unique indexes and the foreign keys that a collection gets by these
 /// constraints. A new one gets its id later: what refers to the collection itself has its present id. Ids of

@@ -223,7 +223,7 @@ pub(super) fn column(
     let mut defined = Defined {
         column: Column {
             domain,
-            shown_as: nodedb_query::catalog_type(&definition.data_type),
+            shown_as: nodedb_query::type_name::catalog_type(&definition.data_type),
             ..Column::new(name, data_type)
         },
         checks: Vec::new(),
@@ -442,7 +442,7 @@ pub fn declared(written: &SqlType, catalog: &Snapshot) -> Result<Declared> {
         let name = written.to_string().to_lowercase();
         return Err(Failure::unsupported(format!("a column of type {name}")));
     }
-    match nodedb_query::catalog_type(written) {
+    match nodedb_query::type_name::catalog_type(written) {
         Some(shown) => Ok(Declared {
             data_type: shown.computed_as(),
             domain: None,

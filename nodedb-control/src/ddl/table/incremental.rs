@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use nodedb_query::catalog::SessionInfo;
-use nodedb_query::{BindContext, Bucket, Incremental};
+use nodedb_query::context::BindContext;
+use nodedb_query::{Bucket, Incremental};
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::access::{ObjectKind, Privilege};
@@ -229,7 +230,7 @@ pub(super) async fn create_consumer(
         if !allowed.has(Privilege::Trigger) {
             let hint =
                 "An incremental view needs the privilege TRIGGER on the tables that it reads.";
-            return Err(nodedb_query::denied("table", &source.name).with_hint(hint));
+            return Err(nodedb_query::name::denied("table", &source.name).with_hint(hint));
         }
     }
     let id = object::new_id(ddl, stop).await?;

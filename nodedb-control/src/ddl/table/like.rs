@@ -75,7 +75,7 @@ pub fn expand(create: &CreateTable, ddl: &DdlContext) -> Result<Expanded> {
                 .allows(ObjectKind::Table, &ddl.who())
                 .has(Privilege::Select)
         }) {
-            return Err(nodedb_query::denied("table", &source));
+            return Err(nodedb_query::name::denied("table", &source));
         }
         let columns: Result<Vec<_>> = match catalog.view(&source) {
             Some(view) => view

@@ -13,7 +13,7 @@ use arrow::datatypes::Int64Type;
 use futures::StreamExt;
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::port::TableEvent;
-use nodedb_query::denied;
+use nodedb_query::name::denied;
 use nodedb_query::plan::{Folded, Plan, WriteSource};
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;

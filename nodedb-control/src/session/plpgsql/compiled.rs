@@ -8,8 +8,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_query::catalog::{Registry, ResultColumn};
-use nodedb_query::routine::plpgsql;
-use nodedb_query::{BindContext, Shape, SimpleExpression, Variable, no_record_field};
+use nodedb_query::context::BindContext;
+use nodedb_query::plpgsql::{column_type, named_type, row_type};
+use nodedb_query::{Shape, SimpleExpression, Variable, no_record_field};
 use nodedb_sql::parse::Parsed;
 use nodedb_sql::plpgsql::{Body, INITIALIZATION, Slot, Type, compilation_context};
 use nodedb_types::datatype::{Field, Pin, RowType};
@@ -198,7 +199,7 @@ fn resolve(
         Type::Known(data_type) => VariableType::Scalar(*data_type),
         Type::Record => VariableType::Record,
         Type::Operand => VariableType::Operand,
-        Type::Named(written) => match plpgsql::named_type(written, context)? {
+        Type::Named(written) => match named_type(written, context)? {
             (data_type, None) => VariableType::of(data_type),
             (data_type, Some(cast)) => {
                 let name = written.to_string().to_lowercase();
@@ -222,9 +223,7 @@ fn resolve(
             };
             VariableType::of(found.ok_or_else(|| no_record_field("variable", field))?)
         }
-        Type::RowOf(table) => VariableType::Row(Layout::new(plpgsql::row_type(table, context)?)),
-        Type::OfColumn(table, column) => {
-            VariableType::of(plpgsql::column_type(table, column, context)?)
-        }
+        Type::RowOf(table) => VariableType::Row(Layout::new(row_type(table, context)?)),
+        Type::OfColumn(table, column) => VariableType::of(column_type(table, column, context)?),
     })
 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
-use nodedb_query::plan::Environment;
+use nodedb_query::catalog::environment::Environment;
 use nodedb_query::{Conflict, Inputs, Variable, VariableUse, Variables, assigned};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::plpgsql::{IntoClause, Rows, SqlId, Target};

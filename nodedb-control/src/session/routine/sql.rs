@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
-use nodedb_query::BindContext;
+use nodedb_query::Variables;
 use nodedb_query::catalog::ResultColumn;
+use nodedb_query::context::BindContext;
 use nodedb_query::plan::Projection;
 use nodedb_query::routine::Callee;
 use nodedb_sql::parse::{Parsed, Statement};
@@ -38,7 +39,11 @@ impl Session {
             let is_result = at + 1 == statements.len() && !callee.returns_void();
             let run = async {
                 let mut execution = self
-                    .run_statement(&callee.variables(is_result)?, parsed, &arguments)
+                    .run_statement(
+                        &Variables::of_callee(callee, is_result)?,
+                        parsed,
+                        &arguments,
+                    )
                     .await?;
                 if is_result {
                     return self.result(callee, execution).await;

@@ -188,7 +188,7 @@ async fn referring(
         for (of, reference) in catalog.references_to(written.collection.id) {
             // A statement on the partitioned table takes care of it, and can move rows.
             if catalog.parent(of).is_some_and(|parent| {
-                nodedb_query::partition::parent_reference(parent, of, reference).is_some()
+                nodedb_query::expr::partition::parent_reference(parent, of, reference).is_some()
             }) {
                 continue;
             }
@@ -223,7 +223,8 @@ fn referred(
         return Ok((to.id, order(&to.key)));
     }
     let unique = catalog.indexes_of(to.id).find_map(|index| {
-        let is_meant = nodedb_query::is_referable(index) && reference.is_to(&index.columns);
+        let is_meant =
+            nodedb_query::catalog::is_referable(index) && reference.is_to(&index.columns);
         let unique = index.unique.filter(|_| is_meant)?;
         Some((unique.entries, order(&index.columns)))
     });

@@ -6,11 +6,12 @@ use sqlparser::ast::{self, Spanned};
 
 use crate::aggregate::ordered_set::{FINISH, ORDERED_SETS, direction};
 use crate::bind::select::sort_key;
-use crate::bind::{Binder, array_type, record, type_of};
+use crate::bind::{Binder, record, type_of};
+use crate::coercion::{casts_implicitly, common_type, plain};
 use crate::expr::Expr;
-use crate::expr::types::{casts_implicitly, common_type, plain};
+use crate::expr::rel::{AggregateCall, AggregateKind, SortKey};
 use crate::function::resolve::undefined;
-use crate::rel::{AggregateCall, AggregateKind, SortKey};
+use crate::type_name::array_type;
 
 /// What the final function needs besides the array.
 #[derive(Default)]

@@ -12,7 +12,7 @@ use crate::bind::aggregate::Grouping;
 use crate::bind::name::NamedColumn;
 use crate::bind::set::no_columns;
 use crate::expr::Expr;
-use crate::rel::{
+use crate::expr::rel::{
     AggregateCall, AggregateKind, ColumnId, Rel, SetCall, SortKey, Subquery, SubqueryKind,
 };
 

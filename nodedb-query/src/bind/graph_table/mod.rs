@@ -18,17 +18,18 @@ use nodedb_sql::graph_table::{Direction, GraphTable};
 use nodedb_types::{DataType, Failure, Result, Value};
 use sqlparser::ast;
 
+use super::Binder;
 use super::aggregate::{Around, Grouping};
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope};
 use super::property_graph::{ElementRows, NamedGraph};
 use super::set::no_columns;
-use super::{Binder, Query};
 use crate::catalog::ResultColumn;
-use crate::expr::types::common_type;
-use crate::expr::{CompareOp, Expr};
+use crate::coercion::common_type;
+use crate::expr::Expr;
+use crate::expr::rel::{ColumnId, JoinKind, Query, Rel, Scan, SetKind};
+use crate::function::compare::CompareOp;
 use crate::planner::visible;
-use crate::rel::{ColumnId, JoinKind, Rel, Scan, SetKind};
 use pattern::{Branch, Hop, Kind, Mentions, Pattern, Variable};
 use walk::OpenWalk;
 

@@ -11,14 +11,15 @@ use sqlparser::tokenizer::Span;
 
 use super::pattern::{Branch, Path};
 use super::{Match, Parts};
+use crate::bind::Binder;
 use crate::bind::name::fold_case;
 use crate::bind::property_graph::ElementRows;
 use crate::bind::record::call;
-use crate::bind::{Binder, array};
+use crate::coercion::{is_integer, plain};
 use crate::expr::Expr;
-use crate::expr::types::{is_integer, plain};
 use crate::function::array::{MADE, TEXTS};
 use crate::function::path::{ALL_DIFFERENT, ELEMENT_ID};
+use crate::type_name::array_type;
 
 const PATH_FUNCTIONS: [&str; 4] = ["path_length", "vertices", "edges", "path_cost"];
 
@@ -240,7 +241,7 @@ impl Match<'_> {
 /// The type of these keys if each is one column of that type, and otherwise text.
 fn common_key_type(keys: impl Iterator<Item = Vec<DataType>>) -> DataType {
     let types = keys.map(|key| match key[..] {
-        [one] if array::of(plain(one)).is_ok() => plain(one),
+        [one] if array_type(plain(one)).is_ok() => plain(one),
         _ => TEXT,
     });
     let common = types.reduce(|a, b| match a == b {

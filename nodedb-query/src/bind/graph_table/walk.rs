@@ -9,11 +9,12 @@ use super::pattern::{Branch, Hop};
 use super::{Match, Parts, columns_in, filtered, scan_of};
 use crate::bind::name::NamedColumn;
 use crate::bind::property_graph::ElementRows;
-use crate::bind::{Binder, Clause, array};
+use crate::bind::{Binder, Clause};
+use crate::coercion::{is_integer, is_number, plain};
 use crate::expr::Expr;
-use crate::expr::types::{is_integer, is_number, plain};
-use crate::rel::walk::{EdgeTable, VertexTable, Walk, WalkEnd};
-use crate::rel::{ColumnId, Rel, Scan};
+use crate::expr::rel::walk::{EdgeTable, VertexTable, Walk, WalkEnd};
+use crate::expr::rel::{ColumnId, Rel, Scan};
+use crate::type_name::array_type;
 
 /// A walk that can still get more arrays.
 pub(super) struct OpenWalk {
@@ -221,7 +222,7 @@ impl Binder<'_> {
         of: DataType,
         element: &dyn Fn(&mut Self, usize, &ElementRows, usize) -> Result<Expr>,
     ) -> Result<Expr> {
-        let array = (self.column_id(), array::of(of)?);
+        let array = (self.column_id(), array_type(of)?);
         for (edges, (table, rows)) in open.walk.edges.iter_mut().zip(&open.edges) {
             let ids = [self.column_id(), self.column_id()];
             for (id, exit) in ids.into_iter().zip([1, 0]) {

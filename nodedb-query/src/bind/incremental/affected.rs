@@ -18,10 +18,9 @@ use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Result, Value};
 
 use super::{Incremental, result_column};
-use crate::bind::Query;
 use crate::catalog::{ResultColumn, VirtualTable};
 use crate::expr::Expr;
-use crate::rel::{ColumnId, JoinKind, Rel, Scan, VirtualRef};
+use crate::expr::rel::{ColumnId, JoinKind, Query, Rel, Scan, VirtualRef};
 
 pub(super) struct Derivation {
     /// The chosen scans with their rows; `None` stands for no rows.

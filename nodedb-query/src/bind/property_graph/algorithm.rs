@@ -18,13 +18,13 @@ use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArgOperator};
 use super::{ElementRows, NamedGraph};
 use crate::algorithm::{Algorithm, Call, Options};
 use crate::bind::from::named;
-use crate::bind::name::{NamedColumn, NamedRelation, fold_case, name_parts};
+use crate::bind::name::{NamedColumn, NamedRelation, fold_case};
 use crate::bind::{Binder, type_of};
-use crate::catalog_tables::{PG_CATALOG, qualified, relation_name};
+use crate::coercion::{casts_implicitly, common_type, is_integer, is_number, plain};
 use crate::expr::Expr;
-use crate::expr::types::{casts_implicitly, common_type, is_integer, is_number, plain};
+use crate::expr::rel::Rel;
+use crate::name::{PG_CATALOG, name_parts, qualified, relation_name};
 use crate::property_graph::{Element, PropertyGraph};
-use crate::rel::Rel;
 
 const TEXT: DataType = DataType::Text(None);
 

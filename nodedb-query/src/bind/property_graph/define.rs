@@ -10,9 +10,11 @@ use nodedb_sql::{parse, print, sql};
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, budget, key};
 use sqlparser::ast;
 
-use crate::bind::name::{NamedColumn, NamedRelation, schema_and_name};
-use crate::bind::{BindContext, Binder, view_of};
-use crate::expr::types::{is_integer, plain};
+use crate::bind::name::{NamedColumn, NamedRelation};
+use crate::bind::{Binder, view_of};
+use crate::coercion::{is_integer, plain};
+use crate::context::BindContext;
+use crate::name::schema_and_name;
 use crate::property_graph::{Element, Label, PropertyGraph};
 
 /// An element table with its defaults filled in.

@@ -11,11 +11,12 @@ use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
 use super::from::named;
-use super::name::{NamedRelation, Scope, schema_and_name};
+use super::name::{NamedRelation, Scope};
 use super::{Binder, Clause};
 use crate::expr::Expr;
+use crate::expr::rel::Rel;
+use crate::name::schema_and_name;
 use crate::property_graph::{ElementQuery, PropertyGraph};
-use crate::rel::Rel;
 
 pub use define::graph_of;
 

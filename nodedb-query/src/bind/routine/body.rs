@@ -10,24 +10,26 @@ use sqlparser::ast;
 
 use super::overload::Actual;
 use crate::bind::resolve::Resolver;
-use crate::bind::{BindContext, Binder, Variables, bind_with};
+use crate::bind::{Binder, Variables, bind_with};
 use crate::catalog::ResultColumn;
-use crate::expr::types::casts_on_assignment;
+use crate::coercion::casts_on_assignment;
+use crate::context::BindContext;
 use crate::expr::{ColumnId, Expr};
 use crate::plan::Projection;
 use crate::routine::{Callee, Form, Routine, RoutineKind};
 
-impl Callee {
-    /// The names under which a body in SQL finds its arguments. `is_result`: for the statement that gives the result.
-    pub fn variables(&self, is_result: bool) -> Result<Arc<Variables>> {
+impl Variables {
+    /// The names under which the SQL body of a callee finds its arguments. `is_result`: for the statement that gives the
+    /// result.
+    pub fn of_callee(callee: &Callee, is_result: bool) -> Result<Arc<Variables>> {
         let make = |is_result| {
             Arc::new(Variables {
-                is_resolved: self.routine.form != Form::Quoted,
-                rows_max: (is_result && !self.routine.returns_set).then_some(1),
-                ..Variables::of_arguments(&self.routine.name, self.inputs())
+                is_resolved: callee.routine.form != Form::Quoted,
+                rows_max: (is_result && !callee.routine.returns_set).then_some(1),
+                ..Variables::of_arguments(&callee.routine.name, callee.inputs())
             })
         };
-        let both = self.compiled.get_or_try(|| Ok([false, true].map(make)))?;
+        let both = callee.compiled.get_or_try(|| Ok([false, true].map(make)))?;
         Ok(both[usize::from(is_result)].clone())
     }
 }
@@ -123,7 +125,7 @@ pub fn check_body(routine: &Arc<Routine>, context: &BindContext<'_>) -> Result<(
         for parsed in statements.iter() {
             columns = match &parsed.statement {
                 Statement::Sql(statement) => {
-                    let mut variables = callee.variables(false)?;
+                    let mut variables = Variables::of_callee(&callee, false)?;
                     Arc::make_mut(&mut variables).is_only_checked = true;
                     let bound = bind_with(statement, &variables, context)?;
                     let is_call = matches!(**statement, ast::Statement::Call(_));
@@ -186,10 +188,8 @@ pub(super) fn bind_stored(binder: &mut Binder<'_>, routine: &Arc<Routine>) -> Re
             continue;
         };
         let mut own = Binder::new(binder.context, &[]);
-        own.notes.variables = Some(
-            own.callee(routine.clone(), Actual::default())?
-                .variables(false)?,
-        );
+        let callee = own.callee(routine.clone(), Actual::default())?;
+        own.notes.variables = Some(Variables::of_callee(&callee, false)?);
         own.resolver = Some(Resolver::with_every_schema());
         bind_statement(&mut own, statement)?;
         binder.routines.called.append(&mut own.routines.called);

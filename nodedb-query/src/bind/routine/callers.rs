@@ -10,8 +10,9 @@ use nodedb_types::schema::View;
 use nodedb_types::{Collection, CollectionId, DataType, IndexId, Result, budget};
 
 use super::RoutineState;
+use crate::bind::Binder;
 use crate::bind::resolve::Resolver;
-use crate::bind::{BindContext, Binder};
+use crate::context::BindContext;
 use crate::routine::Routine;
 
 /// A stored text that can call routines.

@@ -14,7 +14,7 @@ use sqlparser::ast::{self, SelectItem, SetExpr};
 use crate::bind::Binder;
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, Scope};
-use crate::expr::types::casts_on_assignment;
+use crate::coercion::casts_on_assignment;
 use crate::expr::{ColumnId, Expr};
 use crate::routine::{Callee, Form, Language};
 

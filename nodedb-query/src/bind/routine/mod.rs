@@ -15,6 +15,7 @@ pub(super) mod callers;
 pub(super) mod define;
 mod inline;
 mod overload;
+pub mod plpgsql;
 mod statement;
 
 use std::sync::Arc;
@@ -28,19 +29,20 @@ use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlSta
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArgOperator};
 use sqlparser::tokenizer::{Location, Span};
 
-use super::name::{Scope, fold_case, name_parts, schema_and_name};
-use super::{Binder, array, denied, type_of};
+use super::name::{Scope, fold_case};
+use super::{Binder, type_of};
 use crate::aggregate::Aggregate;
-use crate::catalog_tables::PG_CATALOG;
 use crate::expr::Expr;
+use crate::expr::rel::{SetCall, SetCallKind};
 use crate::extension::Package;
 use crate::function::resolve::resolve;
 use crate::function::set::{is_set_function, record};
 use crate::function::{Argument, absent, highlight, overloads};
-use crate::rel::{SetCall, SetCallKind};
+use crate::name::{PG_CATALOG, denied, name_parts, schema_and_name};
 use crate::routine::{
     Callee, Compiled, Declared, Routine, RoutineKind, internal_routines, not_callable,
 };
+use crate::type_name::array_type;
 use overload::{Actual, Candidate, Given, Wanted};
 
 /// Words of the grammar that look like calls.
@@ -468,7 +470,7 @@ impl Binder<'_> {
             Declared::Named { name, is_array } => {
                 let element = self.type_named(name)?;
                 Wanted::Is(if *is_array {
-                    array::of(element)?
+                    array_type(element)?
                 } else {
                     element
                 })

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use nodedb_types::datatype::table::range::{KINDS, Kind};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
-use crate::bind::array;
-use crate::expr::types::{casts_implicitly, category, common_type, is_preferred, plain};
+use crate::coercion::{casts_implicitly, category, common_type, is_preferred, plain};
 use crate::routine::{Mode, Polymorphic, Routine, RoutineKind, Shape};
+use crate::type_name::array_type;
 
 /// What an argument is converted to.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -194,7 +194,7 @@ impl Actual {
                 let message = format!("could not find array type for data type {}", element.name());
                 Err(Failure::new(SqlState::UndefinedObject, message))
             }
-            (Some(element), Shape::Array) => array::of(element),
+            (Some(element), Shape::Array) => array_type(element),
             (Some(element), shape @ (Shape::Range | Shape::Multirange))
                 if let Some(kind) = KINDS.iter().find(|kind| kind.subtype == element) =>
             {

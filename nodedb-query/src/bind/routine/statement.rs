@@ -11,10 +11,10 @@ use super::{Choice, Chosen};
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, NamedRelation, fold_case};
 use crate::bind::set::no_columns;
-use crate::bind::{Binder, Query, Template};
+use crate::bind::{Binder, Template};
 use crate::catalog::ResultColumn;
 use crate::expr::Expr;
-use crate::rel::{Rel, SetCall};
+use crate::expr::rel::{Query, Rel, SetCall};
 use crate::routine::{Callee, ProcedureCall, RoutineKind};
 
 impl Binder<'_> {

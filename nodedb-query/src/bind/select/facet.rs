@@ -12,10 +12,10 @@ use nodedb_types::limits::FACETS_MAX;
 
 use super::search::{Windows, aggregate_of, ascending, compared, filtered, is_null, null};
 use super::*;
-use crate::expr::CompareOp;
+use crate::expr::rel::{SetCall, SetCallKind, WindowCall, WindowKind};
+use crate::function::compare::CompareOp;
 use crate::function::search::FACET_VALUES;
 use crate::planner::row_number;
-use crate::rel::{SetCall, SetCallKind, WindowCall, WindowKind};
 
 const JSONB: DataType = DataType::Jsonb;
 

@@ -12,9 +12,9 @@ use super::search::{
 };
 use super::*;
 use crate::bind::record::call;
-use crate::expr::CompareOp;
+use crate::expr::rel::{Scan, WindowCall, WindowKind};
+use crate::function::compare::CompareOp;
 use crate::function::search::{FUSED_KEYS, FUSED_SCORE, KEYS, WEIGHTS};
-use crate::rel::{Scan, WindowCall, WindowKind};
 
 /// The least number of rows that are taken from each ranking, unless the call says otherwise.
 const DEPTH_DEFAULT: i64 = 100;

@@ -8,9 +8,9 @@ use sqlparser::ast;
 
 use super::search::{bigint, compared};
 use super::*;
-use crate::expr::CompareOp;
-use crate::expr::types::casts_on_assignment;
-use crate::rel::{WindowCall, WindowKind};
+use crate::coercion::casts_on_assignment;
+use crate::expr::rel::{WindowCall, WindowKind};
+use crate::function::compare::CompareOp;
 
 /// What a query's tail says of the number of rows.
 #[derive(Clone, Default)]

@@ -2,7 +2,8 @@
 
 use super::super::row::row_of;
 use super::*;
-use crate::rel::SortKey;
+use crate::expr::rel::SortKey;
+use crate::type_name::array_type;
 
 impl Binder<'_> {
     pub(in crate::bind) fn scalar_subquery(&mut self, query: &ast::Query) -> Result<Expr> {
@@ -27,7 +28,7 @@ impl Binder<'_> {
             ));
         };
         let element = plain(column.data_type);
-        let returns = array::of(element)?;
+        let returns = array_type(element)?;
         let DataType::Array(elements) = returns else {
             return Err(Failure::internal("an array of no array type"));
         };
@@ -103,7 +104,7 @@ impl Binder<'_> {
         let op = match kind {
             SubqueryKind::Any(op) | SubqueryKind::All(op) => op,
             SubqueryKind::Scalar | SubqueryKind::Exists | SubqueryKind::In => {
-                crate::expr::CompareOp::Eq
+                crate::function::compare::CompareOp::Eq
             }
         };
         let inner = Expr::column(*id, column.data_type);
@@ -120,7 +121,7 @@ impl Binder<'_> {
         };
         if !matches!(
             op,
-            crate::expr::CompareOp::Eq | crate::expr::CompareOp::NotEq
+            crate::function::compare::CompareOp::Eq | crate::function::compare::CompareOp::NotEq
         ) && self.apply_collation(&mut [operand.clone(), inner.clone()])?
         {
             return Err(Failure::unsupported(

@@ -16,9 +16,9 @@ use super::search::{
 };
 use super::*;
 use crate::bind::record::call;
-use crate::expr::CompareOp;
+use crate::expr::rel::Scan;
+use crate::function::compare::CompareOp;
 use crate::function::search::ERROR_OF;
-use crate::rel::Scan;
 
 const WHAT: &str = "EXPLAIN WHY";
 const TEXT: DataType = DataType::Text(None);

@@ -10,9 +10,10 @@ use nodedb_types::{Collection, Failure, Index, Result, SqlState};
 use sqlparser::ast;
 
 use crate::bind::Binder;
-use crate::bind::name::{NamedRelation, fold_case, schema_and_name};
+use crate::bind::name::{NamedRelation, fold_case};
 use crate::expr::Expr;
-use crate::rel::Scan;
+use crate::expr::rel::Scan;
+use crate::name::schema_and_name;
 use crate::rules::expression_index::partial;
 
 /// What stands behind ON CONFLICT.

@@ -5,7 +5,7 @@ use sqlparser::ast;
 
 use crate::bind::row::row_of;
 use crate::expr::Expr;
-use crate::rel::Scan;
+use crate::expr::rel::Scan;
 
 /// Columns that a statement changes, with those that are generated from them.
 pub(super) fn with_generated(

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::target::Target;
-use crate::bind::{Binder, Query, RowCheck};
+use crate::bind::Binder;
 use crate::catalog::ResultColumn;
 use crate::expr::Expr;
+use crate::expr::rel::{ColumnId, Query, Rel, Scan};
+use crate::plan::row_checks::RowCheck;
 use crate::plan::{CheckQuery, Checked, Violation};
-use crate::rel::{ColumnId, Rel, Scan};
 
 /// Conditions over the target's scan, each with the rows that must satisfy it.
 #[derive(Clone, Default)]

@@ -10,12 +10,13 @@ use sqlparser::ast;
 
 use super::check_query::Conditions;
 use super::target::Target;
-use crate::bind::name::schema_and_name;
+use crate::bind::Binder;
 use crate::bind::name::{NamedRelation, Scope};
-use crate::bind::{Binder, RowCheck};
 use crate::expr::Expr;
+use crate::expr::rel::{ColumnId, Scan};
+use crate::name::schema_and_name;
 use crate::plan::Checked;
-use crate::rel::{ColumnId, Scan};
+use crate::plan::row_checks::RowCheck;
 
 #[derive(Clone)]
 pub(super) struct Conflict {

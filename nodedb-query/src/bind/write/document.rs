@@ -7,11 +7,11 @@ use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
-use crate::bind::name::name_parts;
 use crate::bind::sequence::is_default;
 use crate::bind::{Binder, document, type_of};
 use crate::expr::{Expr, Unknown};
 use crate::function::document::{CHECKED, REST, SET, UNSET};
+use crate::name::name_parts;
 
 /// What makes an object of names and values.
 const OBJECT: &str = "jsonb_build_object";

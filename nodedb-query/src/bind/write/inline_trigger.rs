@@ -4,9 +4,9 @@
 //! symbolically: every step has the condition under which it is reached, and `NEW.c := e` makes the column's value
 //! `CASE WHEN reached THEN e ELSE value END`. If any of the triggers does something else, all of them are interpreted.
 
-use nodedb_sql::parse::Statement;
+use nodedb_sql::parse::{self, Statement};
 use nodedb_sql::plpgsql::{Access, Action, Body, Operand, SqlId, TRIGGER_VARIABLES};
-use nodedb_sql::{parse, print};
+use nodedb_sql::print;
 use nodedb_types::trigger::{Event, Timing, Trigger};
 use nodedb_types::{Collection, DataType};
 use sqlparser::ast;
@@ -14,7 +14,7 @@ use sqlparser::ast;
 use super::trigger::{Versions, is_fired};
 use crate::bind::Binder;
 use crate::expr::Expr;
-use crate::rel::Scan;
+use crate::expr::rel::Scan;
 use crate::routine::{Language, plpgsql};
 
 /// The slot of `NEW`.

@@ -9,7 +9,8 @@ use nodedb_types::{ShardId, Value, key, row};
 
 use super::*;
 use crate::Bound;
-use crate::plan::{Environment, types};
+use crate::catalog::environment::Environment;
+use crate::plan::types;
 
 /// Hidden keys that are taken at a time: four times as many as before, up to so many.
 const IDS_AT_ONCE_MAX: u64 = 16 << 10;

@@ -6,6 +6,7 @@
 
 use nodedb_sql::extension;
 use nodedb_types::access::Privilege;
+use nodedb_types::trigger::Event;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
@@ -15,12 +16,13 @@ use super::{
     with_generated,
 };
 use crate::bind::Binder;
-use crate::bind::name::{NamedRelation, Scope, schema_and_name};
+use crate::bind::name::{NamedRelation, Scope};
 use crate::catalog::ResultColumn;
-use crate::expr::{CompareOp, Expr};
+use crate::expr::Expr;
+use crate::expr::rel::{ColumnId, JoinKind, Rel, Scan};
+use crate::function::compare::CompareOp;
+use crate::name::schema_and_name;
 use crate::plan::Command;
-use crate::rel::{ColumnId, JoinKind, Rel, Scan};
-use nodedb_types::trigger::Event;
 
 /// What a clause does to a row.
 enum Action {

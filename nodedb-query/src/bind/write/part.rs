@@ -2,11 +2,9 @@
 //!
 //! They become an assignment of the whole column. Several of them to one column are applied in their order.
 
-use nodedb_sql::extension::slice_of;
-use nodedb_sql::extension::subscript_of;
-use nodedb_types::Collection;
+use nodedb_sql::extension::{slice_of, subscript_of};
 use nodedb_types::value::{Dimension, Element};
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::is_default;
@@ -14,12 +12,11 @@ use crate::bind::expression::number;
 use crate::bind::name::fold_case;
 use crate::bind::record::call;
 use crate::bind::{Binder, type_of};
+use crate::coercion::{casts_implicitly, casts_on_assignment};
 use crate::expr::Expr;
-use crate::expr::types::{casts_implicitly, casts_on_assignment};
+use crate::expr::rel::Scan;
 use crate::function::json_part::WITH_JSON_PART;
-use crate::function::record::OPEN_BOUND;
-use crate::function::record::WITH_PART;
-use crate::rel::Scan;
+use crate::function::record::{OPEN_BOUND, WITH_PART};
 
 /// Positions of columns, and rows with a value for each of them.
 type InsertedRows = (Vec<usize>, Vec<Vec<Expr>>);

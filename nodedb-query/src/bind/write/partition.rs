@@ -20,14 +20,17 @@ use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, Value};
 use super::check_query::Conditions;
 use super::conflict::{Action, Conflict};
 use super::{WriteKind, WriteTemplate, instantiate, with_generated};
+use crate::batch::arrow_failure;
 use crate::bind::Binder;
 use crate::bind::partition::relation_over;
+use crate::catalog::environment::Environment;
 use crate::expr::fold::Given;
-use crate::expr::{ColumnId, Expr, eval};
-use crate::partition::{Child, Leaf, Level, Partitions, has_same_key, take};
+use crate::expr::partition::{Child, Leaf, Level, Partitions, has_same_key, take};
+use crate::expr::rel::Scan;
+use crate::expr::{ColumnId, Expr};
+use crate::plan::partition::{PartitionedWrite, Routed, Router};
 use crate::plan::trigger::{Input, Triggers};
-use crate::plan::{Command, Environment, Plan, ROW_IDENTITY, Returning, WritePlan, WriteSource};
-use crate::rel::Scan;
+use crate::plan::{Command, Plan, ROW_IDENTITY, Returning, WritePlan, WriteSource};
 use crate::rules::{self, partitions};
 
 /// The writes of the leaves of one statement.
@@ -41,45 +44,17 @@ pub(super) struct LeafWrites {
     moves: Vec<[WriteTemplate; 2]>,
 }
 
-/// One execution of a write to a partitioned table. Its steps run in the order of these fields, at one snapshot.
-pub struct PartitionedWrite {
-    pub plans: Vec<WritePlan>,
-    /// Leaves with the rows that an `UPDATE` finds there, for [`Router::separate`].
-    pub updated: Vec<(usize, Input)>,
-    /// For [`Router::route`], with the rows that are moved.
-    pub inserted: Option<Input>,
-    pub router: Router,
-}
-
-impl PartitionedWrite {
-    /// The leaves that it can change.
-    pub fn leaves(&self) -> Vec<CollectionId> {
-        match self.inserted.is_some() || !self.updated.is_empty() {
-            true => self.router.leaves.collections().collect(),
-            false => self.plans.iter().map(|plan| plan.collection.id).collect(),
-        }
-    }
-}
-
 impl LeafWrites {
     pub(super) fn collections(&self) -> impl Iterator<Item = CollectionId> {
         self.writes.iter().map(|write| write.collection.id)
     }
 }
 
-/// Divides rows among the leaves.
-#[derive(Clone)]
-pub struct Router {
+/// Divides the rows of one execution among the leaves.
+struct LeafRouter {
     leaves: Arc<LeafWrites>,
     parameters: Arc<[Value]>,
     environment: Arc<Environment>,
-}
-
-/// The insertion into one leaf.
-pub struct Routed {
-    pub plan: WritePlan,
-    /// The positions of its rows among all that were routed.
-    pub positions: Vec<usize>,
 }
 
 /// A leaf, and a scan of it that has the column ids of the statement.
@@ -100,7 +75,7 @@ impl Destination<'_> {
         let oid = self.root.partitions.as_ref().map(|tree| tree.oid);
         let value = || {
             Expr::Constant(
-                crate::table_oid(&self.scan.collection).into(),
+                crate::oid::table_oid(&self.scan.collection).into(),
                 DataType::Int8,
             )
         };
@@ -450,7 +425,7 @@ impl WriteTemplate {
         given: &Given<'_>,
         rows: Option<Vec<RecordBatch>>,
     ) -> Result<Plan> {
-        let router = Router {
+        let router = LeafRouter {
             leaves: leaves.clone(),
             parameters: given.parameters.into(),
             environment: Arc::new(given.environment.clone()),
@@ -459,7 +434,7 @@ impl WriteTemplate {
             plans: Vec::new(),
             updated: Vec::new(),
             inserted: None,
-            router,
+            router: Arc::new(router),
         };
         if let WriteKind::Change { rel, scan, .. } = &self.kind {
             let mut rel = rel.clone();
@@ -502,24 +477,10 @@ fn rearranged(
             true,
         )
     });
-    RecordBatch::try_from_iter_with_nullable(columns).map_err(eval::arrow_failure)
+    RecordBatch::try_from_iter_with_nullable(columns).map_err(arrow_failure)
 }
 
-impl Router {
-    /// The constraints of all leaves for which the write has an `ON CONFLICT`.
-    pub(crate) fn takes_conflicts_of(&self) -> Vec<String> {
-        let mut names = Vec::new();
-        for write in &self.leaves.writes {
-            if let WriteKind::Rows { conflict, .. } = &write.kind
-                && !matches!(conflict.action, Action::Fail)
-            {
-                names.extend(conflict.by_key.then(|| write.collection.key_name()));
-                names.extend(conflict.indexes.iter().map(|index| index.name.to_string()));
-            }
-        }
-        names
-    }
-
+impl LeafRouter {
     /// The rows of a batch, which has the columns of the partitioned table, by their leaves.
     fn by_leaf(&self, batch: &RecordBatch) -> Result<BTreeMap<usize, Vec<u32>>> {
         let rows: Vec<u32> = (0..batch.num_rows() as u32).collect();
@@ -544,10 +505,27 @@ impl Router {
         };
         write_of(write.with_input(batches, &Given::new(&self.parameters, &environment))?)
     }
+}
 
-    /// Plans the insertion of rows that have the columns of the partitioned table. Fails with 23514 for a row that no
-    /// partition takes.
-    pub fn route(&self, batches: &[RecordBatch]) -> Result<Vec<Routed>> {
+impl Router for LeafRouter {
+    fn leaves(&self) -> Vec<CollectionId> {
+        self.leaves.collections().collect()
+    }
+
+    fn takes_conflicts_of(&self) -> Vec<String> {
+        let mut names = Vec::new();
+        for write in &self.leaves.writes {
+            if let WriteKind::Rows { conflict, .. } = &write.kind
+                && !matches!(conflict.action, Action::Fail)
+            {
+                names.extend(conflict.by_key.then(|| write.collection.key_name()));
+                names.extend(conflict.indexes.iter().map(|index| index.name.to_string()));
+            }
+        }
+        names
+    }
+
+    fn route(&self, batches: &[RecordBatch]) -> Result<Vec<Routed>> {
         let (mut all, mut before) = (BTreeMap::<_, (Vec<_>, Vec<_>)>::new(), 0);
         for batch in batches {
             for (at, rows) in self.by_leaf(batch)? {
@@ -577,9 +555,7 @@ impl Router {
         all.into_iter().map(routed).collect()
     }
 
-    /// Divides what an `UPDATE` has read in a leaf. Returns the deletion of the rows that leave it and the update of the
-    /// others, as far as there are any, and the new values of the first for [`Router::route`].
-    pub fn separate(
+    fn separate(
         &self,
         at: usize,
         batches: &[RecordBatch],

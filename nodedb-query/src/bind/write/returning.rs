@@ -10,8 +10,8 @@ use crate::bind::Binder;
 use crate::bind::name::Scope;
 use crate::catalog::ResultColumn;
 use crate::expr::compiled::positioned;
+use crate::expr::rel::{ColumnId, Scan};
 use crate::plan::{Projection, Returning};
-use crate::rel::{ColumnId, Scan};
 
 impl Binder<'_> {
     #[allow(clippy::type_complexity)]

@@ -16,17 +16,17 @@ use nodedb_types::view::CheckOption;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
 
+use crate::bind::Binder;
 use crate::bind::aggregate::Grouping;
 use crate::bind::from::named;
 use crate::bind::history::not_versioned;
-use crate::bind::name::{
-    NamedColumn, NamedRelation, Scope, fold_case, name_parts, schema_and_name,
-};
-use crate::bind::permit::{Relation, denied};
-use crate::bind::{BindContext, Binder};
+use crate::bind::name::{NamedColumn, NamedRelation, Scope, fold_case};
+use crate::bind::permit::Relation;
+use crate::context::BindContext;
 use crate::expr::Expr;
+use crate::expr::rel::{ColumnId, Rel, Scan};
+use crate::name::{denied, name_parts, schema_and_name};
 use crate::plan::{Command, Violation};
-use crate::rel::{ColumnId, Rel, Scan};
 
 const NO_SINGLE_TABLE: &str = "that do not select from a single table or view";
 const WINDOWS: &str = "that return window functions";

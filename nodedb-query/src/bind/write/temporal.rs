@@ -4,7 +4,7 @@
 //! pipeline then inserts what the old rows had outside of the portion.
 
 use super::*;
-use crate::expr::CompareOp;
+use crate::function::compare::CompareOp;
 
 impl Binder<'_> {
     /// Restricts the rows of a write to a portion, and returns its ends. `assignments`: those of an update.

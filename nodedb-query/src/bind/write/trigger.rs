@@ -9,14 +9,15 @@ use nodedb_types::trigger::{Event, Timing, Trigger};
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState};
 use sqlparser::ast;
 
+use crate::bind::Binder;
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, NamedRelation, Scope};
-use crate::bind::{BindContext, Binder};
+use crate::context::BindContext;
 use crate::expr::Expr;
 use crate::expr::compiled::positioned;
 use crate::expr::fold::Given;
+use crate::expr::rel::ColumnId;
 use crate::plan::trigger::{Condition, PlannedTrigger, Triggers};
-use crate::rel::ColumnId;
 use crate::routine::Callee;
 
 /// The ids of a table's columns in the old and in the new row.
@@ -81,7 +82,7 @@ pub fn trigger_condition(
 pub fn truncate_triggers(
     table: &Collection,
     context: &BindContext<'_>,
-    environment: &crate::plan::Environment,
+    environment: &crate::catalog::environment::Environment,
 ) -> Result<Option<Arc<Triggers>>> {
     let bound = Binder::new(context, &[]).triggers(table, &[Event::Truncate], &[], false)?;
     bound
@@ -94,7 +95,7 @@ pub fn async_trigger(
     table: &Collection,
     definition: &Arc<Trigger>,
     context: &BindContext<'_>,
-    environment: &crate::plan::Environment,
+    environment: &crate::catalog::environment::Environment,
 ) -> Result<Vec<PlannedTrigger>> {
     let mut binder = Binder::new(context, &[]);
     let callee = Arc::new(Callee::of_trigger(binder.trigger_function(definition)?));

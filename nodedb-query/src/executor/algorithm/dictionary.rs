@@ -15,8 +15,8 @@ use nodedb_types::{DataType, Failure, Result, budget};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::algorithm::{NO_VERTEX, Vertex, filled};
+use crate::coercion::is_integer;
 use crate::executor::key;
-use crate::expr::types::is_integer;
 
 /// The array is used if it needs at most so many entries for each key.
 const ENTRIES_PER_KEY_MAX: u64 = 8;

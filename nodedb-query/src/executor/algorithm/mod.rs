@@ -23,7 +23,7 @@ use nodedb_types::{Failure, SqlState, budget};
 use super::error::wrap;
 use super::operator::{Input, operator};
 use crate::algorithm::{Answer, Call, Chunk, Column, Edges, NO_VERTEX, Options, Vertex};
-use crate::expr::builder::{batch_of, single};
+use crate::batch::{batch_of, single};
 use dictionary::{Dictionary, internal};
 
 /// Rows of the result in one batch.

@@ -23,7 +23,7 @@ use super::store::{NONE, Store, place};
 use super::table::Table;
 use super::{JoinMode, extreme};
 use crate::executor::error::wrap;
-use crate::expr::CompareOp;
+use crate::function::compare::CompareOp;
 
 /// What is compared with `=`.
 fn equal<'a, T>(program: &'a Program, operands: &'a [T]) -> impl Iterator<Item = &'a T> {

@@ -14,7 +14,7 @@ use super::emitter::Emitter;
 use super::program::{Comparison, Program};
 use super::store::{NONE, Store, id, place};
 use super::table::{Members, Table};
-use crate::expr::CompareOp;
+use crate::function::compare::CompareOp;
 
 /// The comparison, if groups may be cut down for it.
 pub(super) fn only_comparison(program: &Program) -> Option<&Comparison> {

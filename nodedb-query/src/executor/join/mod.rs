@@ -42,8 +42,10 @@ use datafusion_physical_plan::{
 
 use super::error::wrap;
 use super::{column, emitter, size};
-use crate::expr::{CompareOp, Expr};
+use crate::expr::Expr;
+use crate::function::compare::CompareOp;
 use program::{Program, SIZES, Sizes};
+
 pub(crate) use spatial::uses_tree;
 
 /// Which rows a join gives.

@@ -15,7 +15,8 @@ use super::emitter::WORK_PER_POLL;
 use super::spatial::{Spatial, Term, side_of};
 use super::{JoinKey, JoinMode, JoinSpec};
 use crate::expr::compiled::positioned;
-use crate::expr::{ColumnId, CompareOp, Expr, eval};
+use crate::expr::{ColumnId, Expr, eval};
+use crate::function::compare::CompareOp;
 
 /// Bounds of one step.
 #[derive(Clone, Copy, Debug)]

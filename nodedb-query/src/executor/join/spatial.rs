@@ -19,7 +19,8 @@ use super::emitter::Emitter;
 use super::pairs::Pairs;
 use super::program::{Filter, Side, Source};
 use super::store::{Store, id, place};
-use crate::expr::{ColumnId, CompareOp, Expr};
+use crate::expr::{ColumnId, Expr};
+use crate::function::compare::CompareOp;
 use crate::spatial::predicate::{Operand, Predicate};
 
 /// Most entries of one tree. Building it is one step.

@@ -1,6 +1,6 @@
-//! Chooses which side of a join is kept in memory, and which side hands its keys to the other.
+//! Builds the two sides of a join, and lets one side hand its keys to the other.
 //!
-//! The smaller side is kept. It is read first and hands its keys over, unless the join also shows the other side's rows
+//! The planner chooses the side that is kept in memory. It is read first and hands its keys over, unless the join also shows the other side's rows
 //! without a match. In that case a small preserved side is read first instead, into a shared part. So a subquery in the
 //! select list is computed only for the rows around it.
 
@@ -12,13 +12,10 @@ use crate::executor::join::JoinMode;
 use crate::executor::key_filter::{KeyFilter, below, is_whole};
 use crate::executor::operator::{Input, operator};
 use crate::executor::shared::SharedRows;
-use crate::expr::{ColumnId, CompareOp, Expr};
+use crate::expr::rel::{JoinKind, Rel};
+use crate::expr::{ColumnId, Expr};
+use crate::planner::sides::{KeyEstimate, Sides, is_small_beside};
 use crate::planner::{Wanted, of_inputs};
-use crate::rel::{JoinKind, Rel};
-use crate::rules::lookup::{FEW_KEYS, Lookup};
-
-/// A guess at the rows that a key of a filter matches.
-const ROWS_PER_KEY: f64 = 10.0;
 
 /// One side of a join before it is built.
 struct Side<'a> {
@@ -44,7 +41,7 @@ impl Side<'_> {
 
     /// Whether it is worth holding all its rows to narrow the other side.
     fn is_small_beside(&self, other: &Side<'_>) -> bool {
-        (self.rows <= FEW_KEYS as f64 || self.rows * 2.0 < other.rows)
+        is_small_beside(self.rows, other.rows)
             && (self.is_filtered() || !is_whole(self.rel))
             && !self.rel.is_volatile()
             && !self.rel.calls_routine()
@@ -65,21 +62,16 @@ impl Physical {
             return Ok(built);
         }
         let inner = of_inputs(rel, wanted);
-        let [mut left, mut right] = [0, 1].map(|at| {
-            let filters = below(rel, sides[at], filters);
-            Side {
-                rel: sides[at],
-                wanted: &inner[at],
-                rows: self.rows_under(sides[at], &filters, kind),
-                filters,
-            }
+        let filters = sides.map(|side| below(rel, side, filters));
+        let keys = [0, 1].map(|at| key_estimates(sides[at], &filters[at]));
+        let Sides { rows, swapped } = self.graph.sides(kind, sides, &keys);
+        let [left, right] = filters;
+        let [mut left, mut right] = [(0, left), (1, right)].map(|(at, filters)| Side {
+            rel: sides[at],
+            wanted: &inner[at],
+            rows: rows[at],
+            filters,
         });
-        // Without statistics, a subquery that an index answers is taken for much smaller than its estimate.
-        if kind == JoinKind::Semi && is_found_by_index(right.rel) {
-            right.rows = right.rows.sqrt();
-        }
-        // The right side of an operator is kept in memory.
-        let swapped = kind != JoinKind::Single && left.rows * 2.0 < right.rows;
         if swapped {
             std::mem::swap(&mut left, &mut right);
         }
@@ -102,47 +94,6 @@ impl Physical {
         let is_right_first = !handed.is_empty();
         right.rows = self.watched(&right, handed);
         joined(mode, left, right, on.clone(), wanted, is_right_first)
-    }
-
-    /// A guess at the rows of a side. The planner has ordered inner joins without the filters, so there only a few keys
-    /// that are looked up count.
-    fn rows_under(&self, side: &Rel, filters: &[KeyFilter], kind: JoinKind) -> f64 {
-        let is_outer = matches!(kind, JoinKind::Left | JoinKind::Single);
-        let counts = |filter: &&KeyFilter| {
-            is_outer || filter.likely_keys <= FEW_KEYS as f64 && filter.is_looked_up_in(side)
-        };
-        let selective = filters.iter().filter(|filter| filter.is_selective);
-        let rows = selective.filter(counts);
-        let rows = rows.map(|filter| filter.likely_keys * ROWS_PER_KEY);
-        let by_domain = is_outer.then(|| self.rows_by_domain(side)).flatten();
-        rows.chain(by_domain).fold(self.graph.size(side), f64::min)
-    }
-
-    /// A guess at the rows of a subquery that is computed for the shared values of an outer query.
-    fn rows_by_domain(&self, rel: &Rel) -> Option<f64> {
-        match rel {
-            Rel::Shared { part, .. } => {
-                let part = &self.graph.parts[*part].rel;
-                let rows = self.rows_by_domain(part);
-                rows.or_else(|| Some(self.graph.size(part)))
-            }
-            Rel::Join {
-                kind: JoinKind::Inner,
-                left,
-                right,
-                ..
-            } => {
-                let rows = self.rows_by_domain(right);
-                Some(rows.or_else(|| self.rows_by_domain(left))? * ROWS_PER_KEY)
-            }
-            Rel::Join {
-                kind: JoinKind::Right | JoinKind::Full,
-                ..
-            }
-            | Rel::SetOperation { .. }
-            | Rel::Recursive { .. } => None,
-            other => self.rows_by_domain(other.inputs().first()?),
-        }
     }
 
     /// Builds a side with more filters. Those that no scan has taken are removed.
@@ -189,26 +140,13 @@ impl Physical {
     }
 }
 
-/// Whether a chain over one table has a text search, or compares an indexed column with given values.
-fn is_found_by_index(rel: &Rel) -> bool {
-    match rel {
-        Rel::Filter { input, predicate } if let Rel::Scan(scan) = &**input => {
-            let is_indexed = |e: &Expr| {
-                let column = e.as_column().and_then(|id| scan.position(id));
-                column.is_some_and(|column| Lookup::of(scan, column).is_some())
-            };
-            predicate.clone().conjuncts().iter().any(|term| match term {
-                Expr::Compare(CompareOp::Eq, a, b) => {
-                    is_indexed(a) && b.constant().is_some()
-                        || is_indexed(b) && a.constant().is_some()
-                }
-                Expr::InList(operand, _) | Expr::InSet(operand, _) => is_indexed(operand),
-                Expr::Column { id, .. } => scan.extras.iter().any(|extra| extra.column == *id),
-                _ => false,
-            })
-        }
-        other => matches!(other.inputs()[..], [input] if is_found_by_index(input)),
-    }
+fn key_estimates(side: &Rel, filters: &[KeyFilter]) -> Vec<KeyEstimate> {
+    let selective = filters.iter().filter(|filter| filter.is_selective);
+    let estimate = |filter: &KeyFilter| KeyEstimate {
+        keys: filter.likely_keys,
+        is_looked_up: filter.is_looked_up_in(side),
+    };
+    selective.map(estimate).collect()
 }
 
 fn mode_of(kind: JoinKind, swapped: bool) -> JoinMode {

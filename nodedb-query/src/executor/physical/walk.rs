@@ -6,6 +6,7 @@ use datafusion_common::Result;
 use nodedb_types::{DataType, Failure, SqlState, Value};
 
 use super::{Built, Physical, joined};
+use crate::batch::{rows_only, single};
 use crate::executor::error::wrap;
 use crate::executor::join::JoinMode;
 use crate::executor::key_filter::{KeyFilter, below};
@@ -13,11 +14,10 @@ use crate::executor::recursion::Working;
 use crate::executor::scan::schema_of;
 use crate::executor::walk::lookup::{LookupJoin, lookup_join};
 use crate::executor::walk::{self, EdgeRead, KeyedRead, Shown, WalkPlan};
-use crate::expr::builder::{rows_only, single};
+use crate::expr::rel::walk::{Direction, Walk};
+use crate::expr::rel::{JoinKind, Rel};
 use crate::expr::{ColumnId, Expr, eval};
 use crate::planner::{Columns, Wanted, of_inputs};
-use crate::rel::walk::{Direction, Walk};
-use crate::rel::{JoinKind, Rel};
 
 /// A guess at the number of keys of a hop.
 const FRONTIER_KEYS: f64 = 100.0;

@@ -12,7 +12,7 @@ use nodedb_bridge::account::Charge;
 
 use super::output::{Shown, Step};
 use super::{NONE, Targets, Walker, bytes_of, hold, in_order};
-use crate::rel::walk::{PathMode, Selector};
+use crate::expr::rel::walk::{PathMode, Selector};
 
 /// Hops that read only the next few vertices, which is enough for a small `LIMIT`. Then all within reach are read.
 const SMALL_HOPS_MAX: usize = 8;

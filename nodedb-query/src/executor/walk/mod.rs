@@ -35,7 +35,7 @@ use super::emitter::{self, Emitter};
 use super::error::wrap;
 use super::key_filter::KeyFilter;
 use super::operator::{Input, operator};
-use crate::rel::walk::{PathMode, Selector};
+use crate::expr::rel::walk::{PathMode, Selector};
 use adjacency::Adjacency;
 use output::Paths;
 use search::Tree;
@@ -71,7 +71,7 @@ pub(super) struct EdgeRead {
     /// Empty unless edges must be told apart.
     pub key: Vec<usize>,
     pub cost: Option<usize>,
-    /// See [`crate::rel::walk::EdgeTable::elements`]; only those that are shown.
+    /// See [`crate::expr::rel::walk::EdgeTable::elements`]; only those that are shown.
     pub elements: Vec<[usize; 2]>,
 }
 

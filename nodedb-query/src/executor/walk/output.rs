@@ -10,8 +10,8 @@ use nodedb_types::{DataType, Value, budget};
 
 use super::WalkPlan;
 use super::adjacency::Adjacency;
+use crate::batch::{array_of, batch_of};
 use crate::executor::error::wrap;
-use crate::expr::builder::{array_of, batch_of};
 
 /// A batch is full with so many paths, or with so many edges in its arrays.
 const ROWS_MAX: usize = 8192;

@@ -11,7 +11,7 @@ use datafusion_common::Result;
 use super::adjacency::Adjacency;
 use super::output::Step;
 use super::{NONE, Targets, Walker, bytes_of, in_order};
-use crate::rel::walk::{PathMode, Selector};
+use crate::expr::rel::walk::{PathMode, Selector};
 
 /// The last edge of a path to a node.
 #[derive(Clone, Copy)]

@@ -13,7 +13,7 @@ use super::store::{Block, Location, Partition};
 use super::values::{Bits, Collecting, Extreme, Folding, Truths};
 use crate::executor::error::wrap;
 use crate::executor::variance::Statistic;
-use crate::rel::{AggregateCall, AggregateKind};
+use crate::expr::rel::{AggregateCall, AggregateKind};
 
 pub(super) trait Accumulator: Send {
     type State: Clone + Send;

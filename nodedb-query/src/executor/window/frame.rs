@@ -12,9 +12,9 @@ use super::function::Needs;
 use super::program::{Bound, Distance, FrameSpec, RangeKey};
 use super::range::{Limit, Side, limit};
 use super::store::{Block, Partition};
-use crate::expr::builder::rows_only;
+use crate::batch::rows_only;
 use crate::expr::eval;
-use crate::rel::{Exclude, FrameUnits};
+use crate::expr::rel::{Exclude, FrameUnits};
 
 /// The rows of a frame: those before the excluded rows, the current row if only its peers are excluded,
 /// and those after the excluded rows. Each range may be empty.

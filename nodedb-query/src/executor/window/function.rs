@@ -12,7 +12,7 @@ use super::output::{Outcome, Output};
 use super::program::{Argument, Call};
 use super::store::{Block, Partition};
 use crate::executor::error::wrap;
-use crate::rel::WindowKind;
+use crate::expr::rel::WindowKind;
 
 /// The work of one step, in units of about 10 ns.
 pub(super) struct Work {

@@ -42,7 +42,7 @@ use super::emitter::stream_of;
 use super::grouping::{Cells, output as column};
 use super::operator::{Input, operator};
 use super::sort::{direction, sorted};
-use crate::rel::{SortKey, WindowCall};
+use crate::expr::rel::{SortKey, WindowCall};
 use program::{Collector, Program};
 
 /// Appends one column for each call to the input's columns. The calls' expressions refer to the input's

@@ -9,9 +9,9 @@ use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Value};
 
 use super::store::{Location, Store};
+use crate::batch::array_of;
 use crate::executor::error::wrap;
 use crate::executor::size;
-use crate::expr::builder::array_of;
 
 /// The result of a call for one row.
 #[derive(Clone, Debug)]
@@ -86,7 +86,7 @@ impl Output {
         }
         match (&mut self.form, &self.last) {
             (Form::Built(builder), Outcome::Value(value)) => {
-                if builder.bytes() + crate::expr::fold::bytes(value) > BYTES_MAX {
+                if builder.bytes() + crate::size::heap_bytes(value) > BYTES_MAX {
                     return Err(too_long());
                 }
                 builder.push_value(0, value).map_err(wrap)?;

@@ -9,12 +9,12 @@ use nodedb_types::{DataType, Value};
 
 use crate::executor::cell::Form;
 use crate::executor::grouping::Cells;
-use crate::executor::key;
 use crate::expr::Expr;
-use crate::rel::{
+use crate::expr::rel::{
     AggregateCall, AggregateKind, Exclude, Frame, FrameBound, FrameUnits, SortKey, WindowCall,
     WindowKind,
 };
+use crate::function::compare::is_its_key;
 
 /// A column of the input whose values are compared. It has the form that [`key::of`] describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +104,7 @@ pub(super) struct Collector {
 
 /// The form in which values of an expression are compared.
 pub(super) fn form_of_key(e: &Expr) -> Form {
-    match key::is_its_key(e.data_type()) {
+    match is_its_key(e.data_type()) {
         true => Form::Plain,
         false => Form::Key,
     }

@@ -14,7 +14,7 @@ use super::store::{Block, Location, Partition};
 use crate::aggregate::Fold;
 use crate::executor::collect::Collected;
 use crate::executor::error::wrap;
-use crate::rel::AggregateCall;
+use crate::expr::rel::AggregateCall;
 
 /// `min` and `max`. Of equal values the last one is the result.
 pub(super) struct Extreme {

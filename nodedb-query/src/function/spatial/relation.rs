@@ -11,7 +11,7 @@ use nodedb_types::geo::{Geometry, planar, wkt};
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::function;
-use crate::expr::eval::Evaluated;
+use crate::batch::Evaluated;
 use crate::function::{BOOL, FLOAT8, Function, GEOGRAPHY, GEOMETRY, row, wrong_arguments};
 use crate::spatial::predicate::{Operand, Predicate};
 use crate::spatial::validity::defect;

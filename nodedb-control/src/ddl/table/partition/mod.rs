@@ -372,12 +372,12 @@ pub fn check_attached_index(
     let (above, below) = (table(parent)?, table(&name)?);
     ddl.owns(&above.access, "index", parent)?;
     let is_same = match (catalog.index(parent), catalog.index(&name)) {
-        (Some(wanted), Some(own)) => nodedb_query::partition::same_indexes(
+        (Some(wanted), Some(own)) => nodedb_query::expr::partition::same_indexes(
             (above, std::slice::from_ref(wanted)),
             (below, vec![own.clone()]),
         )[0]
         .is_some(),
-        (None, None) => nodedb_query::partition::has_same_key(above, below),
+        (None, None) => nodedb_query::expr::partition::has_same_key(above, below),
         _ => false,
     };
     let message = format!("cannot attach index \"{name}\" as a partition of index \"{parent}\"");

@@ -13,7 +13,8 @@ use super::{Case, Means, Relation, batch, by_first, column, plan_of, schema_of, 
 use crate::executor::error::unwrap;
 use crate::executor::join::program::Sizes;
 use crate::executor::join::{JoinMode, join};
-use crate::expr::{CompareOp, Expr};
+use crate::expr::Expr;
+use crate::function::compare::CompareOp;
 
 const AMPLE: usize = 256 << 20;
 

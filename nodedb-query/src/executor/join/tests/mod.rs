@@ -17,12 +17,12 @@ use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::program::Sizes;
 use super::{JoinKey, JoinMode, JoinSpec, join_in_steps};
+use crate::batch::{array_of, batch_of};
 use crate::executor::error::unwrap;
 use crate::executor::session::task;
 use crate::executor::stream::{Batches, source};
 use crate::executor::temporary::TemporaryFiles;
 use crate::executor::temporary::tests::temporary_files;
-use crate::expr::builder::{array_of, batch_of};
 use crate::expr::{ColumnId, Expr};
 
 type Row = Vec<Value>;

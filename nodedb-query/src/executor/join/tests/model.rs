@@ -7,8 +7,8 @@ use nodedb_types::{DataType, Result, SqlState, Value};
 use super::{Case, Means, Relation, Row, column, spec};
 use crate::executor::join::program::Sizes;
 use crate::executor::join::{JoinKey, JoinMode, JoinSpec};
-use crate::expr::{CompareOp, Expr};
-use crate::function::compare::order;
+use crate::expr::Expr;
+use crate::function::compare::{CompareOp, order};
 
 const MODES: [JoinMode; 10] = [
     JoinMode::Inner,

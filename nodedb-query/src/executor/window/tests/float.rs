@@ -3,7 +3,7 @@
 use nodedb_types::{DataType, Value};
 
 use super::{batch, column, constant, means, relation, run, sum};
-use crate::rel::{Exclude, FrameBound, WindowCall};
+use crate::expr::rel::{Exclude, FrameBound, WindowCall};
 
 /// Sums over a frame of ROWS.
 fn sums(floats: &[f64], start: FrameBound, end: FrameBound) -> Vec<f64> {

@@ -10,7 +10,9 @@ use super::{ascending, batch, call, column, constant, means, relation, run, sum}
 use crate::executor::emitter::{WORK_PER_POLL, most_work};
 use crate::executor::window::windows;
 use crate::expr::Expr;
-use crate::rel::{AggregateKind, Exclude, Frame, FrameBound, FrameUnits, WindowCall, WindowKind};
+use crate::expr::rel::{
+    AggregateKind, Exclude, Frame, FrameBound, FrameUnits, WindowCall, WindowKind,
+};
 
 const INT: DataType = DataType::Int8;
 

@@ -15,14 +15,14 @@ use nodedb_types::arrow_map::{arrow_type, value_at};
 use nodedb_types::{DataType, Result, Value};
 
 use super::{BLOCK_ROWS, windows_in_blocks};
+use crate::batch::{array_of, batch_of};
 use crate::executor::error::unwrap;
 use crate::executor::grouping::output as column;
 use crate::executor::memory::AccountPool;
 use crate::executor::operator::Input;
 use crate::executor::stream::source;
 use crate::expr::Expr;
-use crate::expr::builder::{array_of, batch_of};
-use crate::rel::{
+use crate::expr::rel::{
     AggregateKind, Exclude, Frame, FrameBound, FrameUnits, SortKey, WindowCall, WindowKind,
 };
 

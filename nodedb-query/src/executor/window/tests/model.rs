@@ -7,10 +7,10 @@ use nodedb_types::{DataType, Value};
 
 use super::{Row, ascending, batch, call, column, constant, means, relation, run_in_blocks};
 use crate::expr::Expr;
-use crate::function::compare::order;
-use crate::rel::{
+use crate::expr::rel::{
     AggregateKind, Exclude, Frame, FrameBound, FrameUnits, SortKey, WindowCall, WindowKind,
 };
+use crate::function::compare::order;
 
 /// A small generator of numbers.
 struct Random(u64);

@@ -6,7 +6,7 @@ use nodedb_types::numeric::Numeric;
 use nodedb_types::vector::elements;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::types::plain;
+use crate::coercion::{is_vector, plain};
 use crate::function::{bit, vector};
 
 /// Converts a value to `to`. An explicit cast cuts text and bits to length, where an assignment fails;
@@ -49,7 +49,7 @@ pub(crate) fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value>
             let converted = row.converted(*to, |field, to| cast(field, to, explicit));
             converted.map(Value::Record)
         }
-        (Value::Array(array), to) if vector::is_vector(*to) => vector::cast_from_array(&array, to),
+        (Value::Array(array), to) if is_vector(*to) => vector::cast_from_array(&array, to),
         (value, DataType::Array(_))
             if value
                 .data_type_hint()

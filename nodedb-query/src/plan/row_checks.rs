@@ -10,10 +10,10 @@ use nodedb_types::failure::Object;
 use nodedb_types::json::DEPTH_MAX;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 
-use super::compiled::positioned;
-use super::{ColumnId, Expr, eval};
 use crate::array::Tiling;
-use crate::bind::RowCheck;
+use crate::batch::arrow_failure;
+use crate::expr::compiled::positioned;
+use crate::expr::{ColumnId, Expr, eval};
 use crate::plan::{Violation, check_not_null, failing_row};
 
 /// Fails with 22008 for an interval that could be stored and never read: batches count its time in nanoseconds. Fails
@@ -113,7 +113,7 @@ impl Checks {
     /// Columns of one row that the expressions read.
     fn input(&self, values: &[Value]) -> Result<RecordBatch> {
         if self.reads.is_empty() {
-            return super::builder::rows_only(1);
+            return crate::batch::rows_only(1);
         }
         let field = |column: &usize| {
             let data_type = self.collection.columns[*column].data_type;
@@ -176,7 +176,7 @@ impl Checks {
             return Ok(rows.clone());
         }
         let reads: Vec<usize> = self.reads.iter().map(|column| first + column).collect();
-        let input = rows.project(&reads).map_err(eval::arrow_failure)?;
+        let input = rows.project(&reads).map_err(arrow_failure)?;
         let (mut fields, mut columns) = (Vec::new(), rows.columns().to_vec());
         for (column, e) in &self.generated {
             columns[first + column] = eval::evaluate(e, &input)?;
@@ -185,7 +185,7 @@ impl Checks {
             fields.push(Field::new(field.name(), column.data_type().clone(), true));
         }
         let schema = Arc::new(Schema::new(fields));
-        RecordBatch::try_new(schema, columns).map_err(eval::arrow_failure)
+        RecordBatch::try_new(schema, columns).map_err(arrow_failure)
     }
 
     /// The 42501 for an existing row that policies do not let the role change.
@@ -245,3 +245,6 @@ impl Checks {
         Ok(())
     }
 }
+
+/// A condition of new rows, and the restrictive policy that has it.
+pub(crate) type RowCheck = (Option<String>, Expr);

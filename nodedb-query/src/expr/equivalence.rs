@@ -5,14 +5,13 @@
 //! as when the same text is bound twice. During a comparison, `Pairs` maps the columns of the first
 //! relation to those of the second.
 
-use nodedb_types::Value;
-use nodedb_types::budget;
+use nodedb_types::{Value, budget};
 
-use crate::expr::{ColumnId, Expr};
-use crate::rel::{
+use super::rel::{
     AggregateCall, Extra, Frame, FrameBound, Rel, SetCall, SetCallKind, SortKey, Subquery,
     WindowCall,
 };
+use crate::expr::{ColumnId, Expr};
 
 /// Columns made inside the two relations, in pairs.
 #[derive(Default)]
@@ -361,7 +360,7 @@ impl Pairs {
             (Rel::Scan(a), Rel::Scan(b)) => {
                 self.all_made(a.columns.iter().copied(), b.columns.iter().copied());
                 self.all_made(a.identity, b.identity);
-                let extras = |scan: &crate::rel::Scan| -> Vec<ColumnId> {
+                let extras = |scan: &super::rel::Scan| -> Vec<ColumnId> {
                     scan.extras.iter().map(|extra| extra.column).collect()
                 };
                 self.all_made(extras(a), extras(b));

@@ -12,8 +12,9 @@ use nodedb_types::partition::{self, Bound, KeyRange, Strategy};
 use nodedb_types::schema::Reference;
 use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState, Value, budget, text};
 
+use super::rel::Scan;
+use crate::batch::arrow_failure;
 use crate::expr::{ColumnId, Expr, eval};
-use crate::rel::Scan;
 
 /// The tree below a partitioned table.
 #[derive(Debug)]
@@ -210,7 +211,7 @@ impl Level {
 /// These rows of a batch, in this order.
 pub(crate) fn take(batch: &RecordBatch, rows: &[u32]) -> Result<RecordBatch> {
     let rows = arrow::array::UInt32Array::from(rows.to_vec());
-    arrow::compute::take_record_batch(batch, &rows).map_err(eval::arrow_failure)
+    arrow::compute::take_record_batch(batch, &rows).map_err(arrow_failure)
 }
 
 pub(crate) fn formatted(value: &Value) -> String {

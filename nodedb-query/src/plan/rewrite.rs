@@ -1,15 +1,16 @@
 //! Writes by key whose new values depend on the existing row.
 
-use nodedb_bridge::expression::{Rewrite, RowRewrite, RowTest};
-use nodedb_types::arrow_map::{BatchBuilder, value_at};
-use nodedb_types::budget;
-use nodedb_types::row::{RowView, ValueRef, encode};
-use nodedb_types::{Collection, DataType, Failure, Result};
 use std::cell::LazyCell;
 use std::sync::Arc;
 
-use super::checks::Checks;
-use super::{ColumnId, Expr, compiled::positioned, eval, scalar};
+use nodedb_bridge::expression::{Rewrite, RowRewrite, RowTest};
+use nodedb_types::arrow_map::{BatchBuilder, value_at};
+use nodedb_types::row::{RowView, ValueRef, encode};
+use nodedb_types::{Collection, DataType, Failure, Result, budget};
+
+use super::row_checks::Checks;
+use crate::expr::compiled::positioned;
+use crate::expr::{ColumnId, Expr, eval, scalar};
 use crate::plan::types;
 
 /// `UPDATE … SET`, `DELETE` and `ON CONFLICT DO UPDATE` on one row. Columns of the expressions are
@@ -104,7 +105,7 @@ impl Change {
         proposed: Option<&RowView<'_>>,
     ) -> Result<arrow::array::RecordBatch> {
         if self.reads.is_empty() {
-            return super::builder::rows_only(1);
+            return crate::batch::rows_only(1);
         }
         let width = self.types.len();
         let fields: Vec<(String, DataType)> = self

@@ -2,11 +2,12 @@
 
 use nodedb_types::{DataType, Result, Value, budget};
 
-use super::record::internal;
-use super::resolve::resolve;
-use super::{Argument, Function, compare, wrong_arguments};
-use crate::expr::types::plain;
-use crate::expr::{CompareOp, Expr, simple};
+use crate::coercion::plain;
+use crate::expr::{Expr, simple};
+use crate::function::compare::{self, CompareOp};
+use crate::function::record::internal;
+use crate::function::resolve::resolve;
+use crate::function::{Argument, Function, wrong_arguments};
 
 /// Its arguments: the value, the array, the name of the operator, whether that is negated, and whether it is `ANY`.
 pub(crate) static QUANTIFIED: Function = internal("quantified", &[Argument::Any], |values, _| {

@@ -5,11 +5,10 @@
 //! print the digits that PostgreSQL prints.
 
 use nodedb_types::datatype::table::bit::{BIT, VARBIT, is_bit_string};
+use nodedb_types::datatype::table::sparsevec::SPARSEVEC;
 use nodedb_types::datatype::{Cast, RowType};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState};
-
-use crate::function::vector::is_vector;
 
 /// A type without length, precision, dimension or subtype.
 pub fn plain(data_type: DataType) -> DataType {
@@ -92,7 +91,7 @@ pub(crate) fn is_lossless(from: DataType, to: DataType) -> bool {
     matches!(
         (from, to),
         (Int2, Int4) | (Int2 | Int4, Int8) | (Text(_) | Char(_), Text(None))
-    ) || crate::function::decimal::is_widening(from, to)
+    ) || is_widening(from, to)
 }
 
 /// PostgreSQL's category of a type.
@@ -255,4 +254,19 @@ pub fn casts_on_assignment(from: DataType, to: DataType) -> bool {
         || (time_rank(from).is_some() && time_rank(to).is_some())
         || to == DataType::Text(None)
         || Cast::find(from, to).is_some()
+}
+
+/// Whether it is one of the three types.
+pub(crate) fn is_vector(data_type: DataType) -> bool {
+    data_type.is_dense_vector() || data_type.without_length() == SPARSEVEC
+}
+
+/// Whether every value of an integer or numeric type is one of the numeric type `to`.
+pub(crate) fn is_widening(from: DataType, to: DataType) -> bool {
+    match (digits(from), to) {
+        (Some((all, scale)), DataType::Numeric(Some((to_all, to_scale)))) => {
+            scale <= to_scale && all + to_scale <= to_all + scale
+        }
+        _ => false,
+    }
 }

@@ -6,20 +6,10 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use nodedb_bridge::plan::{Hints, SharedSet};
+use nodedb_bridge::plan::SharedSet;
 
+use crate::expr::rel::Scan;
 use crate::expr::{ColumnId, Expr};
-use crate::rel::Scan;
-
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ScanHints {
-    /// The statement has other copies of the scan.
-    pub is_copied: bool,
-    /// See [`Hints::is_scored_only`]. It holds for a ranking with a limit.
-    pub is_scored_only: bool,
-    /// Set for one execution of a copied scan.
-    pub sets: Option<SharedSets>,
-}
 
 /// The sets of one execution.
 #[derive(Clone, Default)]
@@ -39,15 +29,8 @@ impl fmt::Debug for SharedSets {
     }
 }
 
-/// The hints of a query for the rows of `scan` that meet these conditions.
-pub(super) fn hints_of(scan: &Scan, conjuncts: &[Expr]) -> Hints {
-    Hints {
-        shared: shared_set(scan, conjuncts),
-        is_scored_only: false,
-    }
-}
-
-fn shared_set(scan: &Scan, conjuncts: &[Expr]) -> Option<SharedSet> {
+/// The set that copies of `scan` share if they have these conditions. `None` if the scan has no copies.
+pub(crate) fn shared_set(scan: &Scan, conjuncts: &[Expr]) -> Option<SharedSet> {
     let sets = scan.hints.sets.as_ref().filter(|_| !conjuncts.is_empty())?;
     let (shards, _) = scan.shards?;
     let mut sets = sets.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -62,4 +45,15 @@ fn shared_set(scan: &Scan, conjuncts: &[Expr]) -> Option<SharedSet> {
         set: set.clone(),
     });
     Some(set)
+}
+
+/// What the binder knows about the copies of a scan.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ScanHints {
+    /// The statement has other copies of the scan.
+    pub is_copied: bool,
+    /// See [`nodedb_bridge::plan::Hints::is_scored_only`]. It holds for a ranking with a limit.
+    pub is_scored_only: bool,
+    /// Set for one execution of a copied scan.
+    pub sets: Option<SharedSets>,
 }

@@ -1,12 +1,14 @@
 //! Values into arrays and back.
 
-use super::fold::bytes;
+use std::sync::Arc;
+
 use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow::compute;
 use arrow::datatypes::{Schema, SchemaRef};
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
-use nodedb_types::budget;
-use nodedb_types::{DataType, Failure, Result, Value};
-use std::sync::Arc;
+use nodedb_types::{DataType, Failure, Result, Value, budget};
+
+use crate::size::heap_bytes;
 
 /// One array of `data_type` from a value per row.
 pub(crate) fn array_of<'a>(
@@ -15,7 +17,7 @@ pub(crate) fn array_of<'a>(
 ) -> Result<ArrayRef> {
     let mut builder = BatchBuilder::new(&[(String::new(), *data_type)]);
     for value in values {
-        budget::reserve(bytes(value));
+        budget::reserve(heap_bytes(value));
         builder.push_value(0, value)?;
         builder.end_row();
     }
@@ -52,4 +54,49 @@ pub(crate) fn batch_of(
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     RecordBatch::try_new_with_options(schema, arrays, &options)
         .map_err(|e| Failure::internal(format!("a result batch: {e}")))
+}
+
+/// An array with a value per row, or one value for all of them.
+#[derive(Clone, Debug)]
+pub(crate) struct Evaluated {
+    pub array: ArrayRef,
+    pub scalar: bool,
+}
+
+impl Evaluated {
+    pub(crate) fn per_row(array: ArrayRef) -> Evaluated {
+        Evaluated {
+            array,
+            scalar: false,
+        }
+    }
+
+    /// The position of row `row`'s value.
+    pub(crate) fn at(&self, row: usize) -> usize {
+        if self.scalar { 0 } else { row }
+    }
+
+    pub(crate) fn value(&self, row: usize, data_type: &DataType) -> Result<Value> {
+        let value = value_at(&self.array, self.at(row), data_type)?;
+        budget::scan(heap_bytes(&value));
+        Ok(value)
+    }
+
+    /// With a value for each of `rows` rows.
+    pub(crate) fn into_array(self, rows: usize) -> Result<ArrayRef> {
+        if !self.scalar {
+            return Ok(self.array);
+        }
+        if rows == 1 {
+            return Ok(self.array);
+        }
+        let bytes = self.array.to_data().get_slice_memory_size();
+        budget::reserve(bytes.map_err(arrow_failure)?.saturating_mul(rows));
+        let zeros = arrow::array::UInt32Array::from(vec![0; rows]);
+        compute::take(&self.array, &zeros, None).map_err(arrow_failure)
+    }
+}
+
+pub(crate) fn arrow_failure(error: arrow::error::ArrowError) -> Failure {
+    Failure::internal(format!("evaluating an expression: {error}"))
 }

@@ -9,23 +9,27 @@
 //! planner only. With `Shared` the tree is a graph: the parts that several operators read lie beside
 //! it ([`crate::planner::Graph`]).
 
+pub(crate) mod hints;
+mod query;
+pub(crate) mod recursion;
 pub(crate) mod walk;
 
 use std::fmt;
 use std::sync::Arc;
 
 use nodedb_bridge::op::text::TextFunction;
-use nodedb_types::budget;
-use nodedb_types::{Collection, DataType, Index, Value};
+use nodedb_types::{Collection, DataType, Index, Result, Value, budget};
 
 use crate::catalog::VirtualTable;
-use crate::expr::{CompareOp, Expr};
+use crate::expr::Expr;
+use crate::function::compare::CompareOp;
 use crate::function::set::SetFunction;
 use crate::routine::Callee;
-use crate::rules::hints::ScanHints;
+use hints::ScanHints;
 
 pub(crate) use crate::aggregate::AggregateKind;
 pub(crate) use crate::expr::ColumnId;
+pub(crate) use query::{Query, row_count};
 
 /// A relational operator.
 #[derive(Clone, Debug)]
@@ -166,7 +170,7 @@ pub(crate) struct Scan {
     pub is_fenced: bool,
     pub hints: ScanHints,
     /// Set where a statement reads a partitioned table.
-    pub partitions: Option<Arc<crate::partition::Partitions>>,
+    pub partitions: Option<Arc<super::partition::Partitions>>,
 }
 
 /// A value that only an index can give: that of `text_match`, `bm25_score` and the like.

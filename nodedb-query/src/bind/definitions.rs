@@ -1,0 +1,95 @@
+//! Connects the binder and the catalog's tables, which show what binding a stored definition finds.
+
+use std::sync::Arc;
+
+use nodedb_types::access::Condition;
+use nodedb_types::name::SearchPath;
+use nodedb_types::schema::View;
+use nodedb_types::{Collection, CollectionId, IndexId, Result};
+use sqlparser::ast;
+
+use super::CallSite;
+use crate::catalog_tables::{DefinitionBinder, Lookup, ObjectLiteral, Snapshot};
+use crate::context::BindContext;
+use crate::plan::Command;
+
+impl BindContext<'_> {
+    /// What the rows of the catalog's tables are made from.
+    pub(super) fn snapshot(&self) -> Snapshot {
+        Snapshot {
+            catalog: self.catalog.clone(),
+            session: self.session.clone(),
+            binder: &Definitions,
+        }
+    }
+
+    /// Looks objects up as the session sees them.
+    pub(super) fn lookup(&self) -> Lookup {
+        Lookup::new(self.snapshot())
+    }
+
+    /// The OID of the object that a literal of a stored definition names, if there is one.
+    pub fn literal_oid(&self, literal: &ObjectLiteral) -> Option<i64> {
+        literal.oid(&self.snapshot(), &Arc::default())
+    }
+
+    /// A string that names in a stored definition what a literal names under `path`. `None` if the literal itself does, or
+    /// if it names nothing.
+    pub fn stored_literal(
+        &self,
+        literal: &ObjectLiteral,
+        path: &Arc<SearchPath>,
+    ) -> Option<ast::Expr> {
+        literal.respelled(&self.snapshot(), path, &Arc::default())
+    }
+}
+
+struct Definitions;
+
+impl DefinitionBinder for Definitions {
+    fn is_built_in(&self, name: &str) -> bool {
+        super::is_built_in(name)
+    }
+
+    fn qualified_view(&self, view: &View, context: &BindContext<'_>) -> Result<String> {
+        CallSite::View(view).with_every_schema(context)
+    }
+
+    fn qualified_policy(
+        &self,
+        table: &Arc<Collection>,
+        condition: &Condition,
+        context: &BindContext<'_>,
+    ) -> Result<String> {
+        CallSite::Policy(table, condition).with_every_schema(context)
+    }
+
+    fn called_routines(&self, view: &View, context: &BindContext<'_>) -> Vec<CollectionId> {
+        CallSite::View(view).routines(context)
+    }
+
+    fn needed_indexes(
+        &self,
+        view: &View,
+        context: &BindContext<'_>,
+    ) -> Vec<(CollectionId, Option<IndexId>)> {
+        CallSite::View(view).needed_indexes(context)
+    }
+
+    fn is_view_shadowed(&self, view: &Arc<View>, context: &BindContext<'_>) -> bool {
+        super::is_view_shadowed(view, context)
+    }
+
+    fn is_policy_shadowed(
+        &self,
+        table: &Arc<Collection>,
+        condition: &Condition,
+        context: &BindContext<'_>,
+    ) -> bool {
+        super::is_policy_shadowed(table, condition, context)
+    }
+
+    fn updatable_columns(&self, view: &Arc<View>, context: &BindContext<'_>) -> Vec<bool> {
+        super::updatable_columns(view, Command::Update, context).unwrap_or_default()
+    }
+}

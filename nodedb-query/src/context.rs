@@ -1,0 +1,14 @@
+//! What statements and stored definitions are bound against.
+
+use std::sync::Arc;
+
+use crate::catalog::{Catalog, SessionInfo};
+
+/// What a statement is bound against.
+#[derive(Clone)]
+pub struct BindContext<'a> {
+    pub catalog: Arc<dyn Catalog>,
+    pub session: &'a SessionInfo,
+    /// The text that was parsed, for positions.
+    pub text: &'a str,
+}
