@@ -1,6 +1,7 @@
 //! The control plane: sessions, the catalog, transactions, and requests to the cores.
 //!
-//! `nodedb-protocol` accepts connections, `nodedb-sql` parses, and `nodedb-query` plans. Each worker is one thread with its
+//! `nodedb-protocol` accepts connections, `nodedb-sql` parses, `nodedb-query` binds, and `nodedb-planner` plans.
+//! Each worker is one thread with its
 //! own rings. Sessions run on anything that implements [`runtime::Runtime`], so the simulation can step them.
 //!
 //! A module imports only modules that stand above it in this table. `cargo xtask tidy` checks that.

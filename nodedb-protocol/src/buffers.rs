@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use nodedb_bridge::share::{Claimant, allowance};
-use nodedb_query::ByteLedger;
+use nodedb_executor::ByteLedger;
 use nodedb_types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use nodedb_types::{Failure, Result, SqlState};
 

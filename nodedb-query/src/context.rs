@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::catalog::{Catalog, SessionInfo};
+use nodedb_expr::catalog::{Catalog, SessionInfo};
 
 /// What a statement is bound against.
 #[derive(Clone)]

@@ -25,8 +25,15 @@ pub use node::Node;
 pub use nodedb_bridge::account::unpark_after_peaks;
 pub use nodedb_bridge::schedule;
 pub use nodedb_data::io::uring::probe_uring;
+pub use nodedb_expr::catalog::{FileWriter, Files, Pieces, ResultColumn, VirtualTable};
 pub use nodedb_protocol::{client_schema, text_file};
-pub use nodedb_query::catalog::{FileWriter, Files, Pieces, ResultColumn, VirtualTable};
-pub use nodedb_query::functions;
 pub use nodedb_sql::statement::{STATEMENTS, Syntax};
 pub use sockets::Addresses;
+
+/// The tables of everything that SQL can call, for tests and tools.
+pub mod functions {
+    pub use nodedb_expr::aggregate::ordered_set::ORDERED_SETS;
+    pub use nodedb_expr::aggregate::{AGGREGATES, Aggregate, aggregates};
+    pub use nodedb_expr::function::set::set_functions;
+    pub use nodedb_expr::function::{Argument, reference};
+}

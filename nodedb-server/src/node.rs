@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Files;
 use nodedb_protocol::shared::Listening;
-use nodedb_query::catalog::Files;
 use nodedb_types::{Failure, Result};
 
 use crate::certificate::Certificate;

@@ -27,11 +27,11 @@ use nodedb_data::emit::log::{EventLogConfig, LogReader};
 use nodedb_data::io::uring::probe_uring;
 use nodedb_event::EventPlane;
 use nodedb_event::schedule::{Scheduler, SchedulerHandle};
+use nodedb_executor::{Executor, ExecutorConfig};
+use nodedb_expr::catalog::Files;
 use nodedb_protocol::shared::Listening;
 use nodedb_protocol::tls::Tls;
 use nodedb_protocol::{login, outbound};
-use nodedb_query::catalog::Files;
-use nodedb_query::{Executor, ExecutorConfig};
 use nodedb_types::{CoreId, Failure, Result, SqlState, limits, threshold};
 
 use crate::backup::{self, NodeBackups};

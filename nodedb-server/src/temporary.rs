@@ -6,7 +6,7 @@
 use std::io::{ErrorKind, Result};
 use std::path::Path;
 
-use nodedb_query::{TemporaryFiles, TemporaryFilesConfig};
+use nodedb_executor::{TemporaryFiles, TemporaryFilesConfig};
 
 use crate::config::Config;
 

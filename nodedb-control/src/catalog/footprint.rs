@@ -67,7 +67,10 @@ impl Footprints {
         if let Some((_, bytes)) = self.lock().get(&address) {
             return Ok(*bytes);
         }
-        let stored: usize = row()?.iter().map(nodedb_query::value_bytes).sum();
+        let stored: usize = row()?
+            .iter()
+            .map(nodedb_expr::expr::simple::value_bytes)
+            .sum();
         let bytes = DEFINITION_BYTES_MIN + DEFINITION_COPIES * stored;
         let mut all = self.lock();
         if all.len() == all.capacity() {

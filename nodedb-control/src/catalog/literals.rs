@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Registry;
+use nodedb_expr::name::{names_in, relation_name};
 use nodedb_query::ObjectLiteral;
-use nodedb_query::catalog::Registry;
-use nodedb_query::name::{names_in, relation_name};
 use nodedb_sql::parse;
 use nodedb_sql::print::Edits;
 use nodedb_types::trigger::Triggers;

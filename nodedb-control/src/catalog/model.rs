@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use nodedb_query::name::denied;
+use nodedb_expr::name::denied;
 use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
 use nodedb_types::limits::EMBEDDING_REQUEST_ELEMENTS_MAX;
 use nodedb_types::properties::Embedding;

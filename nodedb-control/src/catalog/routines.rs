@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::{SessionInfo, VirtualTable};
+use nodedb_expr::extension::Package;
+use nodedb_expr::routine::{Form, Language, Routine};
+use nodedb_expr::user_type::UserType;
+use nodedb_query::BindContext;
 use nodedb_query::CallSite;
-use nodedb_query::catalog::{SessionInfo, VirtualTable};
-use nodedb_query::context::BindContext;
-use nodedb_query::extension::Package;
-use nodedb_query::routine::{Form, Language, Routine};
-use nodedb_query::user_type::UserType;
 use nodedb_sql::name::{ident, lowered};
 use nodedb_sql::parse;
 use nodedb_sql::print::{self, Edits};
@@ -40,7 +40,7 @@ impl Snapshot {
     }
 
     pub fn routine_by_id(&self, id: CollectionId) -> Option<&Arc<Routine>> {
-        let built_in = || nodedb_query::routine::library().find(|routine| routine.id == id);
+        let built_in = || nodedb_expr::routine::library().find(|routine| routine.id == id);
         self.all_routines()
             .find(|routine| routine.id == id)
             .or_else(built_in)

@@ -1,6 +1,6 @@
 //! Sequences as column defaults name them, and the definition of a sequence without options.
 
-use nodedb_query::name::qualified;
+use nodedb_expr::name::qualified;
 use nodedb_sql::build::Sql;
 use nodedb_sql::print::Edits;
 use nodedb_sql::{name, parse, sql};
@@ -62,7 +62,7 @@ pub fn called(
         let FunctionArg::Unnamed(FunctionArgExpr::Expr(first)) = list.args.first_mut()? else {
             return None;
         };
-        let (schema, name) = nodedb_query::name::relation_name(sequence_text(first)?).ok()?;
+        let (schema, name) = nodedb_expr::name::relation_name(sequence_text(first)?).ok()?;
         let name = meant(schema.as_deref(), &name);
         *first = literal(&name).expr().ok()?;
         names.push(name);

@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use nodedb_query::catalog::{
+use nodedb_expr::catalog::{
     Catalog, Counted, Fields, Files, SequenceState, Setting, StateView, SystemTable, VirtualTable,
 };
-use nodedb_query::extension::Extension;
-use nodedb_query::name::denied;
-use nodedb_query::property_graph::PropertyGraph;
-use nodedb_query::routine::Routine;
-use nodedb_query::user_type::UserType;
+use nodedb_expr::extension::Extension;
+use nodedb_expr::name::denied;
+use nodedb_expr::property_graph::PropertyGraph;
+use nodedb_expr::routine::Routine;
+use nodedb_expr::user_type::UserType;
 use nodedb_sql::name;
 use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
 use nodedb_types::database::Database;
@@ -64,7 +64,7 @@ pub struct Snapshot {
     objects: Arc<Objects>,
     invalid_indexes: Arc<BTreeSet<IndexId>>,
     /// Each change starts a new one.
-    cache: Arc<nodedb_query::catalog::CatalogCache>,
+    cache: Arc<nodedb_expr::catalog::CatalogCache>,
     path: Arc<SearchPath>,
     /// Who looks names up; `None`: the node itself.
     pub(super) role: Option<RoleId>,
@@ -188,7 +188,7 @@ impl Snapshot {
 
     /// The same for a name in a text, as functions take it.
     pub fn relation_in(&self, text: &str) -> Result<RelationName> {
-        let (schema, name) = nodedb_query::name::relation_name(text)?;
+        let (schema, name) = nodedb_expr::name::relation_name(text)?;
         self.check_uses(schema.as_deref())?;
         Ok(self.find(schema.as_deref(), &name))
     }
@@ -589,7 +589,7 @@ impl Snapshot {
                 format!("relation \"{}\" does not exist", name.wanted()),
             );
             let names = self.collections.keys().map(|known| &**known);
-            match nodedb_query::catalog::similar(name, names) {
+            match nodedb_expr::catalog::similar(name, names) {
                 Some(similar) => failure.with_hint(format!("did you mean \"{similar}\"?")),
                 None => failure,
             }
@@ -770,7 +770,7 @@ impl Catalog for SessionCatalog {
         self.snapshot.all_collections().cloned().collect()
     }
 
-    fn cache(&self) -> Option<&nodedb_query::catalog::CatalogCache> {
+    fn cache(&self) -> Option<&nodedb_expr::catalog::CatalogCache> {
         Some(&self.snapshot.cache)
     }
 

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use nodedb_query::catalog::similar;
-use nodedb_query::name::denied;
+use nodedb_expr::catalog::similar;
+use nodedb_expr::name::denied;
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
 use nodedb_types::schema::{Stream, StreamOptions};
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, StreamId, Value};

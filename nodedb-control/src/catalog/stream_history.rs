@@ -18,12 +18,11 @@ use std::sync::Arc;
 
 use nodedb_bridge::clock::Clock;
 use nodedb_bridge::port::TableEvent;
-use nodedb_query::user_type::UserType;
-use nodedb_types::DatabaseId;
+use nodedb_expr::user_type::UserType;
 use nodedb_types::limits::{STREAM_HISTORY_COLUMNS_MAX, STREAM_TABLE_EVENTS_MAX};
 use nodedb_types::name::RelationName;
 use nodedb_types::schema::Stream;
-use nodedb_types::{Collection, CommitTs, DataType, Result, StreamId, Value};
+use nodedb_types::{Collection, CommitTs, DataType, DatabaseId, Result, StreamId, Value};
 use serde_json::{Value as Json, json};
 use tokio::sync::watch;
 

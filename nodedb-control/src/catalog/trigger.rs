@@ -96,7 +96,7 @@ fn decode(json: &Json) -> Option<Arc<Trigger>> {
 /// A catalog without the triggers whose function is gone. A temporary function takes its triggers with it when its session
 /// ends, but not when the node crashes. Ids are never reused, so the stored rows can keep these triggers.
 pub(crate) fn without_orphans(catalog: Snapshot) -> Snapshot {
-    let built_in = nodedb_query::routine::library().map(|routine| routine.id);
+    let built_in = nodedb_expr::routine::library().map(|routine| routine.id);
     let mut routines: BTreeSet<_> = built_in.collect();
     routines.extend(catalog.all_routines().map(|routine| routine.id));
     let kept = |all: &Triggers| {

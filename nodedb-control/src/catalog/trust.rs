@@ -3,7 +3,7 @@
 //! A tool that must have `public` in its search path cannot know what a name will mean when its statement is bound. So the
 //! check looks at the bound statement, and at the routines that a new definition has locked.
 
-use nodedb_query::catalog::SessionInfo;
+use nodedb_expr::catalog::SessionInfo;
 use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
 
 use super::Snapshot;

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use nodedb_query::routine::Routine;
-use nodedb_query::user_type::{Body, Declared, UserType, is_built_in};
+use nodedb_expr::routine::Routine;
+use nodedb_expr::user_type::{Body, Declared, UserType, is_built_in};
 use nodedb_sql::name::{ident, relation};
 use nodedb_sql::{parse, print};
 use nodedb_types::schema::View;

@@ -1,6 +1,6 @@
 //! `CREATE TOKEN` and `DROP TOKEN`.
 
-use nodedb_query::add_in;
+use nodedb_expr::function::add_in;
 use nodedb_types::access_token::{self, AccessToken};
 use nodedb_types::datetime::{Interval, TimeZone};
 use nodedb_types::limits::ACCESS_TOKENS_MAX;

@@ -14,13 +14,12 @@ use std::sync::Arc;
 use nodedb_bridge::plan::{RowWrite, SchemaStep};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
-use nodedb_query::catalog::SessionInfo;
-use nodedb_query::user_type::Body;
-use nodedb_types::DatabaseId;
+use nodedb_expr::catalog::SessionInfo;
+use nodedb_expr::user_type::Body;
 use nodedb_types::schema::{IndexState, Reference};
 use nodedb_types::{
-    Collection, CollectionId, CommitTs, Failure, Index, IndexId, RelationName, Result, SqlState,
-    Value,
+    Collection, CollectionId, CommitTs, DatabaseId, Failure, Index, IndexId, RelationName, Result,
+    SqlState, Value,
 };
 
 use super::attempt::{Attempt, Definition};
@@ -32,10 +31,9 @@ use super::stop::Stop;
 use super::table::alter::revalidate_bodies;
 use super::table::readers::Readers;
 use super::{cascade, namespace, sequence};
-use crate::catalog::database;
 use crate::catalog::dependency::{Address, Part, edges_to};
 use crate::catalog::pending::Change;
-use crate::catalog::{Snapshot, key_value, system, type_use};
+use crate::catalog::{Snapshot, database, key_value, system, type_use};
 use crate::dispatch::collect::{broken_off, unexpected};
 use crate::node::Worker;
 use crate::node::job::Job;
@@ -675,6 +673,6 @@ pub(super) fn references_by<'a>(
     let references = now.references_to(index.collection);
     references.filter(move |(_, reference)| {
         let is_to_key = of.is_some_and(|of| reference.is_to(&of.key));
-        nodedb_query::catalog::is_referable(index) && !is_to_key && reference.is_to(&index.columns)
+        nodedb_expr::catalog::is_referable(index) && !is_to_key && reference.is_to(&index.columns)
     })
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nodedb_query::user_type::UserType;
+use nodedb_expr::user_type::UserType;
 use nodedb_sql::name::{fold, relation};
 use nodedb_sql::statement::comment::{Comment, Subject};
 use nodedb_types::comment::{Comments, Described};

@@ -1,10 +1,9 @@
 //! The `DROP` statement: finds its targets and checks the role's rights. [`cascade`] drops them.
 
-use nodedb_query::array::{is_array, not_an_array};
-use nodedb_query::user_type::UserType;
+use nodedb_expr::array::{is_array, not_an_array};
+use nodedb_expr::user_type::UserType;
 use nodedb_sql::name;
 use nodedb_sql::statement::schema::{DropKind, DropStatement};
-
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast::ObjectName;
 

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use nodedb_query::name::denied;
-use nodedb_query::routine::{Routine, RoutineKind};
+use nodedb_expr::name::denied;
+use nodedb_expr::routine::{Routine, RoutineKind};
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::grant::{GrantStatement, Objects, Passing, Wanted, privileges};
 use nodedb_types::access::{

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use nodedb_query::name::denied;
+use nodedb_expr::name::denied;
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::comment::{Comments, Described};
 use nodedb_types::name::PUBLIC;

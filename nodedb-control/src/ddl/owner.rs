@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nodedb_query::name::denied;
+use nodedb_expr::name::denied;
 use nodedb_sql::statement::grant::Owned;
 use nodedb_types::access::{Access, Authority, Grant, ObjectKind, Privilege, merge};
 use nodedb_types::role::Role;

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use nodedb_bridge::share::{Claimant, allowance};
-use nodedb_query::plan::Cost;
+use nodedb_planner::plan::Cost;
 use nodedb_types::limits::{
     CATALOG_SHARE_OF_NODE, DEFINITION_BYTES_MAX, DEFINITION_BYTES_MIN, DEFINITION_COPIES,
 };

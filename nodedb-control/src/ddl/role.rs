@@ -165,7 +165,11 @@ async fn verifier(ddl: &DdlContext, password: String) -> Result<Option<Verifier>
 
 /// Only a superuser can make the row of a role more than half full, so a superuser can always change the role.
 fn check_size(ddl: &DdlContext, role: &Role, values: &[Value]) -> Result<()> {
-    let bytes = |row: &[Value]| row.iter().map(nodedb_query::value_bytes).sum::<usize>();
+    let bytes = |row: &[Value]| {
+        row.iter()
+            .map(nodedb_expr::expr::simple::value_bytes)
+            .sum::<usize>()
+    };
     let before = ddl
         .catalog()
         .role_by_id(role.id)

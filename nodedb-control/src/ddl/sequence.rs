@@ -194,12 +194,7 @@ pub async fn create(
         return exists(failure, if_not_exists);
     }
     let mut sequence = serial::new(name);
-    let first = options.define(
-        &mut sequence,
-        None,
-        None,
-        nodedb_query::type_name::data_type,
-    )?;
+    let first = options.define(&mut sequence, None, None, nodedb_expr::type_name::data_type)?;
     sequence.first = first.unwrap_or(sequence.start);
     sequence.owner = owner(ddl, &sequence.name, &options).await?.flatten();
     match make(ddl, vec![sequence], stop).await {
@@ -239,7 +234,7 @@ pub async fn alter(
         &mut sequence,
         Some(old.values.position()),
         None,
-        nodedb_query::type_name::data_type,
+        nodedb_expr::type_name::data_type,
     )?;
     if options.owned_by().is_some()
         && let Some(own) = sequence.owner.filter(|own| own.is_identity)
@@ -282,7 +277,7 @@ pub(super) async fn retype_identity(
             sequence,
             position,
             Some(to),
-            nodedb_query::type_name::data_type,
+            nodedb_expr::type_name::data_type,
         )
     };
     change(ddl, &old.definition.name, retype, stop).await?;

@@ -433,7 +433,7 @@ async fn change_role(
 }
 
 /// The role that a statement names, which may be by `CURRENT_USER`, `CURRENT_ROLE` or `SESSION_USER`.
-pub fn role_name(name: &ast::Ident, info: &nodedb_query::catalog::SessionInfo) -> Result<String> {
+pub fn role_name(name: &ast::Ident, info: &nodedb_expr::catalog::SessionInfo) -> Result<String> {
     let folded = name::fold(name)?;
     Ok(match (&*folded, name.quote_style) {
         ("current_user" | "current_role", None) => info.user.clone(),

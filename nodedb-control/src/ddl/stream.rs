@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use nodedb_query::catalog::similar;
-use nodedb_query::context::BindContext;
+use nodedb_expr::catalog::similar;
+use nodedb_query::BindContext;
 use nodedb_sql::name::fold;
 use nodedb_sql::print;
 use nodedb_sql::statement::stream::StreamTable;

@@ -191,7 +191,7 @@ async fn create(
         let allowed = found.access.allows(ObjectKind::Table, &ddl.who());
         match allowed.has(Privilege::Trigger) {
             true => Ok(()),
-            false => Err(nodedb_query::name::denied(kind, table)),
+            false => Err(nodedb_expr::name::denied(kind, table)),
         }
     };
     let subject = Subject::lock(ddl, table, may, stop).await?;
@@ -336,7 +336,7 @@ async fn lock_function(
         );
         Failure::new(SqlState::UndefinedFunction, message)
     };
-    let mut built_in = nodedb_query::routine::library().filter(|own| own.is_trigger());
+    let mut built_in = nodedb_expr::routine::library().filter(|own| own.is_trigger());
     let is_named = |own: &RelationName| {
         **own == *name && schema.as_ref().is_none_or(|given| given == own.schema())
     };
@@ -355,7 +355,7 @@ async fn lock_function(
         .allows(ObjectKind::Routine, &ddl.who())
         .has(Privilege::Execute)
     {
-        return Err(nodedb_query::name::denied("function", &found.name));
+        return Err(nodedb_expr::name::denied("function", &found.name));
     }
     let routine = super::object::routine::lock(ddl, &found.key(), stop)
         .await?

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::{Charge, MemoryAccount};
-use nodedb_query::plan::trigger::PlannedTrigger;
-use nodedb_query::plan::{Cost, Projection};
+use nodedb_planner::plan::trigger::PlannedTrigger;
+use nodedb_planner::plan::{Cost, Projection};
 use nodedb_types::limits::{SCOPE_FREE_BYTES, TURN_TARGET_US};
 use nodedb_types::{Result, Value, budget};
 

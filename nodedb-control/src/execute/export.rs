@@ -15,8 +15,8 @@ use futures::StreamExt;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{Output, OutputColumn, SetQuery};
 use nodedb_bridge::reply::Frame;
-use nodedb_query::catalog::ResultColumn;
-use nodedb_query::plan::{Plan, SetPlan};
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_planner::plan::{Plan, SetPlan};
 use nodedb_types::limits::{FRAME_BYTES_MAX, SORTED_EXPORT_BYTES_MAX, SORTED_EXPORT_SHARE};
 use nodedb_types::{Failure, Result, SqlState};
 

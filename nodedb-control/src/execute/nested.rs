@@ -10,11 +10,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use nodedb_expr::catalog::SessionInfo;
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_planner::plan::{Plan, WritePlan};
+use nodedb_query::BindContext;
 use nodedb_query::Bound;
-use nodedb_query::catalog::SessionInfo;
-use nodedb_query::catalog::environment::Environment;
-use nodedb_query::context::BindContext;
-use nodedb_query::plan::{Plan, WritePlan};
 use nodedb_sql::build::Sql;
 use nodedb_sql::parse::Statement;
 use nodedb_types::access::Authority;

@@ -2,7 +2,7 @@
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::reply::{Frame, ReplyReader};
-use nodedb_query::plan::Merge;
+use nodedb_planner::plan::Merge;
 use nodedb_types::{Failure, Result};
 
 use crate::dispatch::collect::{broken_off, unexpected};

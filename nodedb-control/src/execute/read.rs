@@ -10,7 +10,7 @@ use nodedb_bridge::op::{IndexRank, text};
 use nodedb_bridge::plan::{Get, GetRow, Order, Output, RankSpec, SetExpr, SetQuery};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::{Op, Statement};
-use nodedb_query::plan::{GetPlan, Plan, Projection, SetPlan};
+use nodedb_planner::plan::{GetPlan, Plan, Projection, SetPlan};
 use nodedb_types::{Failure, Result, threshold};
 
 use super::ordered::Ordered;

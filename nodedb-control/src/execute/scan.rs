@@ -10,8 +10,8 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, SinkExt, StreamExt};
 use nodedb_bridge::plan::{Get, SetQuery};
 use nodedb_bridge::reply::{Frame, ReplyReader};
-use nodedb_query::plan::relational::RelationalPlan;
-use nodedb_query::{Reports, RunContext, ScanItem, ScanStream, Scans};
+use nodedb_executor::{Reports, RunContext, ScanItem, ScanStream, Scans};
+use nodedb_planner::plan::relational::RelationalPlan;
 use nodedb_types::{Failure, Result};
 
 use super::read::{self, Rows};
@@ -122,7 +122,7 @@ pub async fn relational(
     }));
     let mut rows: BoxStream<'static, Result<RecordBatch>> = match &worker.node.executor {
         Some(executor) if !is_inline => executor.run(plan, context)?.boxed(),
-        _ => nodedb_query::run_inline(plan, context),
+        _ => nodedb_executor::run_inline(plan, context),
     };
     let first = rows.next().await.transpose()?;
     let first = futures::stream::iter(first.map(Ok));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use nodedb_bridge::plan::{Get, OutputColumn};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_bridge::share::Claimant;
-use nodedb_query::name::denied;
+use nodedb_expr::name::denied;
 use nodedb_types::access::{Authority, ObjectKind, Privilege};
 use nodedb_types::limits::GROUP_BATCH_BYTES;
 use nodedb_types::{Collection, Failure, Result, ShardId, SqlState, Value, key};

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_query::catalog::{CatalogType, Counted, Fields, ResultColumn, StateView, VirtualTable};
+use nodedb_expr::catalog::{CatalogType, Counted, Fields, ResultColumn, StateView, VirtualTable};
 use nodedb_types::access::Authority;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Result, SessionId, Value};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
 use nodedb_bridge::replica::{Difference, NodeInfo, Replica};
-use nodedb_query::catalog::{ResultColumn, VirtualTable};
+use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_types::{CollectionId, CommitTs, DataType, DatabaseId, Result, Value};
 use tokio::sync::watch;
 

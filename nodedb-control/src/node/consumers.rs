@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::clock::TimeSource;
-use nodedb_query::catalog::{ResultColumn, VirtualTable};
+use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_types::access::Authority;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::limits::{CONSUMER_LOG_BYTES_MAX, CONSUMER_SAVE_BYTES};

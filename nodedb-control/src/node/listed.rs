@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use nodedb_query::catalog::{Fields, StateView};
+use nodedb_expr::catalog::{Fields, StateView};
 use nodedb_types::Value;
 
 /// What is shown of an object besides its name and its text.

@@ -40,8 +40,8 @@ use nodedb_bridge::port::{Backups, StreamReader};
 use nodedb_bridge::request::Statement;
 use nodedb_bridge::share::Claimant;
 use nodedb_bridge::trace::Tracer;
-use nodedb_query::catalog::environment::{Environment, RowIds};
-use nodedb_query::catalog::{Files, SessionInfo, Sessions, Signal};
+use nodedb_expr::catalog::environment::{Environment, RowIds};
+use nodedb_expr::catalog::{Files, SessionInfo, Sessions, Signal};
 use nodedb_types::limits::KEPT_SHARE_OF_NODE;
 use nodedb_types::{
     ActorId, CollectionId, CommitTs, DatabaseId, Failure, Result, RoleId, SchemaVersion, SessionId,
@@ -110,7 +110,7 @@ pub struct Node {
     pub polls: Arc<Polls>,
     pub shutdown: Shutdown,
     /// Threads for relational plans; without them such a plan runs where its rows are read.
-    pub executor: Option<nodedb_query::Executor>,
+    pub executor: Option<nodedb_executor::Executor>,
     /// Threads for long steps of statements; without them a worker does everything itself.
     pub offload: OnceLock<Arc<Offload>>,
     pub row_ids: RowIds,
@@ -167,7 +167,7 @@ impl Node {
     pub fn new(
         facts: NodeConfig,
         clock: Arc<Clock>,
-        executor: Option<nodedb_query::Executor>,
+        executor: Option<nodedb_executor::Executor>,
         fatal: Box<dyn Fn(&Failure) + Send + Sync>,
     ) -> Arc<Node> {
         let ids = clock.clone();

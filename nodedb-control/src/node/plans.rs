@@ -12,18 +12,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
-use nodedb_query::catalog::{CatalogType, ResultColumn, SessionInfo};
+use nodedb_expr::catalog::{CatalogType, ResultColumn, SessionInfo};
 use nodedb_query::{Bound, VariableUse, Variables};
+use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::ExplainOptions;
-use nodedb_types::DatabaseId;
 use nodedb_types::limits::{
     PLAN_CACHE_BYTES, PLAN_CACHE_ENTRIES, PLAN_CACHE_ENTRY_BYTES_MAX, PLAN_CACHE_SEEN_MAX,
 };
 use nodedb_types::name::SearchPath;
 use nodedb_types::text::Style;
-use nodedb_types::{DataType, Failure, Result, RoleId, SqlState};
-
-use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_types::{DataType, DatabaseId, Failure, Result, RoleId, SqlState};
 
 /// What is known of a statement's parameters before it is bound.
 #[derive(Clone, Copy)]
@@ -45,7 +43,7 @@ impl<'a> Declared<'a> {
     pub fn bind(
         self,
         statement: &sqlparser::ast::Statement,
-        context: &nodedb_query::context::BindContext<'_>,
+        context: &nodedb_query::BindContext<'_>,
     ) -> Result<Bound> {
         match self.variables {
             Some(variables) => nodedb_query::bind_with(statement, variables, context),

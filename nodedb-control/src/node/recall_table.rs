@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::op::vector::FILTER_PERCENTS;
-use nodedb_query::catalog::{ResultColumn, VirtualTable};
+use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_types::access::Authority;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Result, Value};

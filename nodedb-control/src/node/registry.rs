@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use nodedb_bridge::share::{self, Claimant, Permit, Shares};
-use nodedb_query::catalog::Signal;
+use nodedb_expr::catalog::Signal;
 use nodedb_types::limits::CONNECTIONS_MAX;
 use nodedb_types::role::Right;
 use nodedb_types::scram::is_same;

@@ -116,7 +116,8 @@ impl Writing {
             (Some(known), Some(keys))
                 if known.len() + keys.len() <= threshold(SYNC_KEYS_MAX, 1) =>
             {
-                let bytes = |value| 2 * size_of::<Value>() + nodedb_query::value_bytes(value);
+                let bytes =
+                    |value| 2 * size_of::<Value>() + nodedb_expr::expr::simple::value_bytes(value);
                 written.bytes += keys.iter().flatten().map(bytes).sum::<usize>();
                 known.extend(keys);
             }

@@ -6,8 +6,9 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_query::catalog::ResultColumn;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_sql::name;
+use nodedb_sql::statement::access_token::TokenStatement;
 use nodedb_types::datetime::parse_interval;
 use nodedb_types::role::{Right, Role};
 use nodedb_types::{DataType, Result, Value};
@@ -20,7 +21,6 @@ use crate::ddl::access_token;
 use crate::ddl::change::Outcome;
 use crate::ddl::statement::role_name;
 use crate::node::cancel::Deadline;
-use nodedb_sql::statement::access_token::TokenStatement;
 
 /// The tag of the statement whose rows nobody may keep but the client.
 pub const CREATED: Tag = Tag::Plain("CREATE TOKEN");

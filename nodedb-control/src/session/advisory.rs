@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
-use nodedb_query::catalog::ResultColumn;
-use nodedb_query::plan::Plan;
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_planner::plan::Plan;
 use nodedb_types::{Failure, Result};
 
 use super::execution::{Execution, Tag};

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use nodedb_bridge::expression::RowTest;
-use nodedb_query::context::BindContext;
-use nodedb_query::name::denied;
+use nodedb_expr::name::denied;
+use nodedb_query::BindContext;
 use nodedb_sql::name;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::Class;

@@ -11,7 +11,7 @@ use futures::channel::oneshot;
 use nodedb_bridge::port::{Backup, BackupReport};
 use nodedb_bridge::request::Op;
 use nodedb_bridge::schedule;
-use nodedb_query::catalog::ResultColumn;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_types::{CommitTs, DataType, Failure, Result, SqlState, Value};
 
 use super::Session;

@@ -10,7 +10,7 @@ use arrow::array::{AsArray, RecordBatch};
 use nodedb_bridge::plan::{Order, Output, OutputColumn, SetExpr, SetQuery};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::{Op, Statement};
-use nodedb_query::catalog::ResultColumn;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, Result, Value};
 use sqlparser::ast;

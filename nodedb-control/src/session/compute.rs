@@ -8,10 +8,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_planner::plan::Plan;
+use nodedb_query::BindContext;
 use nodedb_query::Bound;
-use nodedb_query::catalog::environment::Environment;
-use nodedb_query::context::BindContext;
-use nodedb_query::plan::Plan;
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::cursor::CursorStatement;
 use nodedb_types::limits::SCOPE_FREE_BYTES;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use nodedb_query::catalog::{Sessions, Signal};
+use nodedb_expr::catalog::{Sessions, Signal};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::Class;
 use nodedb_sql::statement::maintenance::Maintenance;

@@ -18,9 +18,9 @@ use std::sync::Arc;
 
 use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::{LoadRow, OnConflict, RowAction, RowList, RowWrite, at_line};
-use nodedb_query::catalog::{SessionInfo, Setting};
-use nodedb_query::context::BindContext;
-use nodedb_query::plan::{Command, WritePlan, WriteSource};
+use nodedb_expr::catalog::{SessionInfo, Setting};
+use nodedb_planner::plan::{Command, WritePlan, WriteSource};
+use nodedb_query::BindContext;
 use nodedb_query::{Bound, NewRow, RowMaker, RowRules};
 use nodedb_sql::build::Sql;
 use nodedb_sql::parse::{self, Parsed};

@@ -11,7 +11,10 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::CommandNumber;
-use nodedb_query::catalog::ResultColumn;
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_sql::name::fold;
+use nodedb_sql::parse::{self, Parsed, Statement};
+use nodedb_sql::statement::cursor::{CursorStatement, Direction};
 use nodedb_types::limits::PREPARED_PER_SESSION_MAX;
 use nodedb_types::{Failure, Result, SqlState, Value};
 
@@ -21,9 +24,6 @@ use super::kept::Paused;
 use crate::node::cancel::Deadline;
 use crate::node::listed::{Details, Listing};
 use crate::node::plans::Prepared;
-use nodedb_sql::name::fold;
-use nodedb_sql::parse::{self, Parsed, Statement};
-use nodedb_sql::statement::cursor::{CursorStatement, Direction};
 
 struct Batch {
     rows: RecordBatch,

@@ -7,12 +7,11 @@ use futures::StreamExt;
 use futures::stream::LocalBoxStream;
 use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::trace::Span;
-use nodedb_query::catalog::ResultColumn;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_types::arrow_map::{BatchBuilder, text};
-use nodedb_types::budget;
 use nodedb_types::limits::PADDED_BATCH_BYTES_MAX;
 use nodedb_types::row::RowView;
-use nodedb_types::{DataType, Failure, Result};
+use nodedb_types::{DataType, Failure, Result, budget};
 
 use super::statistics::Measurement;
 use crate::node::activity::Running;

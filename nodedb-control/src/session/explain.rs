@@ -1,4 +1,4 @@
-//! `EXPLAIN [ANALYZE]`: the plan as `nodedb-query` shows it, and what a run of it did.
+//! `EXPLAIN [ANALYZE]`: the plan as `nodedb-executor` shows it, and what a run of it did.
 
 use std::sync::Arc;
 
@@ -6,10 +6,11 @@ use arrow::array::RecordBatch;
 use futures::StreamExt;
 use nodedb_bridge::plan::{Output, ScanReport};
 use nodedb_bridge::reply::Frame;
-use nodedb_query::catalog::environment::Environment;
-use nodedb_query::plan::relational::RelationalPlan;
-use nodedb_query::plan::{Plan, SetPlan};
-use nodedb_query::{Analyzed, Bound, Explained, Reports, ScanRun};
+use nodedb_executor::{Analyzed, Explained, Reports, ScanRun};
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_planner::plan::relational::RelationalPlan;
+use nodedb_planner::plan::{Plan, SetPlan};
+use nodedb_query::Bound;
 use nodedb_sql::statement::ExplainOptions;
 use nodedb_sql::statement::alter_table::AlterTable;
 use nodedb_sql::statement::transaction::Isolation;
@@ -58,7 +59,7 @@ impl Session {
             true => Some(self.analyze(bound, parameters, limits).await?),
         };
         let outline = planned.as_ref().and_then(Reports::outline);
-        let explained = || nodedb_query::explain(&shown, outline, &catalog, analyzed.as_ref());
+        let explained = || nodedb_executor::explain(&shown, outline, &catalog, analyzed.as_ref());
         formatted(budget::scope(explained)?, options, analyzed.as_ref())
     }
 
@@ -154,13 +155,13 @@ impl Session {
             };
             let outline = planned.as_ref().and_then(Reports::outline);
             let plan = planner.plan_part(at, &environment).await?;
-            let part = budget::scope(|| nodedb_query::explain(&plan, outline, &catalog, None))?;
+            let part = budget::scope(|| nodedb_executor::explain(&plan, outline, &catalog, None))?;
             if at == writes {
                 all.add(part);
                 break;
             }
             let title = match bound.writes_before()[at] {
-                nodedb_query::plan::Command::Select => format!("Subquery {}", at + 1),
+                nodedb_planner::plan::Command::Select => format!("Subquery {}", at + 1),
                 _ => format!("Write {} of WITH", at + 1),
             };
             all.add_part("InitPlan", title, part);
@@ -230,7 +231,7 @@ async fn outline(caller: &StatementContext, plan: RelationalPlan) -> Result<Repo
 async fn run(
     caller: &StatementContext,
     plan: Plan,
-    again: impl AsyncFn() -> Result<nodedb_query::plan::WritePlan>,
+    again: impl AsyncFn() -> Result<nodedb_planner::plan::WritePlan>,
 ) -> Result<Analyzed> {
     let limits = caller.limits.clone();
     match plan {

@@ -77,7 +77,7 @@ impl<'a> Member<'a> {
             .with_hint("Create it with CREATE CONSUMER GROUP.")
         })?;
         if !found.access.is_owned_by(&session.who()) {
-            return Err(nodedb_query::name::denied("consumer group", group));
+            return Err(nodedb_expr::name::denied("consumer group", group));
         }
         let open = session
             .transaction()

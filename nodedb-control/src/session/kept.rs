@@ -13,7 +13,7 @@ use std::sync::Arc;
 use nodedb_bridge::account::{Charge, MemoryAccount, MemoryPool};
 use nodedb_bridge::offload::Delegate;
 use nodedb_bridge::share::Claimant;
-use nodedb_query::catalog::ResultColumn;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_types::limits::{
     CURSOR_SHARE_OF_SESSION, CURSORS_PER_SESSION_MAX, KEPT_SHARE_OF_SESSION, KEPT_SHARE_OF_TREES,
     PAUSED_QUERY_BYTES, SETTINGS_BYTES_MAX,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_bridge::key_operation::{KeyOperation, PlacedOperation};
-use nodedb_query::name::qualified;
+use nodedb_expr::name::qualified;
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::trigger::Event;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
@@ -97,7 +97,7 @@ impl Session {
                 .zip([has(&[Privilege::Select]), has(&writes)])
             {
                 if !may && denied.is_none() {
-                    *denied = Some(nodedb_query::name::denied("table", &table.name));
+                    *denied = Some(nodedb_expr::name::denied("table", &table.name));
                 }
             }
             all.push(table.clone());

@@ -90,11 +90,11 @@ use std::sync::Arc;
 
 use nodedb_bridge::plan::GetRow;
 use nodedb_bridge::share::Claimant;
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::catalog::{ResultColumn, SessionInfo};
+use nodedb_planner::plan::{self, Plan, WritePlan};
+use nodedb_query::BindContext;
 use nodedb_query::Bound;
-use nodedb_query::catalog::environment::Environment;
-use nodedb_query::catalog::{ResultColumn, SessionInfo};
-use nodedb_query::context::BindContext;
-use nodedb_query::plan::{self, Plan, WritePlan};
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::maintenance::Maintenance;
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;

@@ -4,9 +4,12 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
-use nodedb_query::catalog::ResultColumn;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_sql::build::Sql;
+use nodedb_sql::name::fold;
+use nodedb_sql::parse::{self, Parsed};
 use nodedb_sql::sql;
+use nodedb_sql::statement::cursor::PreparedStatement;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Ident};
@@ -18,9 +21,6 @@ use crate::ddl::table::create::declared;
 use crate::node::cancel::Deadline;
 use crate::node::listed::{Details, Listing};
 use crate::node::plans::{Kind, Prepared};
-use nodedb_sql::name::fold;
-use nodedb_sql::parse::{self, Parsed};
-use nodedb_sql::statement::cursor::PreparedStatement;
 
 /// A statement that was prepared in SQL.
 pub(super) struct NamedStatement {

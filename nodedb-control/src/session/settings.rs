@@ -12,9 +12,9 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use nodedb_query::TextSettings;
-use nodedb_query::catalog::{Setting, similar};
-use nodedb_query::name::names_in;
+use nodedb_expr::catalog::{Setting, similar};
+use nodedb_expr::name::names_in;
+use nodedb_expr::text_search::TextSettings;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
 use nodedb_types::datatype::table::regconfig::{Dictionary, REGCONFIG};
 use nodedb_types::limits::{NAME_BYTES_MAX, SEARCH_PATH_BYTES_MAX, SETTINGS_BYTES_MAX};

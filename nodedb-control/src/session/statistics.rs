@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::{StreamExt, stream};
 use nodedb_bridge::plan::{SetExpr, SetQuery};
 use nodedb_bridge::request::Op;
-use nodedb_query::extension::STAT_STATEMENTS;
+use nodedb_expr::extension::STAT_STATEMENTS;
 use nodedb_sql::normalize::{fingerprint, without_constants};
 use nodedb_sql::parse::{Parsed, Statement, without_secrets};
 use nodedb_sql::statement::cursor::PreparedStatement;

@@ -16,8 +16,9 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use nodedb_bridge::port::STREAM_COLUMNS;
-use nodedb_query::catalog::{ResultColumn, similar};
+use nodedb_expr::catalog::{ResultColumn, similar};
 use nodedb_sql::name;
+use nodedb_sql::statement::stream::StreamRead;
 use nodedb_types::schema::Stream;
 use nodedb_types::{Collection, CommitTs, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
@@ -26,7 +27,6 @@ use super::execution::{Execution, Tag};
 use super::{Session, utility};
 use crate::catalog::Snapshot;
 use crate::node::cancel::Deadline;
-use nodedb_sql::statement::stream::StreamRead;
 
 /// Where the columns that are read stand in [`STREAM_COLUMNS`]. 42703 for an unknown one.
 fn chosen(read: &StreamRead) -> Result<Vec<usize>> {

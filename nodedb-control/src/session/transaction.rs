@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::RowWrite;
-use nodedb_query::plan::WritePlan;
+use nodedb_planner::plan::WritePlan;
+use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_sql::statement::transaction::{Control, Isolation, Modes};
 use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
@@ -21,8 +23,6 @@ use crate::node::activity::Protocol;
 use crate::node::cancel::Deadline;
 use crate::transaction::Transaction;
 use crate::write;
-use nodedb_sql::parse::{Parsed, Statement};
-use nodedb_sql::statement::transaction::{Control, Isolation, Modes};
 
 const HTTP_HINT: &str = "Send the statements as a list, or begin with POST /v1/transactions.";
 const NATIVE_HINT: &str = "The SDK's Client::transaction does it; psql takes the statements.";

@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_planner::plan::Command;
+use nodedb_planner::plan::trigger::Triggers;
+use nodedb_query::BindContext;
 use nodedb_query::Bound;
-use nodedb_query::context::BindContext;
-use nodedb_query::plan::Command;
-use nodedb_query::plan::trigger::Triggers;
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_types::trigger::{Event, Timing};
 use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result, RoleId, SqlState};

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::request::Op;
-use nodedb_query::catalog::ResultColumn;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_sql::name;
+use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_sql::statement::cursor::CursorStatement;
 use nodedb_sql::statement::maintenance::Maintenance;
 use nodedb_sql::statement::setting::{Discard, SetConfig, SettingStatement};
 use nodedb_sql::statement::stream::{StreamStatement, StreamTable};
@@ -26,8 +28,6 @@ use crate::node::plans::Prepared;
 use crate::node::restored;
 use crate::persist::{self, store};
 use crate::write::audit::By;
-use nodedb_sql::parse::{Parsed, Statement};
-use nodedb_sql::statement::cursor::CursorStatement;
 
 /// Columns of a statement's rows, for a table of this module.
 pub(super) fn columns(list: &[(&str, DataType)]) -> Arc<[ResultColumn]> {
@@ -485,7 +485,7 @@ impl Session {
                     text(if c.is_topic() {
                         "topic"
                     } else {
-                        nodedb_query::array::engine_name(c)
+                        nodedb_expr::array::engine_name(c)
                     }),
                     Value::Int8(c.shown().count() as i64),
                 ]

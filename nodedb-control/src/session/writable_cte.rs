@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::catalog::{ResultColumn, VirtualTable};
+use nodedb_planner::plan::{Command, Plan};
 use nodedb_query::Bound;
-use nodedb_query::catalog::environment::Environment;
-use nodedb_query::catalog::{ResultColumn, VirtualTable};
-use nodedb_query::plan::{Command, Plan};
 use nodedb_types::{CollectionId, Failure, Result, Value};
 
 use super::Session;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::request::Statement;
-use nodedb_query::catalog::{SessionInfo, Setting};
+use nodedb_expr::catalog::{SessionInfo, Setting};
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{CollectionId, Failure, Result, SchemaVersion, SqlState};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{Order, RankSpec, RowAction, SetQuery, Source};
-use nodedb_query::plan::{self, WritePlan, WriteSource};
+use nodedb_planner::plan::{self, WritePlan, WriteSource};
 use nodedb_types::{CollectionId, IndexId};
 
 use super::StatementContext;

@@ -11,7 +11,7 @@ use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use futures::{FutureExt, SinkExt};
 use nodedb_bridge::plan::CommandNumber;
-use nodedb_query::routine::{Callee, Pieces, Routines};
+use nodedb_expr::routine::{Callee, Pieces, Routines};
 use nodedb_types::datatype::RowType;
 use nodedb_types::trigger::{Event, Trigger};
 use nodedb_types::value::{Array, Element, Record};
@@ -93,7 +93,11 @@ impl Returned {
             Returned::Set(values) | Returned::Trigger(Some(values)) => values,
             Returned::Pieces(_) | Returned::Trigger(None) => &[],
         };
-        size_of_val(values) + values.iter().map(nodedb_query::value_bytes).sum::<usize>()
+        size_of_val(values)
+            + values
+                .iter()
+                .map(nodedb_expr::expr::simple::value_bytes)
+                .sum::<usize>()
     }
 }
 

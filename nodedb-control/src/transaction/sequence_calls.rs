@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use arrow::array::RecordBatch;
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt, TryStreamExt};
-use nodedb_query::catalog::{
+use nodedb_expr::catalog::{
     AdvisoryKey, AdvisoryLock, AdvisoryLocks, Notifications, SequenceRef, Sequences,
 };
-use nodedb_query::name::{denied, no_relation, qualified};
-use nodedb_query::oid::sequence_of_oid;
+use nodedb_expr::name::{denied, no_relation, qualified};
+use nodedb_expr::oid::sequence_of_oid;
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege, Privileges};
 use nodedb_types::sequence::{Position, Sequence};
 use nodedb_types::{Failure, Result, SequenceId, SqlState, budget};

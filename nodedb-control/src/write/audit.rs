@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_bridge::plan::RowWrite;
-use nodedb_query::plan;
+use nodedb_planner::plan;
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{Collection, CollectionId, DatabaseId, RelationName, Result, Value};
 

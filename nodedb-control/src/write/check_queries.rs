@@ -2,9 +2,8 @@
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::plan::{Expected, RowAction, RowWrite, StagedRow};
-use nodedb_query::plan::{CheckQueries, Checked, CheckedRows, Command};
-use nodedb_types::Result;
-use nodedb_types::threshold;
+use nodedb_planner::plan::{CheckQueries, Checked, CheckedRows, Command};
+use nodedb_types::{Result, threshold};
 
 use crate::execute::read;
 use crate::transaction::StatementContext;

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 
 use arrow::array::AsArray;
 use nodedb_bridge::plan::{OnConflict, OutputColumn, RowAction, RowWrite};
-use nodedb_query::plan::{Change, Watched};
+use nodedb_planner::plan::{Change, Watched};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::history::{
     COLUMNS, OPEN, PENDING_COMMIT, PENDING_US, START, START_COMMIT, START_ROLE,

@@ -38,7 +38,7 @@ use futures::StreamExt;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{Get, RowAction, RowWrite, StagedRow, WriteBatch};
 use nodedb_bridge::request::{Op, Statement};
-use nodedb_query::plan::{
+use nodedb_planner::plan::{
     Arbiters, Change, Command, Folded, Plan, Returning, Staged, Staging, Taken, WritePlan,
     WriteSource, existing_output,
 };
@@ -216,7 +216,7 @@ async fn attempt(caller: &StatementContext, plan: WritePlan) -> Result<Done> {
 /// What is written.
 pub(crate) struct Target {
     collection: Arc<nodedb_types::Collection>,
-    returning: Option<Arc<nodedb_query::plan::Returning>>,
+    returning: Option<Arc<nodedb_planner::plan::Returning>>,
 }
 
 /// What a write has read.
@@ -235,7 +235,7 @@ async fn from_read(
     caller: &StatementContext,
     target: Target,
     plan: Plan,
-    sink: &Arc<nodedb_query::plan::Sink>,
+    sink: &Arc<nodedb_planner::plan::Sink>,
 ) -> Result<Done> {
     match drain(caller, plan, sink).await? {
         Drained::Writes(writes) => keyed(caller, target, writes).await,
@@ -250,7 +250,7 @@ async fn from_read(
 async fn drain(
     caller: &StatementContext,
     plan: Plan,
-    sink: &Arc<nodedb_query::plan::Sink>,
+    sink: &Arc<nodedb_planner::plan::Sink>,
 ) -> Result<Drained> {
     fold_all(caller, read::start(caller.clone(), plan).await?, sink).await
 }
@@ -259,7 +259,7 @@ async fn drain(
 async fn fold_all(
     caller: &StatementContext,
     mut batches: impl futures::Stream<Item = Result<RecordBatch>> + Unpin,
-    sink: &Arc<nodedb_query::plan::Sink>,
+    sink: &Arc<nodedb_planner::plan::Sink>,
 ) -> Result<Drained> {
     let limits = caller.limits.clone();
     let mut writes = Vec::new();

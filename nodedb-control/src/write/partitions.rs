@@ -9,8 +9,8 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::compute::interleave_record_batch;
 use nodedb_bridge::account::Charge;
-use nodedb_query::plan::partition::{PartitionedWrite, Router};
-use nodedb_query::plan::{Cost, WritePlan};
+use nodedb_planner::plan::partition::{PartitionedWrite, Router};
+use nodedb_planner::plan::{Cost, WritePlan};
 use nodedb_types::{Failure, Result};
 
 use super::Done;

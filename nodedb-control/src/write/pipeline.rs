@@ -21,14 +21,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
-use nodedb_query::plan::trigger::Triggers;
-use nodedb_query::plan::{self, Returning, WritePlan, WriteSource};
+use nodedb_planner::plan::trigger::Triggers;
+use nodedb_planner::plan::{self, Returning, WritePlan, WriteSource};
 use nodedb_types::trigger::{Event, Timing};
 use nodedb_types::{Collection, CollectionId, Result};
 
-use super::exclusion;
 use super::tracked::{self, Written};
-use super::{Done, audit, foreign_key, history, portion, staged, sync, trigger, unique};
+use super::{Done, audit, exclusion, foreign_key, history, portion, staged, sync, trigger, unique};
 use crate::execute::nested::Writer;
 use crate::transaction::counting::CountedWrite;
 use crate::transaction::{Command, StatementContext};

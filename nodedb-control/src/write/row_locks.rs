@@ -9,7 +9,7 @@ use futures::StreamExt;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{LockRows, LockWaiting, Locked};
 use nodedb_bridge::request::Op;
-use nodedb_query::plan::LockPlan;
+use nodedb_planner::plan::LockPlan;
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{Failure, Result};
 

@@ -11,7 +11,7 @@ use nodedb_bridge::plan::{
     Expected, OutputColumn, RowWrite, StageRows, StagedRow, TransactionRef, WriteBatch,
 };
 use nodedb_bridge::request::{Op, Statement};
-use nodedb_query::plan::{WritePlan, WriteSource};
+use nodedb_planner::plan::{WritePlan, WriteSource};
 use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
 use nodedb_types::{CollectionId, Failure, Result, ShardId, SqlState, threshold};
 
@@ -21,7 +21,6 @@ use crate::dispatch::route::{Pace, into_requests};
 use crate::node::Counters;
 use crate::persist::sync;
 use crate::transaction::deadlock::unless_deadlocked;
-
 use crate::transaction::two_phase::staged_bytes;
 use crate::transaction::{Command, Cursor, StatementContext};
 

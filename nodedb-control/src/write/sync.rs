@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::expression::{Rewrite, RowRewrite};
 use nodedb_bridge::plan::{Lock, LockRow, LockRows, LockWaiting, Locked, OnConflict, RowWrite};
-use nodedb_query::plan::{Change, Watched};
+use nodedb_planner::plan::{Change, Watched};
 use nodedb_sync::merge::Stamps;
 use nodedb_sync::{CHANGE_BYTES_MAX, Edit, Op, Trigger, Write, to_json};
 use nodedb_types::limits::SYNC_KEYS_MAX;

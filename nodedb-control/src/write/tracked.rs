@@ -10,8 +10,8 @@ use nodedb_bridge::plan::{
     Get, Lock, LockRow, LockRows, LockWaiting, Locked, OnConflict, OutputColumn, RowAction,
     RowWrite,
 };
-use nodedb_query::plan::trigger::Triggers;
-use nodedb_query::plan::{
+use nodedb_planner::plan::trigger::Triggers;
+use nodedb_planner::plan::{
     self, Arbiters, Change, CheckQueries, Staged, Taken, WritePlan, WriteSource,
 };
 use nodedb_types::{Collection, Failure, Index, Result, Value};

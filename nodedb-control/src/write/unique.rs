@@ -10,7 +10,7 @@ use std::sync::Arc;
 use arrow::array::{AsArray, RecordBatch};
 use nodedb_bridge::plan::{OnConflict, OutputColumn, RowAction, RowWrite, WriteBatch};
 use nodedb_bridge::request::Op;
-use nodedb_query::plan::{Change, Watched};
+use nodedb_planner::plan::{Change, Watched};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{
     Collection, CollectionId, DataType, Failure, Index, Result, ShardId, SqlState, Value, key, row,

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
-use nodedb_query::catalog::VirtualTable;
-use nodedb_query::plan::Plan;
+use nodedb_expr::catalog::VirtualTable;
+use nodedb_planner::plan::Plan;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
 use super::pipeline::{Form, Pipeline};

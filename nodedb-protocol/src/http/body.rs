@@ -11,7 +11,10 @@ use arrow::datatypes::{DataType as Arrow, Int16Type, Int32Type, Int64Type};
 use axum::body::Bytes;
 use axum::http::{HeaderMap, StatusCode, header};
 use futures::channel::oneshot;
-use nodedb_query::catalog::ResultColumn;
+use nodedb_control::session::execution::Execution;
+use nodedb_control::session::json_value;
+use nodedb_control::session::notices::Notices;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_types::text::Style;
 use nodedb_types::{DataType, Failure, Result, SqlState, arrow_map, budget};
 use serde_json::{Value as Json, json};
@@ -19,9 +22,6 @@ use tokio::sync::mpsc;
 
 use super::table::{ROWS_AT_A_TIME, TableWriter};
 use crate::buffers::{Buffers, Counted};
-use nodedb_control::session::execution::Execution;
-use nodedb_control::session::json_value;
-use nodedb_control::session::notices::Notices;
 
 /// Largest JSON document, bytes; NDJSON has no limit.
 const DOCUMENT_BYTES_MAX: usize = 256 << 20;

@@ -7,7 +7,13 @@ use std::sync::Arc;
 
 use axum::http::{HeaderMap, StatusCode, header};
 use bytes::Bytes;
-use nodedb_query::catalog::similar;
+use nodedb_bridge::trace::SpanContext;
+use nodedb_control::node::plans::Prepared;
+use nodedb_control::session::Session;
+use nodedb_control::session::execution::{Execution, Tag};
+use nodedb_control::session::json_value::parameter;
+use nodedb_expr::catalog::similar;
+use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::setting::SettingStatement;
 use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -19,12 +25,6 @@ use super::cancel::Named;
 use super::decoded::BodyMemory;
 use crate::buffers::Buffers;
 use crate::client_schema::ClientSchema;
-use nodedb_bridge::trace::SpanContext;
-use nodedb_control::node::plans::Prepared;
-use nodedb_control::session::Session;
-use nodedb_control::session::execution::{Execution, Tag};
-use nodedb_control::session::json_value::parameter;
-use nodedb_sql::parse::Statement;
 
 /// One statement.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use arrow::array::{Array, ArrayRef, AsArray, ListArray, RecordBatch, RecordBatch
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::datatypes::{DataType as Arrow, Decimal128Type, Field, Schema, SchemaRef};
 use arrow_ipc::writer::StreamWriter;
-use nodedb_query::catalog::ResultColumn;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_types::arrow_map::{self, BatchBuilder};
 use nodedb_types::delimited::Dialect;
 use nodedb_types::numeric::DECIMAL_NAN;

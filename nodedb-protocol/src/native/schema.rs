@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
-use nodedb_query::catalog::ResultColumn;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Failure, Result, Value};
 

@@ -9,7 +9,7 @@ use nodedb_control::execute::bulk;
 use nodedb_control::session::Session;
 use nodedb_control::session::copy::{CopyIn, CopyOut, OutOptions, binary};
 use nodedb_control::session::execution::Tag;
-use nodedb_query::catalog::ResultColumn;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::encoding::Conversion;

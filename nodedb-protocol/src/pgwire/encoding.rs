@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use bytes::{BufMut, BytesMut};
-use nodedb_query::catalog::ResultColumn;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_types::limits::ROW_DEPTH_MAX;
 use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{DataType, Failure, Result, SqlState};
@@ -93,7 +93,7 @@ pub(super) fn convert_row(
     for (at, column) in columns.iter().enumerate() {
         let is_numbers = matches!(
             column.shown_as,
-            Some(nodedb_query::catalog::CatalogType::Numbers(_))
+            Some(nodedb_expr::catalog::CatalogType::Numbers(_))
         );
         field(&mut rest, &mut converted, |own| {
             match format_of(formats, at) {

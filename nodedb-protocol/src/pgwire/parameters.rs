@@ -1,6 +1,6 @@
 //! The parameters of a Bind as values.
 
-use nodedb_query::catalog::CatalogType;
+use nodedb_expr::catalog::CatalogType;
 use nodedb_types::text::Style;
 use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{DataType, Result, Value, budget};

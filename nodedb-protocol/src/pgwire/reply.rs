@@ -1,13 +1,13 @@
 //! Messages to a client, written straight into the output buffer.
 
 use bytes::{BufMut, BytesMut};
-use nodedb_query::catalog::ResultColumn;
+use nodedb_control::session::transaction::Status;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_types::Failure;
 use nodedb_types::notice::Level;
 use nodedb_types::text::encoding::Encoding;
 
 use super::frame::Format;
-use nodedb_control::session::transaction::Status;
 
 /// Writes one message: kind, length, and the body that `body` puts.
 pub fn message(out: &mut BytesMut, kind: u8, body: impl FnOnce(&mut BytesMut)) {

@@ -129,4 +129,4 @@ pub(super) fn complete(socket: &mut Socket, tag: &Tag, sent: u64) {
 }
 
 /// Columns of a statement as its description sends them.
-pub(super) type Columns = Arc<[nodedb_query::catalog::ResultColumn]>;
+pub(super) type Columns = Arc<[nodedb_expr::catalog::ResultColumn]>;

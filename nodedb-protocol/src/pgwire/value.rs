@@ -22,17 +22,16 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{DataType as Arrow, Int16Type, Int32Type, Int64Type};
 use bytes::{BufMut, BytesMut};
 use nodedb_control::session::Session;
-use nodedb_query::catalog::{CatalogType, ResultColumn};
+use nodedb_expr::catalog::{CatalogType, ResultColumn};
 use nodedb_types::datetime::{
     DATE_MAX, DATE_MIN, Interval, check_timestamp, is_finite, is_finite_date,
 };
 use nodedb_types::numeric::Numeric;
 use nodedb_types::row::{RowView, ValueRef};
-use nodedb_types::text::Style;
 use nodedb_types::text::encoding::Encoding;
-use nodedb_types::value::Dimension;
-use nodedb_types::value::{self, Element};
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map, text, vector};
+use nodedb_types::text::{self, Style};
+use nodedb_types::value::{self, Dimension, Element};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map, vector};
 
 use super::encoding::{Conversion, convert_row};
 use super::frame::Format;

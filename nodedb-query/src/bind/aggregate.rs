@@ -10,6 +10,14 @@ mod within_group;
 
 use std::convert::Infallible;
 
+use nodedb_expr::aggregate::{Aggregate, Distinct, GEOMETRIES, Given};
+use nodedb_expr::catalog::CatalogType;
+use nodedb_expr::coercion::plain;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::require_equality;
+use nodedb_expr::function::resolve::undefined;
+use nodedb_expr::name::schema_and_name;
+use nodedb_expr::rel::{AggregateCall, AggregateKind, ColumnId, Rel, Scan, SetCall};
 use nodedb_types::limits::GROUPING_SETS_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast::{self, Spanned};
@@ -18,14 +26,6 @@ use sqlparser::tokenizer::Span;
 use super::name::Scope;
 use super::select::sort_key;
 use super::{Binder, Clause, type_of};
-use crate::aggregate::{Aggregate, Distinct, GEOMETRIES, Given};
-use crate::catalog::CatalogType;
-use crate::coercion::plain;
-use crate::expr::Expr;
-use crate::expr::rel::{AggregateCall, AggregateKind, ColumnId, Rel, Scan, SetCall};
-use crate::function::compare::require_equality;
-use crate::function::resolve::undefined;
-use crate::name::schema_and_name;
 
 /// Aggregate calls met so far, each a column.
 #[derive(Default, Clone)]

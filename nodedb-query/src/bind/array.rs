@@ -2,6 +2,12 @@
 
 use std::borrow::Cow;
 
+use nodedb_expr::catalog::CatalogType;
+use nodedb_expr::coercion::{casts_on_assignment, common_type, plain};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::array::{MADE, STACKED};
+use nodedb_expr::function::overloads;
+use nodedb_expr::type_name::array_type;
 use nodedb_types::value::{Array, Dimension, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
@@ -9,12 +15,6 @@ use sqlparser::ast::{self, Spanned};
 use super::name::fold_case;
 use super::record::call;
 use super::{Binder, type_of};
-use crate::catalog::CatalogType;
-use crate::coercion::{casts_on_assignment, common_type, plain};
-use crate::expr::Expr;
-use crate::function::array::{MADE, STACKED};
-use crate::function::overloads;
-use crate::type_name::array_type;
 
 /// What stands in `ARRAY[…]`.
 pub(super) fn items_of(e: &ast::Expr) -> Option<&[ast::Expr]> {
@@ -142,7 +142,7 @@ impl Binder<'_> {
             // A name is an array of its characters.
             let characters = self.call(
                 "string_to_array",
-                vec![bound, Expr::Unknown(crate::expr::Unknown::Null)],
+                vec![bound, Expr::Unknown(nodedb_expr::expr::Unknown::Null)],
                 e.span(),
             )?;
             return Ok((characters, 0));

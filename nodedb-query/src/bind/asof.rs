@@ -9,16 +9,16 @@
 //!    the right side gives each left row the time of its match;
 //! 2. that time joins the right side, of whose rows with equal values and times one counts.
 
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::rel::{
+    AggregateKind, ColumnId, JoinKind, Rel, SetKind, SortKey, WindowCall, WindowKind,
+};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::Binder;
 use super::name::Scope;
-use crate::expr::Expr;
-use crate::expr::rel::{
-    AggregateKind, ColumnId, JoinKind, Rel, SetKind, SortKey, WindowCall, WindowKind,
-};
-use crate::function::compare::CompareOp;
 
 /// What the parser is given as MATCH_CONDITION: whether left rows without a match stay.
 pub(super) fn kind(condition: &ast::Expr) -> Result<JoinKind> {

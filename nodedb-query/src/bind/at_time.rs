@@ -1,11 +1,11 @@
 //! Named arguments in calls of `time_bucket`.
 
+use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::{self, Spanned};
 
 use super::name::fold_case;
 use super::{Binder, type_of};
-use crate::expr::{Expr, Unknown};
 
 /// The arguments of `time_bucket`, in the order of its longest form.
 const NAMES: [&str; 5] = ["bucket_width", "ts", "timezone", "origin", "offset"];

@@ -135,7 +135,7 @@ impl Bound {
         parameters: &[Value],
         environment: &Environment,
         is_ordered: bool,
-    ) -> Result<crate::live::LivePlan> {
+    ) -> Result<nodedb_planner::live::LivePlan> {
         self.check_count(parameters)?;
         let (Template::Query(query, _), None) = (&self.template, &self.procedure) else {
             return Err(Failure::unsupported(
@@ -143,7 +143,7 @@ impl Bound {
             ));
         };
         let given = Given::new(parameters, environment);
-        budget::scope(|| crate::live::plan((**query).clone(), &given, is_ordered))
+        budget::scope(|| nodedb_planner::live::plan((**query).clone(), &given, is_ordered))
     }
 
     /// The writes of its WITH clause and its subqueries that lock rows, in the order in which they run before it.
@@ -216,7 +216,7 @@ impl Template {
                 {
                     return Ok(Plan::Get(plan));
                 }
-                rules::plan_query((**query).clone(), given)
+                access::plan_query((**query).clone(), given)
             }
             Template::Write(write) => write.instantiate(given),
             Template::Lock(lock) => lock.instantiate(given),

@@ -1,22 +1,22 @@
 //! Functions that the binder answers, or whose arguments it completes, from the catalog and the session.
 //!
-//! The others are in [`crate::function::catalog`].
+//! The others are in [`nodedb_expr::function::catalog`].
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Registry;
+use nodedb_expr::catalog::lookup::SharedLookup;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::resolve::undefined;
+use nodedb_expr::function::{Function, Kernel, array};
+use nodedb_expr::name::{PG_CATALOG, no_relation, qualified, relation_name};
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
 use super::{Binder, type_of};
-use crate::catalog::Registry;
-use crate::catalog::lookup::SharedLookup;
 use crate::catalog_tables as tables;
-use crate::expr::Expr;
-use crate::function::resolve::undefined;
-use crate::function::{Function, Kernel, array};
-use crate::name::{PG_CATALOG, no_relation, qualified, relation_name};
 
 const TEXT: DataType = DataType::Text(None);
 

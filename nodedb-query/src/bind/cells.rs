@@ -3,6 +3,11 @@
 //! It is bound as the product of one series for each dimension, with a left join to the slice of the array. A cell
 //! without a row gets the defaults of its attributes. So does one that a row policy hides.
 
+use nodedb_expr::array::{Dimension, Shape, not_an_array};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::function::tile::{CORNER_FUNCTION, CORNER_TYPE};
+use nodedb_expr::rel::{ColumnId, JoinKind, Rel, Scan, SortKey};
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr};
 use sqlparser::tokenizer::Span;
@@ -10,11 +15,6 @@ use sqlparser::tokenizer::Span;
 use super::Binder;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation};
-use crate::array::{Dimension, Shape, not_an_array};
-use crate::expr::Expr;
-use crate::expr::rel::{ColumnId, JoinKind, Rel, Scan, SortKey};
-use crate::function::compare::CompareOp;
-use crate::function::tile::{CORNER_FUNCTION, CORNER_TYPE};
 
 pub(super) const ARRAY_CELLS: &str = "array_cells";
 

@@ -1,11 +1,11 @@
 //! Patterns that are matched against a `citext` ignore case.
 
+use nodedb_expr::expr::Expr;
 use nodedb_types::datatype::table::citext::CITEXT;
 use nodedb_types::{DataType, Result, Value};
 use sqlparser::tokenizer::Span;
 
 use super::{Binder, type_of};
-use crate::expr::Expr;
 
 impl Binder<'_> {
     /// The call on text that a call on a `citext` stands for. Other calls stay as they are.

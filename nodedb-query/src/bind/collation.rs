@@ -1,18 +1,18 @@
-//! Finds the collation of an expression, and applies it where text is ordered. See [`crate::collation`].
+//! Finds the collation of an expression, and applies it where text is ordered. See [`nodedb_expr::collation`].
 //!
 //! The rules are those of PostgreSQL (section 24.2 of its documentation). A `COLLATE` clause is explicit, and the collation
 //! of a column is implicit. A text that is computed from texts gets theirs. An explicit collation wins over an implicit
 //! one, and that over the default.
 
+use nodedb_expr::collation::{DEFAULT, checked_collation, is_by_code_point, is_collatable};
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::function::collation::{COLLATE, KEY, TEXT_OF_KEY};
+use nodedb_expr::rel::SortKey;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::Binder;
 use super::record::call;
-use crate::collation::{DEFAULT, checked_collation, is_by_code_point, is_collatable};
-use crate::expr::rel::SortKey;
-use crate::expr::{ColumnId, Expr};
-use crate::function::collation::{COLLATE, KEY, TEXT_OF_KEY};
 
 /// The collation of an expression, unless that is the default.
 #[derive(Clone, PartialEq, Debug)]
@@ -38,7 +38,7 @@ impl Collation {
 }
 
 fn with_name(
-    function: &'static crate::function::Function,
+    function: &'static nodedb_expr::function::Function,
     e: Expr,
     name: &str,
     returns: DataType,

@@ -4,6 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use nodedb_expr::catalog::SessionInfo;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::{ColumnId, Rel, Scan};
 use nodedb_sql::{parse, print};
 use nodedb_types::access::Condition;
 use nodedb_types::datatype::table::time::TIME;
@@ -19,10 +22,7 @@ use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope};
 use super::resolution::policy_resolutions;
 use super::resolve::Resolver;
-use crate::catalog::SessionInfo;
 use crate::context::BindContext;
-use crate::expr::Expr;
-use crate::expr::rel::{ColumnId, Rel, Scan};
 
 /// Checks the expressions of a new or changed collection. `before`: its definition so far.
 /// Fails with the SQLSTATE that PostgreSQL gives for one that cannot stand there.

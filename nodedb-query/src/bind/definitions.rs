@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use nodedb_planner::plan::Command;
 use nodedb_types::access::Condition;
 use nodedb_types::name::SearchPath;
 use nodedb_types::schema::View;
@@ -11,7 +12,6 @@ use sqlparser::ast;
 use super::CallSite;
 use crate::catalog_tables::{DefinitionBinder, Lookup, ObjectLiteral, Snapshot};
 use crate::context::BindContext;
-use crate::plan::Command;
 
 impl BindContext<'_> {
     /// What the rows of the catalog's tables are made from.

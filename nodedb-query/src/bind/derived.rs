@@ -6,14 +6,14 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::function::record::{FIELD_AT, FIELDS_ARE_NULL};
+use nodedb_expr::function::user_type::DOMAIN_CHECK;
+use nodedb_expr::volatility::Volatility;
 use nodedb_types::{Collection, DataType, Result, Value, text};
 
 use super::Binder;
 use crate::context::BindContext;
-use crate::expr::{ColumnId, Expr};
-use crate::function::record::{FIELD_AT, FIELDS_ARE_NULL};
-use crate::function::user_type::DOMAIN_CHECK;
-use crate::volatility::Volatility;
 
 /// The bound expressions of a table's generated columns, the hidden ones included.
 pub struct Derived(Vec<(usize, Expr)>);

@@ -11,6 +11,13 @@
 //!   or NULL where it is none ([`READ`]).
 //! * A cast, or a column that it is written to, wants its value in that type, and fails where it has none ([`INTO`]).
 
+use nodedb_expr::aggregate::Fields;
+use nodedb_expr::coercion::{is_number, plain};
+use nodedb_expr::expr::{ColumnId, Expr, Unknown};
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::function::document::{FIELD, INTO, NUMBER, READ, READ_OWN, SCALAR};
+use nodedb_expr::function::resolve::resolve;
+use nodedb_expr::function::{Function, overloads};
 use nodedb_types::json::order::BELOW_NUMBERS;
 use nodedb_types::schema::DOCUMENT;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, json};
@@ -19,13 +26,6 @@ use sqlparser::tokenizer::Span;
 
 use super::name::{NamedRelation, Scope, fold_case};
 use super::{Binder, type_of};
-use crate::aggregate::Fields;
-use crate::coercion::{is_number, plain};
-use crate::expr::{ColumnId, Expr, Unknown};
-use crate::function::compare::CompareOp;
-use crate::function::document::{FIELD, INTO, NUMBER, READ, READ_OWN, SCALAR};
-use crate::function::resolve::resolve;
-use crate::function::{Function, overloads};
 
 const TEXT: DataType = DataType::Text(None);
 
@@ -391,7 +391,7 @@ impl Binder<'_> {
         if others.is_empty() || others.len() == items.len() {
             return Ok(items);
         }
-        let to = match crate::coercion::common_type("fields", others)? {
+        let to = match nodedb_expr::coercion::common_type("fields", others)? {
             number
                 if is_number(number) && !matches!(number, DataType::Float4 | DataType::Float8) =>
             {

@@ -5,6 +5,11 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::coercion::casts_on_assignment;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::user_type::DOMAIN_CHECK;
+use nodedb_expr::rel::ColumnId;
+use nodedb_expr::user_type::{Domain, UserType};
 use nodedb_sql::parse;
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, SqlState, Value};
 
@@ -13,12 +18,7 @@ use super::name::{NamedColumn, NamedRelation, Scope};
 use super::record::call;
 use super::shared::with_shared;
 use super::{Binder, type_of};
-use crate::coercion::casts_on_assignment;
 use crate::context::BindContext;
-use crate::expr::Expr;
-use crate::expr::rel::ColumnId;
-use crate::function::user_type::DOMAIN_CHECK;
-use crate::user_type::{Domain, UserType};
 
 /// Checks the default and the constraints of a domain.
 pub fn check_domain(name: &str, domain: &Domain, context: &BindContext<'_>) -> Result<()> {

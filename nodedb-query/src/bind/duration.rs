@@ -1,11 +1,11 @@
 //! Fields and precision of interval literals and casts: the unit of bare numbers, and truncation.
 
+use nodedb_expr::expr::{Expr, Unknown};
+use nodedb_expr::type_name::with_precision;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::{self, DateTimeField, IntervalFields, Spanned};
 
 use super::Binder;
-use crate::expr::{Expr, Unknown};
-use crate::type_name::with_precision;
 
 /// Fields from the largest to the smallest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,5 +1,10 @@
 //! Binds and types scalar expressions.
 
+use nodedb_expr::coercion::{is_number, plain};
+use nodedb_expr::expr::{Expr, Unknown};
+use nodedb_expr::function::compare::{CompareOp, has_equality};
+use nodedb_expr::function::resolve::undefined;
+use nodedb_expr::rel::SubqueryKind;
 use nodedb_types::datatype::table::bit::BIT;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
@@ -7,11 +12,6 @@ use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
 use super::row::{is_row_call, row_of};
 use super::start::Start;
 use super::{Binder, Clause, common_type_of, type_of};
-use crate::coercion::{is_number, plain};
-use crate::expr::rel::SubqueryKind;
-use crate::expr::{Expr, Unknown};
-use crate::function::compare::{CompareOp, has_equality};
-use crate::function::resolve::undefined;
 
 impl Binder<'_> {
     /// A condition: bool, whatever it is called by.

@@ -3,19 +3,19 @@
 //! A name without a schema finds such a function whatever the search path is, because stored definitions are bound
 //! without one. Among routines of the same name it has the place of its extension's schema in the search path.
 
+use nodedb_expr::extension::Package;
+use nodedb_expr::function::resolve::undefined;
+use nodedb_expr::name::PG_CATALOG;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::{DataType, Result};
 
 use super::Binder;
-use crate::extension::Package;
-use crate::function::resolve::undefined;
-use crate::name::PG_CATALOG;
 
 impl Binder<'_> {
     /// Whether a built-in function of this name can be called with this schema.
     pub(super) fn is_in_schema(&self, schema: &str, name: &str) -> bool {
-        if name == crate::function::set::EXPAND_ARRAY {
-            return schema == crate::name::INFORMATION_SCHEMA;
+        if name == nodedb_expr::function::set::EXPAND_ARRAY {
+            return schema == nodedb_expr::name::INFORMATION_SCHEMA;
         }
         let needed = Package::of_function(name);
         if needed.is_none() && [PG_CATALOG, PUBLIC].contains(&schema) {

@@ -1,16 +1,16 @@
 //! Binds window frames.
 
+use nodedb_expr::batch::rows_only;
+use nodedb_expr::coercion::{casts_implicitly, casts_on_assignment, plain};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::eval::evaluate;
+use nodedb_expr::rel::{ColumnId, Exclude, Frame, FrameBound, FrameUnits, SortKey};
 use nodedb_sql::extension::{self, Exclusion};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 
 use super::{Binder, Clause};
-use crate::batch::rows_only;
-use crate::coercion::{casts_implicitly, casts_on_assignment, plain};
-use crate::expr::Expr;
-use crate::expr::eval::evaluate;
-use crate::expr::rel::{ColumnId, Exclude, Frame, FrameBound, FrameUnits, SortKey};
 
 /// The rows that a window's frame leaves out.
 pub(super) fn exclusion(window: &ast::WindowSpec) -> Exclude {

@@ -2,6 +2,12 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::coercion::{casts_implicitly, common_type, plain};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::name::schema_and_name;
+use nodedb_expr::rel::{ColumnId, JoinKind, Query, Rel, Scan, SetKind, SortKey};
 use nodedb_sql::extension;
 use nodedb_sql::temporal::Temporal;
 use nodedb_types::{DataType, Failure, Result, SqlState};
@@ -9,12 +15,6 @@ use sqlparser::ast;
 
 use super::Binder;
 use super::name::{MergedColumn, NamedColumn, NamedRelation, Scope, fold_case};
-use crate::catalog::ResultColumn;
-use crate::coercion::{casts_implicitly, common_type, plain};
-use crate::expr::Expr;
-use crate::expr::rel::{ColumnId, JoinKind, Query, Rel, Scan, SetKind, SortKey};
-use crate::function::compare::CompareOp;
-use crate::name::schema_and_name;
 
 /// A common table expression: bound anew wherever it is named.
 #[derive(Clone)]
@@ -540,7 +540,7 @@ impl Binder<'_> {
         }
         check_step_types(&step, &types)?;
         if !matches!(set_quantifier, ast::SetQuantifier::All) {
-            crate::function::compare::require_equality(types.iter().copied())?;
+            nodedb_expr::function::compare::require_equality(types.iter().copied())?;
         }
         self.cast_output(&mut step, &types)?;
         let columns: Vec<(ColumnId, DataType)> = start

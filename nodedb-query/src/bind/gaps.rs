@@ -8,6 +8,14 @@
 //! around it hold (`filled` in `function/time_bucket.rs`). A grouping by the bucket alone that has no rows gets one of
 //! NULLs, which becomes the whole span. `HAVING` comes afterwards, and sees the added rows too.
 
+use nodedb_expr::coercion::is_number;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::function::resolve::undefined;
+use nodedb_expr::function::time_bucket::FILLED;
+use nodedb_expr::rel::{
+    AggregateKind, ColumnId, JoinKind, Rel, SetCall, SetCallKind, SortKey, WindowCall, WindowKind,
+};
 use nodedb_types::datetime::Interval;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
@@ -15,14 +23,6 @@ use sqlparser::tokenizer::Span;
 
 use super::name::fold_case;
 use super::{Binder, type_of};
-use crate::coercion::is_number;
-use crate::expr::Expr;
-use crate::expr::rel::{
-    AggregateKind, ColumnId, JoinKind, Rel, SetCall, SetCallKind, SortKey, WindowCall, WindowKind,
-};
-use crate::function::compare::CompareOp;
-use crate::function::resolve::undefined;
-use crate::function::time_bucket::FILLED;
 
 /// Lower bounds of the time in a WHERE clause, and upper ones, of which the narrowest is found.
 const BOUNDS_MAX: usize = 6;

@@ -3,14 +3,14 @@
 //! The text must come from a table with a full-text index. The call gets that index's definition as
 //! constant arguments, and is an ordinary function of its row from then on.
 
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::Function;
+use nodedb_expr::function::resolve::undefined;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::Binder;
 use super::start::Start;
-use crate::expr::Expr;
-use crate::function::Function;
-use crate::function::resolve::undefined;
 
 const TEXT: DataType = DataType::Text(None);
 

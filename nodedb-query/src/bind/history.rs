@@ -6,6 +6,11 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::function::history::KEPT_MOMENT;
+use nodedb_expr::name::{denied, schema_and_name};
+use nodedb_expr::rel::{Rel, Scan, Subquery, SubqueryKind};
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::temporal::Temporal;
@@ -22,11 +27,6 @@ use super::name::{NamedColumn, NamedRelation};
 use super::permit::Relation;
 use super::policy::under;
 use super::{Binder, from, type_of};
-use crate::expr::Expr;
-use crate::expr::rel::{Rel, Scan, Subquery, SubqueryKind};
-use crate::function::compare::CompareOp;
-use crate::function::history::KEPT_MOMENT;
-use crate::name::{denied, schema_and_name};
 
 pub(super) const DIFF: &str = "diff";
 
@@ -449,7 +449,7 @@ impl Binder<'_> {
             .collection(&self.relation_name(schema.as_deref(), &written));
         let table = found.ok_or_else(|| self.no_table(&name, &written))?;
         let query = self.inner(&diff_query(&table, from, to)?)?;
-        let column = |(id, own): &(_, crate::catalog::ResultColumn)| NamedColumn {
+        let column = |(id, own): &(_, nodedb_expr::catalog::ResultColumn)| NamedColumn {
             name: own.name.clone(),
             id: *id,
             data_type: own.data_type,
@@ -487,7 +487,7 @@ fn diff_arguments(
         ast::Expr::Identifier(name) => vec![name.clone()],
         ast::Expr::CompoundIdentifier(parts) => parts.clone(),
         ast::Expr::Value(literal) if let ast::Value::SingleQuotedString(text) = &literal.value => {
-            let (schema, name) = crate::name::relation_name(text)?;
+            let (schema, name) = nodedb_expr::name::relation_name(text)?;
             schema
                 .iter()
                 .chain([&name])
@@ -518,7 +518,7 @@ fn diff_query(table: &Collection, from: &ast::Expr, to: &ast::Expr) -> Result<as
          CASE WHEN o.key IS NULL THEN 'insert' WHEN n.key IS NULL THEN 'delete' ELSE 'update' END AS change, \
          {}(coalesce(o.data, pg_catalog.jsonb_build_object()), coalesce(n.data, pg_catalog.jsonb_build_object())) AS fields, o.data AS old_row, n.data AS new_row \
          FROM ({}) AS o FULL JOIN ({}) AS n ON o.key = n.key WHERE o.data IS DISTINCT FROM n.data",
-        sql!("pg_catalog.{}", Sql::name(crate::function::history::CHANGED_FIELDS)),
+        sql!("pg_catalog.{}", Sql::name(nodedb_expr::function::history::CHANGED_FIELDS)),
         side,
         side,
     )

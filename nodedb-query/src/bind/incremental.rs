@@ -10,6 +10,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::fold::Given;
+use nodedb_expr::rel::{ColumnId, JoinKind, Query, Rel, Scan};
+use nodedb_expr::volatility::Volatility;
+use nodedb_planner::access;
+use nodedb_planner::plan::Plan;
 use nodedb_types::datatype::{Enum, Pin};
 use nodedb_types::schema::View;
 use nodedb_types::value::Element;
@@ -18,15 +26,7 @@ use nodedb_types::{
 };
 
 use super::Binder;
-use crate::catalog::ResultColumn;
-use crate::catalog::environment::Environment;
 use crate::context::BindContext;
-use crate::expr::Expr;
-use crate::expr::fold::Given;
-use crate::expr::rel::{ColumnId, JoinKind, Query, Rel, Scan};
-use crate::plan::Plan;
-use crate::rules;
-use crate::volatility::Volatility;
 use affected::Derivation;
 
 /// Most scans with changed rows for which keys are looked up. It takes a query for each subset of them.
@@ -179,7 +179,7 @@ impl Incremental {
                 on: None,
                 order: Vec::new(),
             };
-            rules::plan_query(query, &Given::new(&[], environment))
+            access::plan_query(query, &Given::new(&[], environment))
         };
         let plans = budget::scope(|| (1..1 << changed.len()).map(plan).collect::<Result<_>>());
         plans.map(Some)
@@ -201,7 +201,7 @@ impl Incremental {
             predicate: Expr::all(conditions.collect()),
         };
         let query = derivation.select(seen, vec![bucket.value.clone()]);
-        budget::scope(|| rules::plan_query(query, &Given::new(&[], environment)))
+        budget::scope(|| access::plan_query(query, &Given::new(&[], environment)))
     }
 }
 

@@ -7,6 +7,12 @@
 use std::collections::HashMap;
 
 use nodedb_bridge::plan::{Lock, LockWaiting};
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::fold::Given;
+use nodedb_expr::name::denied;
+use nodedb_expr::rel::{JoinKind, Query, Rel, Scan, row_count};
+use nodedb_planner::plan::{LockPlan, LockTarget, Plan};
 use nodedb_sql::extension::{self, LockStrength};
 use nodedb_types::access::{ObjectKind, Part, PolicyCommand, Privilege};
 use nodedb_types::schema::View;
@@ -15,12 +21,6 @@ use sqlparser::ast;
 
 use super::name::fold_case;
 use super::{Binder, Template};
-use crate::catalog::ResultColumn;
-use crate::expr::Expr;
-use crate::expr::fold::Given;
-use crate::expr::rel::{JoinKind, Query, Rel, Scan, row_count};
-use crate::name::denied;
-use crate::plan::{LockPlan, LockTarget, Plan};
 
 /// A bound query with a locking clause.
 pub(super) struct LockTemplate {
@@ -169,7 +169,7 @@ impl Binder<'_> {
                     .flat_map(|tree| &tree.leaves)
                     .map(|leaf| {
                         (
-                            crate::oid::table_oid(&leaf.scan.collection),
+                            nodedb_expr::oid::table_oid(&leaf.scan.collection),
                             leaf.scan.collection.id,
                         )
                     })

@@ -77,6 +77,16 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::plan::GetRow;
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::catalog::{CatalogType, ResultColumn, VirtualTable};
+use nodedb_expr::coercion::plain;
+use nodedb_expr::expr::fold::{Given, Preparation};
+use nodedb_expr::expr::simple::SimpleExpression;
+use nodedb_expr::expr::{Expr, Unknown};
+use nodedb_expr::rel::{ColumnId, Extra, Query, Rel, SubqueryKind};
+use nodedb_expr::routine::ProcedureCall;
+use nodedb_planner::access;
+use nodedb_planner::plan::{Command, Plan};
 use nodedb_types::datatype::table::bit::is_bit_string;
 use nodedb_types::name::SearchPath;
 use nodedb_types::schema::View;
@@ -87,17 +97,7 @@ use nodedb_types::{
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
-use crate::catalog::environment::Environment;
-use crate::catalog::{CatalogType, ResultColumn, VirtualTable};
-use crate::coercion::plain;
 use crate::context::BindContext;
-use crate::expr::fold::{Given, Preparation};
-use crate::expr::rel::{ColumnId, Extra, Query, Rel, SubqueryKind};
-use crate::expr::simple::SimpleExpression;
-use crate::expr::{Expr, Unknown};
-use crate::plan::{Command, Plan};
-use crate::routine::ProcedureCall;
-use crate::rules;
 use aggregate::Grouping;
 use name::Scope;
 use permit::Permitted;
@@ -160,7 +160,7 @@ pub struct Bound {
 
 enum Template {
     /// With what is known of its plan beforehand, if it is a read by key.
-    Query(Box<Query>, Option<rules::KeyRead>),
+    Query(Box<Query>, Option<access::KeyRead>),
     Write(Box<write::WriteTemplate>),
     Lock(Box<lock::LockTemplate>),
     /// The writes of the WITH clause and the subqueries that lock rows, then the rest of the statement.
@@ -325,12 +325,12 @@ pub(crate) struct Binder<'a> {
     around: Vec<aggregate::Around>,
     /// What is bound while that is not set, for an error's message.
     clause: Clause,
-    windows: Option<Vec<(ColumnId, crate::expr::rel::WindowCall)>>,
+    windows: Option<Vec<(ColumnId, nodedb_expr::rel::WindowCall)>>,
     /// Of the query that is bound, when it has a row for every bucket of time.
     gaps: Option<gaps::Gaps>,
     rows: record::Rows,
     /// Calls of functions that give rows, while a select list is bound.
-    sets: Option<Vec<(ColumnId, crate::expr::rel::SetCall)>>,
+    sets: Option<Vec<(ColumnId, nodedb_expr::rel::SetCall)>>,
     /// Types of the columns that the next select list goes into: literals in it take them.
     into: Option<Vec<DataType>>,
     /// Windows that the WINDOW clause names, complete.
@@ -442,7 +442,7 @@ impl<'a> Binder<'a> {
             ..c.clone()
         };
         let columns = query.columns.iter().map(traced).collect();
-        let key_read = rules::KeyRead::of(&query);
+        let key_read = access::KeyRead::of(&query);
         let mut preparation = Preparation::default();
         let fold = &mut |e| Ok::<_, Infallible>(preparation.fold_node(e));
         let Ok(()) = query.rel.map_expressions(fold);
@@ -635,7 +635,7 @@ impl<'a> Binder<'a> {
                 let is_cut =
                     matches!(to, DataType::Text(_) | DataType::Char(_)) || is_bit_string(to);
                 let value = if explicit && is_cut {
-                    crate::function::cast::cast(Value::Text(text), &to, true)
+                    nodedb_expr::function::cast::cast(Value::Text(text), &to, true)
                 } else {
                     self.read_literal(&text, position, to)
                 };
@@ -683,9 +683,10 @@ impl<'a> Binder<'a> {
             }
             // An integer literal where a wider number is wanted.
             Expr::Constant(value, from)
-                if crate::coercion::is_number(from) && crate::coercion::is_number(to) =>
+                if nodedb_expr::coercion::is_number(from)
+                    && nodedb_expr::coercion::is_number(to) =>
             {
-                match crate::function::cast::cast(value.clone(), &to, explicit) {
+                match nodedb_expr::function::cast::cast(value.clone(), &to, explicit) {
                     Ok(value) => Ok(Expr::Constant(value, to)),
                     Err(_) => Ok(Expr::Cast {
                         operand: Box::new(Expr::Constant(value, from)),
@@ -758,7 +759,7 @@ fn common_type_of<'e>(
     what: &str,
     items: impl Iterator<Item = &'e Expr> + Clone,
 ) -> Result<DataType> {
-    let common = crate::coercion::common_type(what, items.clone().map(type_of))?;
+    let common = nodedb_expr::coercion::common_type(what, items.clone().map(type_of))?;
     let mut untyped = items.filter(|e| e.is_unknown());
     match untyped.any(|e| !matches!(e, Expr::Unknown(Unknown::Null))) {
         true => Ok(unsized_type(common)),

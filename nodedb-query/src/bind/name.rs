@@ -4,6 +4,9 @@ pub(super) use nodedb_sql::name::lowered as fold_case;
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::similar;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::{ColumnId, Scan};
 use nodedb_types::name::OWN_TEMPORARY;
 use nodedb_types::schema::POINT_ID;
 use nodedb_types::{DataType, Failure, Result, SqlState};
@@ -11,9 +14,6 @@ use sqlparser::ast::Ident;
 
 use super::resolve::Renamed;
 use super::{Binder, system_column};
-use crate::catalog::similar;
-use crate::expr::Expr;
-use crate::expr::rel::{ColumnId, Scan};
 
 /// A column that a query can name.
 #[derive(Clone, Debug)]

@@ -1,6 +1,14 @@
 //! Binds operators. Comparisons are expression nodes of their own; all other operators are function
 //! calls.
 
+use nodedb_expr::catalog::lookup::NameLookup;
+use nodedb_expr::coercion::{comparison_type, plain};
+use nodedb_expr::expr::{Expr, Unknown};
+use nodedb_expr::function::compare::{CompareOp, has_equality, is_ordered};
+use nodedb_expr::function::math::rounded_type;
+use nodedb_expr::function::resolve::{resolve, undefined};
+use nodedb_expr::rel::SubqueryKind;
+use nodedb_expr::volatility::Volatility;
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator};
@@ -9,14 +17,6 @@ use sqlparser::tokenizer::Span;
 use super::row::is_constructor;
 use super::start::Start;
 use super::{Binder, type_of};
-use crate::catalog::lookup::NameLookup;
-use crate::coercion::{comparison_type, plain};
-use crate::expr::rel::SubqueryKind;
-use crate::expr::{Expr, Unknown};
-use crate::function::compare::{CompareOp, has_equality, is_ordered};
-use crate::function::math::rounded_type;
-use crate::function::resolve::{resolve, undefined};
-use crate::volatility::Volatility;
 
 /// The comparison behind an operator, if it is one.
 pub(super) fn comparison(op: &BinaryOperator) -> Option<CompareOp> {
@@ -146,7 +146,7 @@ impl Binder<'_> {
         if let (DataType::Numeric(None), true) = (data_type, l.is_unknown() || r.is_unknown()) {
             // Known digits on both sides compare without the widest form.
             let (l, r) = (self.coerce(l, data_type)?, self.coerce(r, data_type)?);
-            let both = crate::coercion::exact_type(l.data_type(), r.data_type());
+            let both = nodedb_expr::coercion::exact_type(l.data_type(), r.data_type());
             return Ok((self.coerce(l, both)?, self.coerce(r, both)?));
         }
         Ok((self.coerce(l, data_type)?, self.coerce(r, data_type)?))

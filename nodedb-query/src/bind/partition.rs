@@ -3,6 +3,12 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use nodedb_expr::expr::compiled::positioned;
+use nodedb_expr::expr::{ColumnId, Expr, eval};
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::function::registry::PARTITION_KEY;
+use nodedb_expr::partition::{Child, Leaf, Level, Partitions, positions, same_indexes};
+use nodedb_expr::rel::Scan;
 use nodedb_types::partition::{Bound, remainder_key};
 use nodedb_types::{Collection, DataType, Failure, Result, Value, budget};
 
@@ -10,12 +16,6 @@ use super::Binder;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation};
 use crate::context::BindContext;
-use crate::expr::compiled::positioned;
-use crate::expr::partition::{Child, Leaf, Level, Partitions, positions, same_indexes};
-use crate::expr::rel::Scan;
-use crate::expr::{ColumnId, Expr, eval};
-use crate::function::compare::CompareOp;
-use crate::function::registry::PARTITION_KEY;
 
 /// Tests stored rows against the bounds of their partition and of the tables above it.
 pub struct PartitionCheck {

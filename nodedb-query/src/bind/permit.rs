@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use nodedb_expr::name::denied;
+use nodedb_expr::rel::ColumnId;
 use nodedb_types::access::{Access, Authority, ObjectKind, Part, Privilege};
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId};
 
 use super::Binder;
 use super::name::{NamedColumn, NamedRelation};
-use crate::expr::rel::ColumnId;
-use crate::name::denied;
 
 /// The proof that a statement's role may do what the statement says.
 pub(super) struct Permitted(());

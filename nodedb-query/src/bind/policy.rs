@@ -10,21 +10,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use nodedb_bridge::clock::TimeSource;
 use nodedb_bridge::expression::RowTest;
+use nodedb_expr::catalog::SystemTable;
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::fold::Given;
+use nodedb_expr::name::denied;
+use nodedb_expr::rel::{ColumnId, Rel, Scan};
+use nodedb_planner::plan::rewrite::Change;
+use nodedb_planner::plan::row_checks::{Checks, RowCheck};
 use nodedb_types::access::{Condition, Policy, PolicyCommand};
 use nodedb_types::{Collection, Column, DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
 use super::Binder;
 use super::name::{NamedColumn, NamedRelation, Scope};
-use crate::catalog::SystemTable;
-use crate::catalog::environment::Environment;
 use crate::context::BindContext;
-use crate::expr::Expr;
-use crate::expr::fold::Given;
-use crate::expr::rel::{ColumnId, Rel, Scan};
-use crate::name::denied;
-use crate::plan::rewrite::Change;
-use crate::plan::row_checks::{Checks, RowCheck};
 
 /// The rows of a key-value collection that statements see.
 const NOT_EXPIRED: &str = "expires_at IS NULL OR expires_at > now()";

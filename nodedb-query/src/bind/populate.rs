@@ -1,5 +1,9 @@
 //! Binds `json_populate_record`, `json_to_record`, their `recordset` forms, and the same for `jsonb`.
 
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::populate::POPULATE;
+use nodedb_expr::function::resolve::undefined;
+use nodedb_expr::rel::Rel;
 use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::json::JSON;
 use nodedb_types::value::Element;
@@ -11,10 +15,6 @@ use super::name::{NamedRelation, fold_case};
 use super::record::call;
 use super::set::no_columns;
 use super::{Binder, type_of};
-use crate::expr::Expr;
-use crate::expr::rel::Rel;
-use crate::function::populate::POPULATE;
-use crate::function::resolve::undefined;
 
 /// One of these functions.
 #[derive(Clone, Copy)]

@@ -2,6 +2,11 @@
 
 use std::borrow::Cow;
 
+use nodedb_expr::coercion::plain;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::quantified::QUANTIFIED;
+use nodedb_expr::type_name::array_type;
+use nodedb_expr::volatility::Volatility;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator};
 use sqlparser::tokenizer::Span;
@@ -9,11 +14,6 @@ use sqlparser::tokenizer::Span;
 use super::operator::{comparison, symbol, without_negation};
 use super::record::call;
 use super::{Binder, array, type_of};
-use crate::coercion::plain;
-use crate::expr::Expr;
-use crate::expr::quantified::QUANTIFIED;
-use crate::type_name::array_type;
-use crate::volatility::Volatility;
 
 /// The array behind `LIKE ANY` or `LIKE ALL`, and whether it is the former. The parser reads `ALL (…)` as a call.
 pub(super) fn quantifier(pattern: &ast::Expr, is_any: bool) -> Option<(&ast::Expr, bool)> {

@@ -5,6 +5,12 @@
 
 use std::collections::{BTreeSet, HashSet};
 
+use nodedb_expr::coercion::{casts_on_assignment, plain};
+use nodedb_expr::expr::{Expr, Unknown};
+use nodedb_expr::function::Function;
+use nodedb_expr::function::record::{FIELD_AT, FIELDS_ARE_NULL, ROW};
+use nodedb_expr::name::{name_parts, schema_and_name};
+use nodedb_expr::rel::{ColumnId, JoinKind, Rel};
 use nodedb_types::datatype::table::pseudo::RECORD;
 use nodedb_types::datatype::{Field, Pin, RowType};
 use nodedb_types::value::Record;
@@ -16,12 +22,6 @@ use sqlparser::tokenizer::Span;
 use super::name::{NamedRelation, Scope, fold_case};
 use super::row::row_of;
 use super::{Binder, type_of};
-use crate::coercion::{casts_on_assignment, plain};
-use crate::expr::rel::{ColumnId, JoinKind, Rel};
-use crate::expr::{Expr, Unknown};
-use crate::function::Function;
-use crate::function::record::{FIELD_AT, FIELDS_ARE_NULL, ROW};
-use crate::name::{name_parts, schema_and_name};
 
 /// What the binder remembers about row values.
 #[derive(Default)]

@@ -3,19 +3,19 @@
 //! Such a value is computed, compared and sorted as a bigint. It becomes its name where it is cast to text,
 //! given to a function that takes any type, or sent to the client.
 
+use nodedb_expr::catalog::lookup::NameLookup;
+use nodedb_expr::catalog::{CatalogType, Registry};
+use nodedb_expr::coercion::{casts_on_assignment, is_integer};
+use nodedb_expr::expr::{Expr, Unknown};
+use nodedb_expr::function::registry::{LOOKUP, NAME};
+use nodedb_expr::function::{Argument, overloads};
+use nodedb_expr::rel::{Query, Rel};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
 use super::{Binder, type_of};
-use crate::catalog::lookup::NameLookup;
-use crate::catalog::{CatalogType, Registry};
 use crate::catalog_tables::Lookup;
-use crate::coercion::{casts_on_assignment, is_integer};
-use crate::expr::rel::{Query, Rel};
-use crate::expr::{Expr, Unknown};
-use crate::function::registry::{LOOKUP, NAME};
-use crate::function::{Argument, overloads};
 
 const TEXT: DataType = DataType::Text(None);
 
@@ -72,7 +72,7 @@ impl Binder<'_> {
         let oids = match type_of(&bound) {
             Some(DataType::Array(element)) if is_integer(element.into()) => bound,
             _ => {
-                let names = self.convert(bound, crate::function::array::TEXTS, true)?;
+                let names = self.convert(bound, nodedb_expr::function::array::TEXTS, true)?;
                 self.call(
                     LOOKUP,
                     vec![text(registry.type_name()), names, Expr::bool(true)],

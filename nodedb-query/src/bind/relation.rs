@@ -2,6 +2,11 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::{VirtualTable, similar};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::name::{PG_CATALOG, name_parts, schema_and_name};
+use nodedb_expr::rel::{ColumnId, Rel, Scan, VirtualRef};
+use nodedb_expr::routine::is_listing;
 use nodedb_types::access::PolicyCommand;
 use nodedb_types::schema::IndexState;
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
@@ -11,12 +16,7 @@ use super::Binder;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, fold_case};
 use super::permit::Relation;
-use crate::catalog::{VirtualTable, similar};
 use crate::catalog_tables;
-use crate::expr::Expr;
-use crate::expr::rel::{ColumnId, Rel, Scan, VirtualRef};
-use crate::name::{PG_CATALOG, name_parts, schema_and_name};
-use crate::routine::is_listing;
 
 impl Binder<'_> {
     pub(super) fn table(

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use nodedb_expr::rel::ColumnId;
 use nodedb_types::access::Condition;
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, DataType, RelationName, Result};
@@ -13,7 +14,6 @@ use nodedb_types::{Collection, DataType, RelationName, Result};
 use super::Binder;
 use super::name::{NamedColumn, Scope};
 use crate::context::BindContext;
-use crate::expr::rel::ColumnId;
 
 /// The meaning of one name. Equal meanings compare equal across schema changes.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -17,6 +17,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Registry;
+use nodedb_expr::name::{PG_CATALOG, name_parts, qualified};
+use nodedb_expr::rel::ColumnId;
 use nodedb_sql::name::ident;
 use nodedb_sql::parse;
 use nodedb_sql::print::Edits;
@@ -31,11 +34,8 @@ use super::Binder;
 use super::name::{NamedColumn, NamedRelation, Scope, fold_case};
 use super::select::output_name;
 use crate::ObjectLiteral;
-use crate::catalog::Registry;
 use crate::catalog_tables::is_system_relation;
 use crate::context::BindContext;
-use crate::expr::rel::ColumnId;
-use crate::name::{PG_CATALOG, name_parts, qualified};
 
 /// Another name for a table or for one of its columns.
 #[derive(Debug, Clone)]

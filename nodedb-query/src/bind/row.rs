@@ -3,6 +3,9 @@
 //! Two constructors that are compared, tested for NULL or searched in a list or a subquery are split into their columns,
 //! which the planner and indexes understand. Elsewhere a constructor is a value ([`super::record`]).
 
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::rel::{Rel, Subquery, SubqueryKind};
 use nodedb_sql::extension::lower_bound;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast;
@@ -10,9 +13,6 @@ use sqlparser::ast;
 use super::Binder;
 use super::record::expanded_row;
 use super::select::exact;
-use crate::expr::Expr;
-use crate::expr::rel::{Rel, Subquery, SubqueryKind};
-use crate::function::compare::CompareOp;
 
 /// Whether a call is `ROW(…)`.
 pub(super) fn is_row_call(call: &ast::Function) -> bool {

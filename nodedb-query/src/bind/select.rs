@@ -11,6 +11,13 @@ mod why;
 
 pub(super) use label::output_name;
 
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::coercion::plain;
+use nodedb_expr::expr::{Expr, Unknown};
+use nodedb_expr::name::schema_and_name;
+use nodedb_expr::rel::{
+    AggregateCall, AggregateKind, ColumnId, Query, Rel, SetKind, SortKey, Subquery, SubqueryKind,
+};
 use nodedb_types::limits::SELECT_LIST_MAX;
 use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -23,13 +30,6 @@ use super::name::{Scope, fold_case};
 use super::sequence::called_last;
 use super::set::{expanded, no_columns};
 use super::{Binder, array, common_type_of, type_of, unsized_type};
-use crate::catalog::ResultColumn;
-use crate::coercion::plain;
-use crate::expr::rel::{
-    AggregateCall, AggregateKind, ColumnId, Query, Rel, SetKind, SortKey, Subquery, SubqueryKind,
-};
-use crate::expr::{Expr, Unknown};
-use crate::name::schema_and_name;
 
 pub(super) use self::limit::with_limit;
 
@@ -189,7 +189,7 @@ impl Binder<'_> {
             }
         }
         if !(all && matches!(kind, SetKind::Union)) {
-            crate::function::compare::require_equality(types.iter().copied())?;
+            nodedb_expr::function::compare::require_equality(types.iter().copied())?;
         }
         self.cast_output(&mut left, &types)?;
         self.cast_output(&mut right, &types)?;
@@ -481,7 +481,7 @@ impl Binder<'_> {
         let has_sets = !sets.is_empty();
         if let Some(list) = &on {
             output::check_distinct_on(list, &keys)?;
-            crate::function::compare::require_equality(list.iter().map(Expr::data_type))?;
+            nodedb_expr::function::compare::require_equality(list.iter().map(Expr::data_type))?;
         }
         // As in PostgreSQL, rows are chosen before they are expanded if the order does not need the sets.
         let is_set = |e: &Expr| e.columns().iter().any(|c| sets.iter().any(|s| s.0 == c.0));
@@ -650,7 +650,7 @@ impl Binder<'_> {
             }
         }
         let bound = self.typed(e)?;
-        if !crate::function::compare::is_ordered(bound.data_type()) {
+        if !nodedb_expr::function::compare::is_ordered(bound.data_type()) {
             return Err(self.at(
                 Failure::new(
                     SqlState::UndefinedFunction,
@@ -791,7 +791,7 @@ pub(super) fn sort_key(expr: Expr, item: &ast::OrderByExpr) -> Result<SortKey> {
     if item.with_fill.is_some() {
         return Err(Failure::unsupported("WITH FILL"));
     }
-    crate::function::compare::require_comparison(expr.data_type(), "an ordering operator")?;
+    nodedb_expr::function::compare::require_comparison(expr.data_type(), "an ordering operator")?;
     let descending = item.options.asc == Some(false);
     Ok(SortKey {
         expr,

@@ -1,5 +1,9 @@
 //! Sequences in statements: how functions name them, and who may give a value to an identity column.
 
+use nodedb_expr::catalog::lookup::AccessLookup;
+use nodedb_expr::expr::{Expr, Unknown};
+use nodedb_expr::oid::sequence_of_oid;
+use nodedb_expr::rel::{ColumnId, Query, Rel};
 use nodedb_sql::extension::Overriding;
 use nodedb_types::schema::Identity;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
@@ -7,10 +11,6 @@ use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
 use super::Binder;
-use crate::catalog::lookup::AccessLookup;
-use crate::expr::rel::{ColumnId, Query, Rel};
-use crate::expr::{Expr, Unknown};
-use crate::oid::sequence_of_oid;
 
 pub(super) fn is_default(e: &ast::Expr) -> bool {
     matches!(e, ast::Expr::Identifier(ident)

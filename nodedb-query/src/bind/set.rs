@@ -1,5 +1,20 @@
 //! Set-returning functions in FROM and in a select list.
 
+use nodedb_expr::algorithm::Algorithm;
+use nodedb_expr::catalog::{CatalogType, Registry};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::catalog::PARTITION_ANCESTORS;
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::function::notification::CHANNELS;
+use nodedb_expr::function::range;
+use nodedb_expr::function::resolve::undefined;
+use nodedb_expr::function::set::{
+    ANCESTORS, EXPAND_ARRAY, EXPAND_POSITION, LISTENING_CHANNELS, is_set_function, record,
+    set_function,
+};
+use nodedb_expr::function::text_search::rows::UNNEST;
+use nodedb_expr::name::{PG_CATALOG, schema_and_name};
+use nodedb_expr::rel::{ColumnId, JoinKind, Rel, SetCall, SetCallKind};
 use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::range::Kind;
 use nodedb_types::datatype::table::tsvector::TSVECTOR;
@@ -12,21 +27,6 @@ use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope, fold_case};
 use super::populate::Populate;
 use super::{Binder, type_of};
-use crate::algorithm::Algorithm;
-use crate::catalog::{CatalogType, Registry};
-use crate::expr::Expr;
-use crate::expr::rel::{ColumnId, JoinKind, Rel, SetCall, SetCallKind};
-use crate::function::catalog::PARTITION_ANCESTORS;
-use crate::function::compare::CompareOp;
-use crate::function::notification::CHANNELS;
-use crate::function::range;
-use crate::function::resolve::undefined;
-use crate::function::set::{
-    ANCESTORS, EXPAND_ARRAY, EXPAND_POSITION, LISTENING_CHANNELS, is_set_function, record,
-    set_function,
-};
-use crate::function::text_search::rows::UNNEST;
-use crate::name::{PG_CATALOG, schema_and_name};
 
 /// The rows of a relation, once for each value of these calls.
 pub(super) fn expanded(rel: Rel, mut calls: Vec<(ColumnId, SetCall)>) -> Rel {
@@ -160,7 +160,7 @@ impl Binder<'_> {
                 let ranges = super::record::call(
                     &range::AS_ARRAY,
                     vec![array],
-                    crate::type_name::array_type(kind.range)?,
+                    nodedb_expr::type_name::array_type(kind.range)?,
                 );
                 self.unnested(ranges)
             }
@@ -235,10 +235,9 @@ impl Binder<'_> {
         }
         let function =
             set_function(name, arguments.len()).ok_or_else(|| undefined(name, &types))?;
-        let fits = types
-            .iter()
-            .zip(function.arguments)
-            .all(|(from, to)| from.is_none_or(|from| crate::coercion::casts_implicitly(from, *to)));
+        let fits = types.iter().zip(function.arguments).all(|(from, to)| {
+            from.is_none_or(|from| nodedb_expr::coercion::casts_implicitly(from, *to))
+        });
         if !fits {
             return Err(undefined(name, &types));
         }
@@ -542,7 +541,7 @@ impl Binder<'_> {
         if !(2..=3).contains(&arguments.len()) {
             return Err(undefined());
         }
-        let bounds = crate::coercion::common_type("generate_series", types[..2].to_vec())?;
+        let bounds = nodedb_expr::coercion::common_type("generate_series", types[..2].to_vec())?;
         let is_date = types[..2]
             .iter()
             .flatten()

@@ -3,17 +3,17 @@
 //! That argument is a stable call, which is folded for each execution. So a cached plan follows the setting, and such a
 //! call is refused in an index.
 
+use nodedb_expr::coercion::casts_implicitly;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::extension::Package;
+use nodedb_expr::function::text_search::{self, CURRENT_CONFIGURATION};
+use nodedb_expr::function::{Function, Returns, trigram};
+use nodedb_expr::volatility::Volatility;
 use nodedb_types::{DataType, Result, Value};
 use sqlparser::tokenizer::Span;
 
 use super::record::call;
 use super::{Binder, type_of};
-use crate::coercion::casts_implicitly;
-use crate::expr::Expr;
-use crate::extension::Package;
-use crate::function::text_search::{self, CURRENT_CONFIGURATION};
-use crate::function::{Function, Returns, trigram};
-use crate::volatility::Volatility;
 
 const TEXT: DataType = DataType::Text(None);
 

@@ -4,14 +4,14 @@
 //! ([`Expr::With`]); copies of it would grow exponentially with the nesting. So is one with a volatile call or a
 //! subquery. All copies count towards [`STATEMENT_EXPANSION_MAX`].
 
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::CompareOp;
 use nodedb_types::limits::STATEMENT_EXPANSION_MAX;
 use nodedb_types::{Failure, Result, SqlState, budget};
 use sqlparser::ast::{self, Spanned};
 
 use super::Binder;
 use super::row::row_of;
-use crate::expr::Expr;
-use crate::function::compare::CompareOp;
 
 /// Nodes up to which an operand is copied.
 const COPIED_NODES_MAX: usize = 64;

@@ -2,6 +2,18 @@
 //! table because they look at more than their arguments' values.
 
 use nodedb_bridge::op::text::{self, TextFunction};
+use nodedb_expr::aggregate::Aggregate;
+use nodedb_expr::catalog::CatalogType;
+use nodedb_expr::coercion::{casts_explicitly, common_type};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::{CompareOp, require_comparison};
+use nodedb_expr::function::extreme::{GREATEST, LEAST};
+use nodedb_expr::function::resolve::undefined;
+use nodedb_expr::function::set::is_set_function;
+use nodedb_expr::function::{absent, highlight, overloads};
+use nodedb_expr::name::{name_parts, schema_and_name};
+use nodedb_expr::rel::Extra;
+use nodedb_expr::type_name::catalog_type;
 use nodedb_types::datatype::table::{time, timetz};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
@@ -12,18 +24,6 @@ use super::name::fold_case;
 use super::populate::Populate;
 use super::start::Start;
 use super::{Binder, type_of};
-use crate::aggregate::Aggregate;
-use crate::catalog::CatalogType;
-use crate::coercion::{casts_explicitly, common_type};
-use crate::expr::Expr;
-use crate::expr::rel::Extra;
-use crate::function::compare::{CompareOp, require_comparison};
-use crate::function::extreme::{GREATEST, LEAST};
-use crate::function::resolve::undefined;
-use crate::function::set::is_set_function;
-use crate::function::{absent, highlight, overloads};
-use crate::name::{name_parts, schema_and_name};
-use crate::type_name::catalog_type;
 
 impl Binder<'_> {
     pub(super) fn cast(&mut self, e: &ast::Expr, to: &ast::DataType) -> Result<Expr> {
@@ -164,7 +164,7 @@ impl Binder<'_> {
         {
             return self.array_subquery(query);
         }
-        if let Some(parts) = crate::function::set::record(&name) {
+        if let Some(parts) = nodedb_expr::function::set::record(&name) {
             return self.record_call(&name, parts, function);
         }
         if is_set_function(&name) || Populate::named(&name).is_some_and(|f| f.is_set) {
@@ -457,7 +457,7 @@ impl Binder<'_> {
         target: &ast::Expr,
     ) -> Result<(
         super::name::NamedRelation,
-        Option<crate::expr::rel::ColumnId>,
+        Option<nodedb_expr::rel::ColumnId>,
     )> {
         if let ast::Expr::Identifier(ident) = target
             && let Some(relation) = self.relation_in_scope(None, &fold_case(ident))

@@ -3,6 +3,10 @@
 //! Below the binder, values have their default text. As for time zones ([`super::zone`]), the affected expressions are
 //! replaced by calls that name the session's [`Style`].
 
+use nodedb_expr::coercion::plain;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::Function;
+use nodedb_expr::function::record::{READ_IN_STYLE, SHOWN_IN_STYLE, TEXT_IN_STYLE, type_in_style};
 use nodedb_types::datatype::table::timetz::TIMETZ;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::text::{Formats, Style, format_in, parse_in};
@@ -10,10 +14,6 @@ use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::Binder;
-use crate::coercion::plain;
-use crate::expr::Expr;
-use crate::function::Function;
-use crate::function::record::{READ_IN_STYLE, SHOWN_IN_STYLE, TEXT_IN_STYLE, type_in_style};
 
 const TEXT: DataType = DataType::Text(None);
 

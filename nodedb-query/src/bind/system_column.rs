@@ -2,16 +2,16 @@
 //!
 //! `ctid` is made from the row's surrogate, so it stays the same when the row is updated.
 
+use nodedb_expr::catalog::CatalogType;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::registry::TID_OF_ROW;
+use nodedb_expr::oid::table_oid;
+use nodedb_expr::rel::Scan;
 use nodedb_types::datatype::table::tid::TID;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::Binder;
 use super::name::{NamedColumn, NamedRelation};
-use crate::catalog::CatalogType;
-use crate::expr::Expr;
-use crate::expr::rel::Scan;
-use crate::function::registry::TID_OF_ROW;
-use crate::oid::table_oid;
 
 pub(super) const CTID: &str = "ctid";
 pub(super) const TABLEOID: &str = "tableoid";

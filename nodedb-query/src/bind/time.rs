@@ -1,5 +1,7 @@
 //! Precisions of date and time types, `OVERLAPS`, and literals that depend on when a statement runs.
 
+use nodedb_expr::expr::Expr;
+use nodedb_expr::type_name::with_precision;
 use nodedb_types::datatype::PRECISION_MAX;
 use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::datatype::table::timetz::TIMETZ;
@@ -10,8 +12,6 @@ use sqlparser::tokenizer::Span;
 
 use super::Binder;
 use super::row::row_of;
-use crate::expr::Expr;
-use crate::type_name::with_precision;
 
 impl Binder<'_> {
     /// Converts to a type with a precision: first to the type without it, in the session's time zone.

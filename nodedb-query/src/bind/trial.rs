@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use arrow::array::{Array, RecordBatch};
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::expr::compiled::positioned;
+use nodedb_expr::expr::fold::Given;
+use nodedb_expr::expr::{Expr, eval};
 use nodedb_types::{Collection, Result};
 
 use super::Binder;
-use crate::catalog::environment::Environment;
 use crate::context::BindContext;
-use crate::expr::compiled::positioned;
-use crate::expr::fold::Given;
-use crate::expr::{Expr, eval};
 
 /// A new value for a column, in terms of the rows that there are.
 pub struct Trial {

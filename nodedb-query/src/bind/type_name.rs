@@ -1,5 +1,12 @@
 //! Resolves the name of a type: a built-in one, or else a type of the catalog along the search path.
 
+use nodedb_expr::catalog::Catalog;
+use nodedb_expr::coercion::common_type;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::resolve::undefined;
+use nodedb_expr::function::user_type::{ENUM_FIRST, ENUM_LAST, ENUM_RANGE};
+use nodedb_expr::name::schema_and_name;
+use nodedb_expr::user_type::{Declared, declared};
 use nodedb_sql::name::ident;
 use nodedb_types::datatype::{RowType, oid};
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState};
@@ -7,14 +14,7 @@ use sqlparser::ast::{self, Spanned};
 
 use super::record::call;
 use super::{Binder, type_of};
-use crate::catalog::Catalog;
-use crate::coercion::common_type;
 use crate::context::BindContext;
-use crate::expr::Expr;
-use crate::function::resolve::undefined;
-use crate::function::user_type::{ENUM_FIRST, ENUM_LAST, ENUM_RANGE};
-use crate::name::schema_and_name;
-use crate::user_type::{Declared, declared};
 
 /// The type that a declaration names. Fails with 42704 for an unknown name, and with 0A000 for a domain and for a type
 /// of PostgreSQL that is not supported.
@@ -110,7 +110,9 @@ impl Binder<'_> {
         let (of, function, returns) = match (of, name, arguments.len()) {
             (Some(of), "enum_first", 1) => (of, &ENUM_FIRST, of),
             (Some(of), "enum_last", 1) => (of, &ENUM_LAST, of),
-            (Some(of), "enum_range", 1 | 2) => (of, &ENUM_RANGE, crate::type_name::array_type(of)?),
+            (Some(of), "enum_range", 1 | 2) => {
+                (of, &ENUM_RANGE, nodedb_expr::type_name::array_type(of)?)
+            }
             _ => return Err(undefined(name, &types)),
         };
         if self.defines {

@@ -5,6 +5,9 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Registry;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::Rel;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::datatype::{Field, RowType};
@@ -16,9 +19,6 @@ use sqlparser::tokenizer::Span;
 use super::Binder;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, fold_case};
-use crate::catalog::Registry;
-use crate::expr::Expr;
-use crate::expr::rel::Rel;
 
 /// The variables that a statement can name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

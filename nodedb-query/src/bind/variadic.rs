@@ -1,15 +1,15 @@
 //! `VARIADIC array` in the call of a built-in function: the array's elements are its last arguments.
 
+use nodedb_expr::coercion::casts_implicitly;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::record::internal;
+use nodedb_expr::function::resolve::undefined;
+use nodedb_expr::function::{Argument, Function, Kernel, Returns, overloads};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
 use super::{Binder, type_of};
-use crate::coercion::casts_implicitly;
-use crate::expr::Expr;
-use crate::function::record::internal;
-use crate::function::resolve::undefined;
-use crate::function::{Argument, Function, Kernel, Returns, overloads};
 
 /// Calls the function that the first argument names, with the elements of the last one.
 static SPREAD: Function = internal("variadic", &[Argument::Any], |values, _| {
@@ -64,7 +64,7 @@ impl Binder<'_> {
         for (at, (e, declared)) in given.into_iter().zip(function.arguments).enumerate() {
             let to = match (*declared, types[at]) {
                 (Argument::Is(to), _) if at < fixed.len() => to,
-                (Argument::Is(element), _) => crate::type_name::array_type(element)?,
+                (Argument::Is(element), _) => nodedb_expr::type_name::array_type(element)?,
                 (_, Some(array @ DataType::Array(_))) => array,
                 _ => {
                     let message = "VARIADIC argument must be an array";

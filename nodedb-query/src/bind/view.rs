@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::name::PG_CATALOG;
+use nodedb_expr::rel::{Query, Rel};
 use nodedb_sql::{parse, print};
 use nodedb_types::schema::View;
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState};
@@ -13,8 +15,6 @@ use super::name::{NamedColumn, NamedRelation};
 use super::resolution::view_resolutions;
 use super::resolve::Resolver;
 use crate::context::BindContext;
-use crate::expr::rel::{Query, Rel};
-use crate::name::PG_CATALOG;
 
 /// A view of a query, with its names resolved. Its id is not set yet. `names`: those given for its first columns.
 /// Fails with 42701 when two columns have one name.

@@ -1,5 +1,10 @@
 //! Window functions: calls with OVER.
 
+use nodedb_expr::aggregate::Aggregate;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::require_equality;
+use nodedb_expr::function::resolve::undefined;
+use nodedb_expr::rel::{WindowCall, WindowKind};
 use nodedb_sql::extension::{window_base, without_base};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::{self, Spanned};
@@ -8,11 +13,6 @@ use super::frame::exclusion;
 use super::name::fold_case;
 use super::select::sort_key;
 use super::{Binder, Clause, common_type_of, type_of};
-use crate::aggregate::Aggregate;
-use crate::expr::Expr;
-use crate::expr::rel::{WindowCall, WindowKind};
-use crate::function::compare::require_equality;
-use crate::function::resolve::undefined;
 
 pub(super) fn kind(name: &str) -> Option<WindowKind> {
     Some(match name {

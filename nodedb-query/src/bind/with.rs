@@ -9,6 +9,11 @@ use std::sync::{Arc, OnceLock};
 
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
+use nodedb_expr::batch::arrow_failure;
+use nodedb_expr::catalog::{ResultColumn, VirtualTable};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::{Query, Rel, VirtualRef};
+use nodedb_planner::plan::Command;
 use nodedb_sql::query::written_in;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Failure, Result, SqlState, budget};
@@ -17,11 +22,6 @@ use sqlparser::ast;
 use super::from::{Cte, CteBody};
 use super::name::fold_case;
 use super::{Binder, Template};
-use crate::batch::arrow_failure;
-use crate::catalog::{ResultColumn, VirtualTable};
-use crate::expr::Expr;
-use crate::expr::rel::{Query, Rel, VirtualRef};
-use crate::plan::Command;
 
 /// What a statement does beside its main read or write.
 #[derive(Default)]

@@ -25,6 +25,20 @@ use std::sync::Arc;
 
 use nodedb_bridge::expression::RowRewrite;
 use nodedb_bridge::plan::{OnConflict, RowAction, RowWrite};
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::coercion::casts_on_assignment;
+use nodedb_expr::expr::fold::Given;
+use nodedb_expr::expr::{Expr, Unknown};
+use nodedb_expr::name::schema_and_name;
+use nodedb_expr::rel::{ColumnId, JoinKind, Query, Rel, Scan};
+use nodedb_planner::access;
+use nodedb_planner::plan::rewrite::Change;
+use nodedb_planner::plan::row_checks::{Checks, RowCheck};
+use nodedb_planner::plan::trigger::Triggers;
+use nodedb_planner::plan::{
+    CheckQuery, Checked, Command, Plan, Returning, Sink, SinkKind, WritePlan, WriteSource,
+    distinct, insert_row, shard_of,
+};
 use nodedb_sql::extension;
 use nodedb_sql::temporal::Temporal;
 use nodedb_types::access::{PolicyCommand, Privilege};
@@ -38,20 +52,6 @@ use super::name::{Scope, fold_case};
 use super::select::exact;
 use super::sequence::is_default;
 use super::{Binder, Template, type_of};
-use crate::catalog::ResultColumn;
-use crate::coercion::casts_on_assignment;
-use crate::expr::fold::Given;
-use crate::expr::rel::{ColumnId, JoinKind, Query, Rel, Scan};
-use crate::expr::{Expr, Unknown};
-use crate::name::schema_and_name;
-use crate::plan::rewrite::Change;
-use crate::plan::row_checks::{Checks, RowCheck};
-use crate::plan::trigger::Triggers;
-use crate::plan::{
-    CheckQuery, Checked, Command, Plan, Returning, Sink, SinkKind, WritePlan, WriteSource,
-    distinct, insert_row, shard_of,
-};
-use crate::rules;
 use assignment::{single_assignments, with_generated};
 use check_query::Conditions;
 use conflict::Conflict;
@@ -112,7 +112,7 @@ enum WriteKind {
         /// Nothing but the collection itself is read.
         alone: bool,
         /// Set where the condition is nothing but one key, and the change needs only that row.
-        key: Option<rules::FixedKey>,
+        key: Option<access::FixedKey>,
     },
     /// `commands`: what each clause does, by the number that the query gives in its last column.
     Merge {
@@ -338,7 +338,7 @@ impl Binder<'_> {
                 self.attach_extras(rel);
                 let condition = instantiate::own_condition(rel, scan, assignments.as_deref());
                 let condition = condition.filter(|_| *alone);
-                *key = condition.and_then(|all| rules::FixedKey::of(scan, &all.conjuncts()));
+                *key = condition.and_then(|all| access::FixedKey::of(scan, &all.conjuncts()));
             }
         }
         if template.portion.is_some() {
@@ -405,7 +405,7 @@ impl Binder<'_> {
                 ),
             );
             let names = collection.shown().map(|(_, c)| c.name.as_str());
-            match crate::catalog::similar(name, names) {
+            match nodedb_expr::catalog::similar(name, names) {
                 Some(near) => failure.with_hint(format!("Perhaps you meant \"{near}\".")),
                 None => failure,
             }
@@ -571,7 +571,7 @@ impl Binder<'_> {
             all = Some(match all {
                 None => one,
                 Some(before) => Rel::SetOperation {
-                    kind: crate::expr::rel::SetKind::Union,
+                    kind: nodedb_expr::rel::SetKind::Union,
                     all: true,
                     left: Box::new(before),
                     right: Box::new(one),

@@ -4,6 +4,11 @@
 //! expressions are replaced by calls that name the zone (`function::zone`). So a bound statement is valid
 //! only for the time zone that it was bound in.
 
+use nodedb_expr::coercion::plain;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::record::{READ_IN_STYLE, SHOWN_IN_STYLE, TEXT_IN_STYLE, type_in_style};
+use nodedb_expr::function::{Function, zone};
+use nodedb_expr::volatility::Volatility;
 use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::datatype::table::timetz::TIMETZ;
 use nodedb_types::datetime::TimeZone;
@@ -12,11 +17,6 @@ use nodedb_types::{DataType, Failure, Result, Value};
 use sqlparser::tokenizer::Span;
 
 use super::Binder;
-use crate::coercion::plain;
-use crate::expr::Expr;
-use crate::function::record::{READ_IN_STYLE, SHOWN_IN_STYLE, TEXT_IN_STYLE, type_in_style};
-use crate::function::{Function, zone};
-use crate::volatility::Volatility;
 
 const TEXT: DataType = DataType::Text(None);
 const MOMENTS: DataType = DataType::Array(Element::TimestampTz);

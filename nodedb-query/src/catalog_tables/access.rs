@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use nodedb_expr::oid::{namespace_id_oid, policy_oid, table_oid};
 use nodedb_types::access::{
     Access, Condition, Grant, ObjectKind, Part, Policy, PolicyCommand, Privilege, Privileges, merge,
 };
@@ -12,7 +13,6 @@ use nodedb_types::role::{DefaultGrant, Role};
 use nodedb_types::{Collection, DatabaseId, NamespaceId, RelationName, RoleId, Value};
 
 use super::{NULL, Snapshot, Table, Values, oid, table_of, text};
-use crate::oid::{namespace_id_oid, policy_oid, table_oid};
 
 pub(super) static TABLES: &[Table] = &[
     table_of(

@@ -6,16 +6,16 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use nodedb_bridge::op::CONTRACTS;
+use nodedb_expr::coercion::{casts_explicitly, casts_implicitly, casts_on_assignment};
+use nodedb_expr::function::{Argument, Function, Returns, reference};
+use nodedb_expr::oid::{OWNER_OID, PG_CATALOG_OID};
+use nodedb_expr::volatility::Volatility;
 use nodedb_types::DataType;
 use nodedb_types::datatype::TYPES;
 use nodedb_types::datatype::table::Comparison;
 
 use super::pg_type::built_in_types;
 use super::{Row, Snapshot, Table, named, numbers};
-use crate::coercion::{casts_explicitly, casts_implicitly, casts_on_assignment};
-use crate::function::{Argument, Function, Returns, reference};
-use crate::oid::{OWNER_OID, PG_CATALOG_OID};
-use crate::volatility::Volatility;
 
 pub(super) static TABLES: &[Table] = &[
     named("pg_aggregate", aggregates),
@@ -92,11 +92,11 @@ static ROUTINES: LazyLock<Vec<Signature>> = LazyLock::new(|| {
         .map(Signature::of)
         .collect();
     all.extend(
-        crate::aggregate::aggregates()
+        nodedb_expr::aggregate::aggregates()
             .map(|name| Signature::new(name, "a", vec![ANY], ANY_ELEMENT)),
     );
     for (name, arguments) in
-        crate::function::set::set_functions().filter(|(name, _)| !name.contains('.'))
+        nodedb_expr::function::set::set_functions().filter(|(name, _)| !name.contains('.'))
     {
         let arguments = arguments.iter().map(|of| of.oid().into()).collect();
         all.push(Signature {

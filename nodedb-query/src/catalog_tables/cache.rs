@@ -7,6 +7,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use arrow::array::RecordBatch;
+use nodedb_expr::catalog::CatalogCache;
 use nodedb_types::Result;
 use nodedb_types::access::Authority;
 use nodedb_types::name::SearchPath;
@@ -14,7 +15,6 @@ use nodedb_types::name::SearchPath;
 use super::Snapshot;
 use super::names::Maps;
 use super::privilege::Relations;
-use crate::catalog::CatalogCache;
 
 /// The oldest entry makes room for a new one.
 const READERS_MAX: usize = 8;

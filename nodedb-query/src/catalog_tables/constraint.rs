@@ -3,6 +3,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Catalog;
+use nodedb_expr::oid::{
+    check_oid, constraint_oid, domain_check_oid, reference_oid, table_oid, unique_oid,
+};
+use nodedb_expr::user_type::UserType;
 use nodedb_sql::statement::table::timing_words;
 use nodedb_types::access::{ObjectKind, Privilege, Privileges};
 use nodedb_types::schema::{Check, Reference, ReferenceAction, ReferenceTiming};
@@ -12,11 +17,6 @@ use super::index::{self, Listed};
 use super::lookup::{namespace_of, quoted_columns};
 use super::stored::{bare, columns_in, parenthesized};
 use super::{Row, Snapshot, Table, built_in, list_or_null, named, yes_or_no};
-use crate::catalog::Catalog;
-use crate::oid::{
-    check_oid, constraint_oid, domain_check_oid, reference_oid, table_oid, unique_oid,
-};
-use crate::user_type::UserType;
 
 pub(super) static TABLES: &[Table] = &[
     named("pg_constraint", constraints),
@@ -86,9 +86,9 @@ pub(super) fn all(catalog: &Arc<dyn Catalog>) -> Vec<Constraint> {
                 .get(&key.to)
                 .into_iter()
                 .flat_map(|to| index::of_table(catalog, to));
-            if let Some(to) = indexes
-                .find(|to| crate::catalog::is_referable(&to.index) && key.is_to(&to.index.columns))
-            {
+            if let Some(to) = indexes.find(|to| {
+                nodedb_expr::catalog::is_referable(&to.index) && key.is_to(&to.index.columns)
+            }) {
                 add(
                     reference_oid(table, at),
                     &key.name,
@@ -142,7 +142,7 @@ impl Constraint {
             )),
             Kind::Foreign(table, key, _) => Some(reference_oid(
                 &parent,
-                crate::expr::partition::parent_reference(&parent, table, key)?,
+                nodedb_expr::partition::parent_reference(&parent, table, key)?,
             )),
             Kind::OfDomain(..) => None,
         }

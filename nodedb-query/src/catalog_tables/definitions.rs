@@ -9,14 +9,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use nodedb_expr::oid::collection_oid;
+use nodedb_expr::property_graph::PropertyGraph;
 use nodedb_sql::print;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::{Collection, RelationName, Value};
 use sqlparser::ast::ObjectName;
 
 use super::{NULL, Snapshot, Table, Values, oid, table_of, text};
-use crate::oid::collection_oid;
-use crate::property_graph::PropertyGraph;
 
 pub(super) static TABLES: &[Table] = &[
     table_of(
@@ -45,7 +45,7 @@ pub(super) static TABLES: &[Table] = &[
 /// The OID, the schema and the name of a table.
 fn table_columns(table: &Collection) -> Values {
     vec![
-        crate::oid::table_oid(table).into(),
+        nodedb_expr::oid::table_oid(table).into(),
         table.name.schema().into(),
         (*table.name).into(),
     ]

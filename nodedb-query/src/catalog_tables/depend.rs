@@ -3,6 +3,12 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Registry;
+use nodedb_expr::extension::PLPGSQL;
+use nodedb_expr::oid::{
+    collection_oid, default_oid, policy_oid, rule_oid, sequence_oid, table_oid,
+};
+use nodedb_expr::user_type::Body;
 use nodedb_sql::parse;
 use nodedb_sql::print::Print;
 use nodedb_types::datatype::oid::of_type;
@@ -17,10 +23,6 @@ use super::pg_class::{all_views, has_default};
 use super::pg_type::{EXTENSION_TYPES, built_in_types};
 use super::stored::{Kind, columns_in};
 use super::{Row, Snapshot, Table, index, named, routine_oid};
-use crate::catalog::Registry;
-use crate::extension::PLPGSQL;
-use crate::oid::{collection_oid, default_oid, policy_oid, rule_oid, sequence_oid, table_oid};
-use crate::user_type::Body;
 
 pub(super) static TABLES: &[Table] = &[named("pg_depend", dependencies)];
 
@@ -492,7 +494,7 @@ fn names(reads: &[(RelationName, usize)]) -> impl Iterator<Item = &RelationName>
 }
 
 /// The system-versioned tables whose history a view, an unquoted routine or a policy may read. Their primary keys show
-/// [`crate::catalog::VERSIONING_OPTION`].
+/// [`nodedb_expr::catalog::VERSIONING_OPTION`].
 pub(super) fn read_histories(
     snapshot: &Snapshot,
     tables: &[Arc<Collection>],

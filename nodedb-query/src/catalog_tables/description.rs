@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use nodedb_types::comment::{Comments, Described};
-
-use super::{Row, Snapshot, Table, named};
-use crate::catalog::Catalog;
-use crate::oid::{
+use nodedb_expr::catalog::Catalog;
+use nodedb_expr::oid::{
     check_oid, collection_oid, constraint_oid, index_oid, key_index_oid, namespace_oid,
     reference_oid, sequence_oid, table_oid, unique_oid,
 };
+use nodedb_types::comment::{Comments, Described};
+
+use super::{Row, Snapshot, Table, named};
 
 /// A comment with what it is about, as PostgreSQL numbers it.
 pub(crate) struct Description {
@@ -132,7 +132,7 @@ fn outside_of_schemas(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
         && catalog.schema_access(nodedb_types::name::PUBLIC).is_some()
     {
         all.push(Description {
-            object: crate::oid::PUBLIC_OID,
+            object: nodedb_expr::oid::PUBLIC_OID,
             class: NAMESPACE,
             column: 0,
             text: "standard public schema".to_owned(),

@@ -1,11 +1,12 @@
 //! `pg_extension`, and the views of the extensions that can be installed.
 
+use nodedb_expr::extension::{Extension, PACKAGES, PLPGSQL, Package};
+use nodedb_expr::name::PG_CATALOG;
+use nodedb_expr::oid::collection_oid;
+
 use super::access::owner_oid;
 use super::lookup::namespace_names;
 use super::{NO, NULL, Snapshot, Table, Values, YES, oid, table_of, text};
-use crate::extension::{Extension, PACKAGES, PLPGSQL, Package};
-use crate::name::PG_CATALOG;
-use crate::oid::collection_oid;
 
 pub(super) static TABLES: &[Table] = &[
     table_of(

@@ -2,13 +2,13 @@
 //!
 //! Each table shows the rows that concern the session's role: grants by it, to it, or to PUBLIC.
 
+use nodedb_expr::catalog::lookup::Relation;
 use nodedb_types::access::{Access, Authority, Grant, ObjectKind, Part, Privilege, Privileges};
 use nodedb_types::{RoleId, Value};
 
 use super::access::Roles;
 use super::privilege::relations;
 use super::{Row, Snapshot, Table, Values, named, table_of, text, yes_or_no};
-use crate::catalog::lookup::Relation;
 
 const TABLE_GRANTS: &str = "grantor, grantee, table_catalog, table_schema, table_name, privilege_type, is_grantable, with_hierarchy";
 
@@ -152,7 +152,7 @@ fn on_types(snapshot: &Snapshot, is_own: bool) -> Vec<Row> {
         .catalog
         .user_types()
         .into_iter()
-        .filter(|own| matches!(own.body, crate::user_type::Body::Composite(_)));
+        .filter(|own| matches!(own.body, nodedb_expr::user_type::Body::Composite(_)));
     composites.flat_map(|own| {
 let (by, what) = (own.access.owner, Privileges::of(Privilege::Usage));
 let grants = [by, RoleId::PUBLIC].map(|to| Grant { part: Part::Whole, to, by, what, passable: Privileges::NONE });

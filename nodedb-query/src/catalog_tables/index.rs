@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Catalog;
+use nodedb_expr::name::qualified;
+use nodedb_expr::oid::{index_oid, key_index_oid, table_oid};
 use nodedb_types::properties::ReplicaIdentity;
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::{IndexState, ReferenceTiming, Unique};
@@ -12,9 +15,6 @@ use super::lookup::quoted_columns;
 use super::pg_class::collation_of;
 use super::stored::{bare, parenthesized};
 use super::{Row, Snapshot, Table, built_in, named, numbers};
-use crate::catalog::Catalog;
-use crate::name::qualified;
-use crate::oid::{index_oid, key_index_oid, table_oid};
 
 pub(super) static TABLES: &[Table] = &[named("pg_index", indexes), named("pg_indexes", index_view)];
 

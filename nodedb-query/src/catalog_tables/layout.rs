@@ -3,9 +3,8 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use nodedb_expr::catalog::{CatalogType, ResultColumn};
 use nodedb_types::{DataType, Failure, RelationName, Result, Value};
-
-use crate::catalog::{CatalogType, ResultColumn};
 
 pub(super) struct Layout {
     pub name: RelationName,
@@ -47,9 +46,9 @@ impl Layout {
         let is_in_schema = || {
             schema
                 == if name.starts_with("pg_") {
-                    crate::name::PG_CATALOG
+                    nodedb_expr::name::PG_CATALOG
                 } else {
-                    crate::name::INFORMATION_SCHEMA
+                    nodedb_expr::name::INFORMATION_SCHEMA
                 }
         };
         match BY_NAME.get(name) {

@@ -5,15 +5,15 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::lookup::NameLookup;
+use nodedb_expr::catalog::{CatalogType, Registry};
+use nodedb_expr::type_name::catalog_type;
 use nodedb_sql::parse;
 use nodedb_types::name::SearchPath;
 use sqlparser::ast::{self, Expr};
 use sqlparser::tokenizer::Location;
 
 use super::{Lookup, Snapshot};
-use crate::catalog::lookup::NameLookup;
-use crate::catalog::{CatalogType, Registry};
-use crate::type_name::catalog_type;
 
 /// A string literal that is cast to an object identifier type.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -67,7 +67,10 @@ impl ObjectLiteral {
         to: &Arc<SearchPath>,
     ) -> Option<Expr> {
         // A lookup lists the whole catalog, and a dump has a qualified literal for each serial column.
-        let is_qualified = matches!(crate::name::relation_name(&self.text), Ok((Some(_), _)));
+        let is_qualified = matches!(
+            nodedb_expr::name::relation_name(&self.text),
+            Ok((Some(_), _))
+        );
         if from == to || self.registry == Registry::Relation && is_qualified {
             return None;
         }

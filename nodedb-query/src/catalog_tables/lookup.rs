@@ -2,6 +2,11 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Catalog;
+use nodedb_expr::name::{INFORMATION_SCHEMA, PG_CATALOG};
+use nodedb_expr::oid::{
+    INFORMATION_SCHEMA_OID, PG_CATALOG_OID, PUBLIC_OID, namespace_oid, sequence_oid, table_oid,
+};
 use nodedb_types::datatype::CatalogType;
 use nodedb_types::geo::{Kind, Subtype};
 use nodedb_types::name::PUBLIC;
@@ -10,11 +15,6 @@ use nodedb_types::value::Element;
 use nodedb_types::{Collection, DataType, NamespaceId, RelationName};
 
 use super::layout::Layout;
-use crate::catalog::Catalog;
-use crate::name::{INFORMATION_SCHEMA, PG_CATALOG};
-use crate::oid::{
-    INFORMATION_SCHEMA_OID, PG_CATALOG_OID, PUBLIC_OID, namespace_oid, sequence_oid, table_oid,
-};
 
 /// The names of columns as SQL lists them.
 pub(crate) fn quoted_columns(collection: &Collection, columns: &[usize]) -> String {

@@ -43,11 +43,13 @@ mod user_type;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use nodedb_expr::catalog::{
+    Catalog, CatalogType, Registry, ResultColumn, SessionInfo, VirtualTable,
+};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::name::SearchPath;
 use nodedb_types::{DataType, Failure, Result, Value};
 
-use crate::catalog::{Catalog, CatalogType, Registry, ResultColumn, SessionInfo, VirtualTable};
 use layout::Layout;
 
 pub use index::index_definition;

@@ -3,6 +3,9 @@
 
 use std::sync::{Arc, LazyLock};
 
+use nodedb_expr::catalog::{Catalog, StateView};
+use nodedb_expr::extension::STAT_STATEMENTS;
+use nodedb_expr::name::PG_CATALOG;
 use nodedb_types::Value;
 use nodedb_types::datetime::{Interval, TimeZone};
 use nodedb_types::role::{Right, Role};
@@ -10,9 +13,6 @@ use nodedb_types::role::{Right, Role};
 use super::layout::Layout;
 use super::pg_other::configuration;
 use super::{NULL, Row, Snapshot, Table, named};
-use crate::catalog::{Catalog, StateView};
-use crate::extension::STAT_STATEMENTS;
-use crate::name::PG_CATALOG;
 
 pub(super) static TABLES: &[Table] = &[
     named("pg_authid", roles),

@@ -5,6 +5,12 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
 
+use nodedb_expr::catalog::Registry;
+use nodedb_expr::catalog::lookup::{Definition, NameLookup};
+use nodedb_expr::function::registry::{canonical, missing};
+use nodedb_expr::name::{PG_CATALOG, qualified, type_names};
+use nodedb_expr::oid::{collection_oid, rule_oid};
+use nodedb_expr::routine::Routine;
 use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::View;
@@ -19,12 +25,6 @@ use super::pg_type::{EXTENSION_TYPES, POLYMORPHIC};
 use super::privilege::{Lookup, relations};
 use super::user_type::named_types;
 use super::{RoutineName, Snapshot, built_in, namespace_names, routine_oid};
-use crate::catalog::Registry;
-use crate::catalog::lookup::{Definition, NameLookup};
-use crate::function::registry::{canonical, missing};
-use crate::name::{PG_CATALOG, qualified, type_names};
-use crate::oid::{collection_oid, rule_oid};
-use crate::routine::Routine;
 
 /// The objects of one kind.
 #[derive(Default)]
@@ -113,7 +113,7 @@ impl Names {
                 for (oid, name, is_visible) in
                     with_visibility(snapshot, registry, named_types(catalog))
                 {
-                    let is_visible = is_visible && !crate::user_type::is_built_in(&name);
+                    let is_visible = is_visible && !nodedb_expr::user_type::is_built_in(&name);
                     names.add_named(snapshot, oid, &name, is_visible, "");
                     names.add_named(snapshot, oid + 1, &name, is_visible, "[]");
                 }
@@ -201,7 +201,7 @@ impl Lookup {
                 .catalog
                 .collections()
                 .into_iter()
-                .map(|own| (crate::oid::table_oid(&own), own))
+                .map(|own| (nodedb_expr::oid::table_oid(&own), own))
                 .collect()
         };
         self.computed.maps.tables.get_or_init(all).get(&oid)
@@ -234,7 +234,7 @@ impl NameLookup for Lookup {
             .flatten();
         let own = own.map(|name| name + &text.trim_end()[element.len()..]);
         if registry == Registry::Type && text.trim() == "\"char\"" {
-            return Ok(Some(crate::catalog::CatalogType::Char.oid().into()));
+            return Ok(Some(nodedb_expr::catalog::CatalogType::Char.oid().into()));
         }
         match own
             .and_then(|name| accepted.get(&name))
@@ -299,7 +299,7 @@ impl NameLookup for Lookup {
             .table(oid)
             .filter(|table| table.is_partitioned() || table.bound().is_some());
         std::iter::successors(first.cloned(), |own| self.snapshot.catalog.parent(own))
-            .map(|own| crate::oid::table_oid(&own))
+            .map(|own| nodedb_expr::oid::table_oid(&own))
             .collect()
     }
 

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Catalog;
+use nodedb_expr::oid::table_oid;
+use nodedb_expr::partition::{formatted, has_same_key, key_types, same_indexes};
 use nodedb_types::partition::{Bound, Limit, Strategy};
 use nodedb_types::{Collection, Value};
 
 use super::index::{self, Listed, Show};
 use super::pg_class::collation_of;
 use super::{Row, Snapshot, Table, built_in, named, numbers};
-use crate::catalog::Catalog;
-use crate::expr::partition::{formatted, has_same_key, key_types, same_indexes};
-use crate::oid::table_oid;
 
 pub(super) static TABLES: &[Table] = &[
     named("pg_inherits", inherits),

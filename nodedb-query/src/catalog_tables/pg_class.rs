@@ -3,6 +3,10 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use nodedb_expr::array::{DIMENSIONS, TILE_INDEX, is_array, is_tile_index};
+use nodedb_expr::catalog::VERSIONING_OPTION;
+use nodedb_expr::oid::{collection_oid, default_oid, rule_oid, sequence_oid, table_oid};
+use nodedb_expr::user_type::Body;
 use nodedb_types::access::{Access, ObjectKind, Part, Privilege};
 use nodedb_types::datatype::oid::of_type;
 use nodedb_types::properties::ReplicaIdentity;
@@ -15,10 +19,6 @@ use super::lookup::namespace_of;
 use super::pg_type::{alignment, storage, type_of_column};
 use super::stored::parenthesized;
 use super::{Row, Snapshot, Table, built_in, index, list_or_null, named, sequence};
-use crate::array::{DIMENSIONS, TILE_INDEX, is_array, is_tile_index};
-use crate::catalog::VERSIONING_OPTION;
-use crate::oid::{collection_oid, default_oid, rule_oid, sequence_oid, table_oid};
-use crate::user_type::Body;
 
 pub(super) static TABLES: &[Table] = &[
     named("pg_class", classes),
@@ -95,7 +95,7 @@ fn reloptions(snapshot: &Snapshot, table: &Collection) -> Value {
         return Value::Null;
     }
     let engine = (table.engine != Engine::DocumentStrict)
-        .then(|| format!("engine={}", crate::array::engine_name(table)));
+        .then(|| format!("engine={}", nodedb_expr::array::engine_name(table)));
     let audit = table.is_audited.then(|| "audit=true".to_owned());
     let incremental = table.consumer().map(|_| "incremental=true".to_owned());
     let own = pairs(table.options.iter().chain(&table.properties.storage));
@@ -275,7 +275,7 @@ fn other_classes(snapshot: &Snapshot, roles: &Roles) -> Vec<Row> {
 pub(super) fn collation_of(column: &Column) -> i64 {
     column.collation.as_deref().map_or_else(
         || super::pg_type::collation(column.shown_as, column.data_type),
-        crate::collation::oid,
+        nodedb_expr::collation::oid,
     )
 }
 

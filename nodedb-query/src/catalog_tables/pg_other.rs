@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::collation;
+use nodedb_expr::oid::{OWNER_OID, PG_CATALOG_OID, table_oid};
 use nodedb_types::access::{Access, ObjectKind, Part, Privilege};
 use nodedb_types::database::StoredSettings;
 use nodedb_types::role::{Right, Role};
@@ -14,8 +16,6 @@ use super::lookup::namespace_names;
 use super::{
     NO, NULL, Row, Snapshot, Table, Values, YES, int, list_or_null, named, oid, table_of, text,
 };
-use crate::collation;
-use crate::oid::{OWNER_OID, PG_CATALOG_OID, table_oid};
 
 pub(super) static TABLES: &[Table] = &[
     table_of("pg_namespace", "oid, nspname, nspowner, nspacl",
@@ -112,7 +112,7 @@ fn initial_privileges(snapshot: &Snapshot) -> Vec<Row> {
     let schema = row(
         PG_CATALOG_OID,
         "pg_namespace",
-        roles.acl(&snapshot.schema_access(crate::name::PG_CATALOG)),
+        roles.acl(&snapshot.schema_access(nodedb_expr::name::PG_CATALOG)),
     );
     tables.chain([schema]).collect()
 }
@@ -137,7 +137,7 @@ fn groups(snapshot: &Snapshot) -> Vec<Row> {
 /// The rows of `information_schema` about each collation.
 fn standard_collations(snapshot: &Snapshot, more: &Row) -> Vec<Row> {
     let row = |own: Values| {
-        [row! { collation_catalog: snapshot.database(), collation_schema: crate::name::PG_CATALOG, collation_name: own[1].clone() }, more.clone()].concat()
+        [row! { collation_catalog: snapshot.database(), collation_schema: nodedb_expr::name::PG_CATALOG, collation_name: own[1].clone() }, more.clone()].concat()
     };
     collations(snapshot).into_iter().map(row).collect()
 }

@@ -1,5 +1,7 @@
 //! `pg_type` and `pg_range`.
 
+use nodedb_expr::oid::{OWNER_OID, PG_CATALOG_OID, PUBLIC_OID, collection_oid, table_oid};
+use nodedb_expr::user_type::{Body, Declared};
 use nodedb_types::access::Access;
 use nodedb_types::datatype::oid::of_type;
 use nodedb_types::datatype::{CatalogType, TYPES};
@@ -8,8 +10,6 @@ use nodedb_types::{CollectionId, Column, DataType, RelationName};
 use super::access::owner_oid;
 use super::lookup::namespace_of;
 use super::{Row, Snapshot, Table, built_in, named};
-use crate::oid::{OWNER_OID, PG_CATALOG_OID, PUBLIC_OID, collection_oid, table_oid};
-use crate::user_type::{Body, Declared};
 
 pub(super) static TABLES: &[Table] = &[named("pg_type", types), named("pg_range", ranges)];
 
@@ -255,7 +255,7 @@ fn types(snapshot: &Snapshot) -> Vec<Row> {
                     .map(|text| snapshot.expression(text));
                 let own = Type {
                     length: stored_as.typlen(),
-                    category: crate::coercion::category(stored_as),
+                    category: nodedb_expr::coercion::category(stored_as),
                     stored_as,
                     collation: collation(None, stored_as),
                     functions: "domain_".to_owned(),

@@ -6,6 +6,12 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use nodedb_expr::catalog::lookup::{AccessLookup, Object, Relation};
+use nodedb_expr::catalog::{Catalog, Registry};
+use nodedb_expr::function::registry::{canonical, missing};
+use nodedb_expr::name::{denied, no_relation, relation_name};
+use nodedb_expr::oid::{collection_oid, sequence_oid, table_oid};
+use nodedb_expr::routine::Routine;
 use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
 use nodedb_types::database::Database;
 use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState, Value};
@@ -13,12 +19,6 @@ use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState, Value};
 use super::cache::Computed;
 use super::lookup::namespace_names;
 use super::{RoutineName, Snapshot, routine_oid, table};
-use crate::catalog::lookup::{AccessLookup, Object, Relation};
-use crate::catalog::{Catalog, Registry};
-use crate::function::registry::{canonical, missing};
-use crate::name::{denied, no_relation, relation_name};
-use crate::oid::{collection_oid, sequence_oid, table_oid};
-use crate::routine::Routine;
 
 fn system_relation(name: RelationName) -> Relation {
     let access = match super::is_secret(&name) {
@@ -67,7 +67,7 @@ pub(super) fn relations(catalog: &Arc<dyn Catalog>) -> Vec<(i64, Relation)> {
     for own in catalog
         .user_types()
         .iter()
-        .filter(|own| matches!(own.body, crate::user_type::Body::Composite(_)))
+        .filter(|own| matches!(own.body, nodedb_expr::user_type::Body::Composite(_)))
     {
         add(
             collection_oid(own.id),

@@ -3,6 +3,13 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use nodedb_expr::catalog::{Catalog, SessionInfo};
+use nodedb_expr::name::{PG_CATALOG, qualified};
+use nodedb_expr::oid::collection_oid;
+use nodedb_expr::routine::{
+    Declared, Form, Language, Mode, Parallel, Parameter, Routine, RoutineKind,
+};
+use nodedb_expr::volatility::Volatility;
 use nodedb_types::access::ObjectKind;
 use nodedb_types::datatype::RowType;
 use nodedb_types::name::PUBLIC;
@@ -15,11 +22,6 @@ use super::lookup::namespace_of;
 use super::{
     NO, NULL, Snapshot, Table, Values, YES, int, listed, named, oid, table_of, text, yes_or_no,
 };
-use crate::catalog::{Catalog, SessionInfo};
-use crate::name::{PG_CATALOG, qualified};
-use crate::oid::collection_oid;
-use crate::routine::{Declared, Form, Language, Mode, Parallel, Parameter, Routine, RoutineKind};
-use crate::volatility::Volatility;
 
 pub(super) static TABLES: &[Table] = &[
     named("pg_proc", |snapshot| super::built_in::procedures().chain(procedures(snapshot).into_iter().map(|own| listed(PROCEDURE_COLUMNS, own))).collect()),

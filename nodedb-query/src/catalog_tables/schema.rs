@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use nodedb_expr::name::PG_CATALOG;
+use nodedb_expr::user_type::Body;
 use nodedb_types::access::{Access, ObjectKind};
 use nodedb_types::datatype::CatalogType;
 use nodedb_types::datatype::table::bit::is_bit_string;
@@ -16,8 +18,6 @@ use super::access::Roles;
 use super::layout::LAYOUTS;
 use super::pg_type::EXTENSION_TYPES;
 use super::{Row, Snapshot, Table, named, namespace_names, yes_or_no};
-use crate::name::PG_CATALOG;
-use crate::user_type::Body;
 
 const TABLE: ObjectKind = ObjectKind::Table;
 

@@ -3,13 +3,13 @@
 //! The order is that of PostgreSQL: the session's temporary relations, `pg_catalog`, and then the schemas of the path. A
 //! path that names `pg_temp` or `pg_catalog` gives it that place instead.
 
+use nodedb_expr::name::{INFORMATION_SCHEMA, PG_CATALOG};
+use nodedb_expr::routine::is_listing;
 use nodedb_types::RelationName;
 use nodedb_types::name::{OWN_TEMPORARY, SearchPath};
 
 use super::layout::Layout;
 use super::monitoring;
-use crate::name::{INFORMATION_SCHEMA, PG_CATALOG};
-use crate::routine::is_listing;
 
 /// The relations of `pg_catalog` that the control plane provides.
 const PROVIDED: [&str; 6] = [

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use nodedb_expr::catalog::{Catalog, ResultColumn, SequenceState, VirtualTable};
+use nodedb_expr::oid::sequence_oid;
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Failure, RelationName, Result, Value};
 
 use super::access::Roles;
 use super::{NULL, Snapshot, Table, Values, int, oid, table_of, text};
-use crate::catalog::{Catalog, ResultColumn, SequenceState, VirtualTable};
-use crate::oid::sequence_oid;
 
 pub(super) static TABLES: &[Table] = &[
     table_of("pg_sequence", "seqrelid, seqtypid, seqstart, seqincrement, seqmax, seqmin, seqcache, seqcycle",

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Counted;
+use nodedb_expr::oid::{sequence_oid, table_oid};
 use nodedb_types::Collection;
 use nodedb_types::database::Database;
 
 use super::{Row, Snapshot, Table, index, named};
-use crate::catalog::Counted;
-use crate::oid::{sequence_oid, table_oid};
 
 pub(super) static TABLES: &[Table] = &[
     named("pg_stat_all_tables", counted_tables),

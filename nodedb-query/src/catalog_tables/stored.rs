@@ -5,6 +5,9 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Registry;
+use nodedb_expr::extension::Package;
+use nodedb_expr::name::{qualified, relation_name};
 use nodedb_sql::name::{ident, lowered};
 use nodedb_sql::parse;
 use nodedb_sql::print::{Edits, Print};
@@ -16,10 +19,7 @@ use sqlparser::ast::{self, Expr};
 use sqlparser::tokenizer::Location;
 
 use super::{ObjectLiteral, Snapshot};
-use crate::catalog::Registry;
 use crate::context::BindContext;
-use crate::extension::Package;
-use crate::name::{qualified, relation_name};
 
 /// What only the binder can tell about a stored definition. The binder reads the catalog's tables, so it passes itself in.
 pub(crate) trait DefinitionBinder: Send + Sync {
@@ -312,7 +312,7 @@ fn literal_mention(literal: &Expr) -> Option<Mention> {
     };
     let (schema, name) = relation_name(text).ok()?;
     let is_of_user = schema.is_some()
-        || !super::is_system_relation(crate::name::PG_CATALOG, &name)
+        || !super::is_system_relation(nodedb_expr::name::PG_CATALOG, &name)
             && name.parse::<u32>().is_err();
     is_of_user.then(|| Mention {
         kind: Kind::Relation,

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Catalog;
+use nodedb_expr::oid::{collection_oid, table_oid};
 use nodedb_sql::name::ident;
 use nodedb_sql::statement::trigger::{Action, Definition, TriggerStatement};
 use nodedb_sql::{parse, print};
@@ -13,8 +15,6 @@ use sqlparser::ast::{Expr, ObjectName};
 
 use super::stored::{bare, parenthesized};
 use super::{NULL, Snapshot, Table, Values, int, oid, table_of, text};
-use crate::catalog::Catalog;
-use crate::oid::{collection_oid, table_oid};
 
 pub(super) static TABLES: &[Table] = &[
     table_of(

@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use nodedb_expr::oid::rule_oid;
 use nodedb_types::{Collection, Column};
 
 use super::depend::{Edge, Object, edges};
 use super::pg_class::all_views;
 use super::stored::columns_in;
 use super::{Row, Snapshot, Table, constraint, named, routine_oid};
-use crate::oid::rule_oid;
 
 pub(super) static TABLES: &[Table] = &[
     named("view_table_usage", |snapshot| {

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::Catalog;
+use nodedb_expr::user_type::Body;
 use nodedb_types::datatype::oid::of_type;
 use nodedb_types::limits::ENUM_LABELS_MAX;
 use nodedb_types::{RelationName, Value};
 
 use super::{Snapshot, Table, Values, oid, table_of, text};
-use crate::catalog::Catalog;
-use crate::user_type::Body;
 
 pub(super) static TABLES: &[Table] = &[table_of(
     "pg_enum",

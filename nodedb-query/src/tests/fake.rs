@@ -18,6 +18,10 @@ use nodedb_bridge::plan::{
     Direction, Get, Grouping, Measure, OnConflict, Operand, Order, Output, OutputColumn, RowAction,
     RowWrite, SetExpr, SetQuery, Source,
 };
+use nodedb_executor::{RunContext, ScanItem, ScanStream, Scans, run_inline};
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::catalog::{Catalog, SessionInfo, Setting, VirtualTable};
+use nodedb_planner::plan::{Folded, Plan, Staging, WriteSource, existing_output};
 use nodedb_types::access::{Access, Authority};
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
 use nodedb_types::role::Role;
@@ -27,11 +31,8 @@ use nodedb_types::{
     Result, RoleId, SchemaVersion, ShardId, Value, row,
 };
 
-use crate::catalog::environment::Environment;
-use crate::catalog::{Catalog, SessionInfo, Setting, VirtualTable};
+use crate::bind;
 use crate::context::BindContext;
-use crate::plan::{Folded, Plan, Staging, WriteSource, existing_output};
-use crate::{RunContext, ScanItem, ScanStream, Scans, bind, run_inline};
 
 pub(super) struct Fake {
     collections: Vec<Arc<Collection>>,
@@ -80,7 +81,7 @@ impl Catalog for Fake {
     fn streams(&self) -> Vec<Arc<Stream>> {
         Vec::new()
     }
-    fn sequences(&self) -> Vec<crate::catalog::SequenceState> {
+    fn sequences(&self) -> Vec<nodedb_expr::catalog::SequenceState> {
         Vec::new()
     }
     fn settings(&self) -> Vec<Setting> {
@@ -159,7 +160,7 @@ type Rows = BTreeMap<(u32, Vec<u8>), Vec<Value>>;
 /// There is no other session.
 struct NoSessions;
 
-impl crate::catalog::Sessions for NoSessions {
+impl nodedb_expr::catalog::Sessions for NoSessions {
     fn blockers(&self, _: i32) -> Vec<i32> {
         Vec::new()
     }
@@ -172,7 +173,7 @@ impl crate::catalog::Sessions for NoSessions {
         0
     }
 
-    fn signal(&self, _: RoleId, _: i32, _: crate::catalog::Signal) -> Result<bool> {
+    fn signal(&self, _: RoleId, _: i32, _: nodedb_expr::catalog::Signal) -> Result<bool> {
         Ok(false)
     }
 }
@@ -413,7 +414,7 @@ impl Db {
         }
     }
 
-    fn write(&self, plan: crate::plan::WritePlan) -> Result<Vec<RecordBatch>> {
+    fn write(&self, plan: nodedb_planner::plan::WritePlan) -> Result<Vec<RecordBatch>> {
         let mut staged = Vec::new();
         match plan.source {
             WriteSource::RowByRow(_) => panic!("these tables have no triggers"),
@@ -464,8 +465,8 @@ impl Db {
         &self,
         collection: &Arc<Collection>,
         writes: Vec<RowWrite>,
-        returning: Option<&crate::plan::Returning>,
-    ) -> Result<crate::plan::Staged> {
+        returning: Option<&nodedb_planner::plan::Returning>,
+    ) -> Result<nodedb_planner::plan::Staged> {
         for write in &writes {
             if let RowAction::Insert {
                 on_conflict: OnConflict::Fail,
@@ -716,7 +717,7 @@ fn groups_of(
     let fields =
         fields.map(|(i, array)| Field::new(i.to_string(), array.data_type().clone(), true));
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-    crate::batch::batch_of(schema, columns, rows.len())
+    nodedb_expr::batch::batch_of(schema, columns, rows.len())
 }
 
 /// NULL where it does not count.
@@ -733,7 +734,7 @@ fn output(
     scores: &[Option<f64>],
 ) -> Result<RecordBatch> {
     if columns.is_empty() {
-        return crate::batch::rows_only(rows.len());
+        return nodedb_expr::batch::rows_only(rows.len());
     }
     let fields: Vec<(String, DataType)> = columns
         .iter()
@@ -779,7 +780,7 @@ fn surrogate(key: &[u8]) -> i64 {
 
 fn test(op: &IndexOp, value: &Value) -> Option<bool> {
     use std::ops::Bound;
-    let order = |other: &Value| crate::function::compare::order(value, other).unwrap();
+    let order = |other: &Value| nodedb_expr::function::compare::order(value, other).unwrap();
     match op {
         IndexOp::Ordered(ordered::Op::IsNull) => Some(value.is_null()),
         _ if value.is_null() => None,

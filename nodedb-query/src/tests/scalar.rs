@@ -1,11 +1,10 @@
 //! The fast path for one row against evaluation over arrays.
 
+use nodedb_expr::batch::{rows_only, single};
+use nodedb_expr::expr::{Expr, eval, scalar};
+use nodedb_expr::function::{Argument, Returns, cast, reference};
+use nodedb_expr::volatility::Volatility;
 use nodedb_types::{DataType, Value};
-
-use crate::batch::{rows_only, single};
-use crate::expr::{Expr, eval, scalar};
-use crate::function::{Argument, Returns, cast, reference};
-use crate::volatility::Volatility;
 
 const TYPES: [DataType; 17] = [
     DataType::Bool,

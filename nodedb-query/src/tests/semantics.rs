@@ -1,10 +1,10 @@
 //! Queries: PostgreSQL's semantics, and which plan they take.
 
 use nodedb_bridge::plan::{Order, Output, SetExpr};
+use nodedb_planner::plan::Plan;
 use nodedb_types::{DataType, Value};
 
 use super::fake::Db;
-use crate::plan::Plan;
 
 #[test]
 fn literals_and_arithmetic() {
@@ -478,7 +478,7 @@ fn explain_names_sets_and_order() {
             &[],
         )
         .unwrap();
-    let lines = crate::explain(&plan, None, db.catalog.as_ref(), None)
+    let lines = nodedb_executor::explain(&plan, None, db.catalog.as_ref(), None)
         .unwrap()
         .lines;
     assert_eq!(lines[0], "Set Query on packages");
@@ -491,7 +491,7 @@ fn explain_names_sets_and_order() {
     assert!(text.contains("(size > 3) by rows"), "{text}");
     let range = "SELECT id FROM packages WHERE tenant_id BETWEEN 1 AND 3 OR tenant_id > 7 AND 9 >= tenant_id";
     let plan = db.plan(range, &[]).unwrap();
-    let text = crate::explain(&plan, None, db.catalog.as_ref(), None)
+    let text = nodedb_executor::explain(&plan, None, db.catalog.as_ref(), None)
         .unwrap()
         .lines
         .join("\n");
@@ -508,7 +508,7 @@ fn explain_names_sets_and_order() {
 fn a_join_runs_on_the_executors_threads() {
     use futures::StreamExt;
     let db = Db::filled();
-    let executor = crate::Executor::new(crate::ExecutorConfig {
+    let executor = nodedb_executor::Executor::new(nodedb_executor::ExecutorConfig {
         queries_max: 2,
         threads: 1,
         temporary_files: None,
@@ -519,7 +519,7 @@ fn a_join_runs_on_the_executors_threads() {
         let Plan::Relational(plan) = db.plan(statement, &[]).unwrap() else {
             panic!("{statement} is not relational");
         };
-        let context = crate::RunContext {
+        let context = nodedb_executor::RunContext {
             routines: None,
             scans: std::sync::Arc::new(db.clone()),
             account: std::sync::Arc::new(nodedb_bridge::account::MemoryAccount::new(1 << 26)),

@@ -1,7 +1,8 @@
 //! Writes: what reaches the store, and what is refused.
 
+use nodedb_planner::plan::{Plan, WriteSource};
+
 use super::fake::Db;
-use crate::plan::{Plan, WriteSource};
 
 #[test]
 fn rows_come_and_go_by_key() {

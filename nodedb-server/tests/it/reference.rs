@@ -6,8 +6,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use nodedb_query::volatility::Volatility;
-use nodedb_query::{Argument, Function, Returns, functions};
+use nodedb_expr::aggregate::AGGREGATES;
+use nodedb_expr::aggregate::ordered_set::ORDERED_SETS;
+use nodedb_expr::function::{Argument, Function, Returns, reference};
+use nodedb_expr::volatility::Volatility;
+use nodedb_server::functions;
 use nodedb_server::Node;
 use nodedb_server::config::SETTINGS;
 use nodedb_sql::statement::{STATEMENTS, UNSUPPORTED, UNSUPPORTED_OBJECTS};
@@ -106,12 +109,13 @@ fn is_internal(name: &str) -> bool {
 
 fn functions_page() -> Page {
     let rows = |is_operator: bool| {
-        let all = functions::reference().filter(move |f| f.is_operator() == is_operator);
+        let all = reference().filter(move |f| f.is_operator() == is_operator);
         all.filter(|f| !is_internal(f.name)).map(function_row)
     };
     // A function that returns records has one entry for each column: `name.column`.
-    let set_functions = functions::set_functions().filter_map(|(name, _)| name.split('.').next());
-    let aggregates = functions::AGGREGATES.iter().map(|aggregate| {
+    let set_functions =
+        nodedb_expr::function::set::set_functions().filter_map(|(name, _)| name.split('.').next());
+    let aggregates = AGGREGATES.iter().map(|aggregate| {
         let names = aggregate.aliases.iter().copied().chain([aggregate.name]);
         [
             code_list(names),
@@ -119,7 +123,7 @@ fn functions_page() -> Page {
             aggregate.summary.to_owned(),
         ]
     });
-    let ordered_sets = functions::ORDERED_SETS.map(|(name, summary)| {
+    let ordered_sets = ORDERED_SETS.map(|(name, summary)| {
         [
             format!("`{name}` with `WITHIN GROUP`"),
             yes_or_no(false),

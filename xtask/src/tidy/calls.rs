@@ -70,10 +70,10 @@ const BANS: &[Ban] = &[
     },
     Ban {
         words: &["datafusion"],
-        applies: |path| !path.starts_with("nodedb-query/"),
+        applies: |path| !path.starts_with("nodedb-executor/"),
         in_tests: true,
         may_be_justified: false,
-        fix: "only nodedb-query knows DataFusion: use its own types",
+        fix: "only nodedb-executor knows DataFusion: use its own types",
     },
     Ban {
         words: &["todo!", "unimplemented!"],
@@ -212,7 +212,10 @@ mod tests {
         assert_eq!(found("nodedb-cli/src/x.rs", "use anyhow::Result;"), NONE);
         assert_eq!(found("nodedb-types/src/x.rs", "use anyhow::Result;"), [1]);
         assert_eq!(found("nodedb-control/src/x.rs", "use datafusion::x;"), [1]);
-        assert_eq!(found("nodedb-query/src/x.rs", "use datafusion::x;"), NONE);
+        assert_eq!(
+            found("nodedb-executor/src/x.rs", "use datafusion::x;"),
+            NONE
+        );
         assert_eq!(
             found("nodedb-server/tests/it/x.rs", "std::thread::sleep(d);"),
             [1]

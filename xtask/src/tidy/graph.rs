@@ -22,8 +22,31 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("nodedb-sql", &["nodedb-types"]),
     ("nodedb-sync", &[]),
     (
-        "nodedb-query",
+        "nodedb-expr",
         &["nodedb-types", "nodedb-bridge", "nodedb-sql"],
+    ),
+    (
+        "nodedb-planner",
+        &["nodedb-types", "nodedb-bridge", "nodedb-expr"],
+    ),
+    (
+        "nodedb-executor",
+        &[
+            "nodedb-types",
+            "nodedb-bridge",
+            "nodedb-expr",
+            "nodedb-planner",
+        ],
+    ),
+    (
+        "nodedb-query",
+        &[
+            "nodedb-types",
+            "nodedb-bridge",
+            "nodedb-sql",
+            "nodedb-expr",
+            "nodedb-planner",
+        ],
     ),
     (
         "nodedb-control",
@@ -31,6 +54,9 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "nodedb-types",
             "nodedb-bridge",
             "nodedb-sql",
+            "nodedb-expr",
+            "nodedb-planner",
+            "nodedb-executor",
             "nodedb-query",
             "nodedb-sync",
         ],
@@ -41,6 +67,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "nodedb-types",
             "nodedb-bridge",
             "nodedb-sql",
+            "nodedb-expr",
+            "nodedb-executor",
             "nodedb-query",
             "nodedb-control",
             "nodedb-sync",
@@ -55,6 +83,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "nodedb-data",
             "nodedb-event",
             "nodedb-cluster",
+            "nodedb-expr",
+            "nodedb-executor",
             "nodedb-query",
             "nodedb-control",
             "nodedb-protocol",
@@ -82,21 +112,25 @@ const ALLOWED: &[(&str, &[&str])] = &[
 /// Every crate may have this one as a dev-dependency.
 const TESTING: &str = "nodedb-testing";
 
+/// Each crate and another that only its tests may name. The binder's tests run what it has bound.
+const ALLOWED_IN_TESTS: &[(&str, &str)] = &[("nodedb-query", "nodedb-executor")];
+
 /// Foreign crates (by prefix of the name) that only the listed crates may name.
 const NAMED_ONLY_BY: &[(&str, &[&str])] = &[
-    ("datafusion", &["nodedb-query"]),
+    ("datafusion", &["nodedb-executor"]),
     ("openraft", &["nodedb-cluster"]),
     ("anyhow", &["nodedb-cli", "xtask"]),
     ("parquet", &["nodedb-cli"]),
 ];
 
 /// Foreign crates (by prefix) that a crate must not reach: a core has no executor but its own, and
-/// the crates below the query engine build without it.
+/// the crates beside and below the executor build without DataFusion.
 const NOT_REACHED: &[(&str, &[&str])] = &[
     ("nodedb-types", &["datafusion", "sqlparser", "tokio"]),
     ("nodedb-bridge", &["datafusion", "sqlparser", "tokio"]),
     ("nodedb-data", &["datafusion", "sqlparser", "tokio"]),
     ("nodedb-sync", &["arrow", "sqlparser", "tokio"]),
+    ("nodedb-query", &["datafusion"]),
     ("nodedb-event", &["datafusion", "sqlparser"]),
     ("nodedb-client", &["datafusion", "sqlparser"]),
 ];
@@ -170,7 +204,8 @@ fn named(metadata: &Value) -> Result<Vec<Problem>> {
         };
         for dependency in array(package, "dependencies")? {
             let other = text(dependency, "name")?;
-            let is_for_tests = other == TESTING && dependency["kind"] == "dev";
+            let is_for_tests = dependency["kind"] == "dev"
+                && (other == TESTING || ALLOWED_IN_TESTS.contains(&(name, other)));
             if own.contains(other) && !allowed.contains(&other) && !is_for_tests {
                 problems.push(Problem::new(
                     &manifest,
@@ -381,7 +416,7 @@ mod tests {
         let fusion: &[(&str, &[&str])] =
             &[("wrap", &["datafusion-expr"]), ("datafusion-expr", &[])];
         let named = sample(&[("nodedb-control", &["datafusion-expr"])], fusion);
-        assert!(whats(&named)[0].contains("only nodedb-query may name datafusion"));
+        assert!(whats(&named)[0].contains("only nodedb-executor may name datafusion"));
         let reached = sample(&[("nodedb-data", &["wrap"])], fusion);
         assert_eq!(
             whats(&reached),

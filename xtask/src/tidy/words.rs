@@ -74,8 +74,8 @@ const FORMER_NAMES: &[(&[&str], &str)] = &[
 
 /// Files in which a former name has its ordinary meaning: a compiled expression is a program.
 const ORDINARY_USES: &[&str] = &[
-    "nodedb-query/src/executor/join/program.rs",
-    "nodedb-query/src/executor/window/program.rs",
+    "nodedb-executor/src/run/join/program.rs",
+    "nodedb-executor/src/run/window/program.rs",
 ];
 
 /// Finds banned phrases in all text files, and former names in the product code.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use nodedb_bridge::op::inverted::{self, Class};
-use nodedb_query::extension::{Extension, PLPGSQL, Package};
-use nodedb_query::routine::{Declared, Language};
+use nodedb_expr::extension::{Extension, PLPGSQL, Package};
+use nodedb_expr::routine::{Declared, Language};
 use nodedb_types::{Collection, Index, RoleId};
 use serde_json::{Map, Value as Json, json};
 

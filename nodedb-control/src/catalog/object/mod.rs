@@ -24,10 +24,10 @@ mod webhook;
 
 use std::sync::Arc;
 
-use nodedb_query::extension::Extension;
-use nodedb_query::property_graph::PropertyGraph;
-use nodedb_query::routine::Routine;
-use nodedb_query::user_type::UserType;
+use nodedb_expr::extension::Extension;
+use nodedb_expr::property_graph::PropertyGraph;
+use nodedb_expr::routine::Routine;
+use nodedb_expr::user_type::UserType;
 use nodedb_types::access::Access;
 use nodedb_types::schema::View;
 use nodedb_types::{CollectionId, DatabaseId, RelationName, Result, Value};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nodedb_query::property_graph::{Element, Label, PropertyGraph};
+use nodedb_expr::property_graph::{Element, Label, PropertyGraph};
 use nodedb_types::RelationName;
 use nodedb_types::schema::View;
 use serde_json::{Map, Value as Json, json};

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use nodedb_query::routine::{
+use nodedb_expr::routine::{
     Attributes, Declared, Form, Language, Mode, Parallel, Parameter, Polymorphic, Requires,
     Routine, RoutineKind,
 };
-use nodedb_query::volatility::Volatility;
+use nodedb_expr::volatility::Volatility;
 use nodedb_types::{CollectionId, DataType, RelationName};
 use serde_json::{Map, Value as Json, json};
 

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use nodedb_query::user_type::{Body, Composite, Declared, Domain, UserType};
+use nodedb_expr::user_type::{Body, Composite, Declared, Domain, UserType};
 use nodedb_types::datatype::{Enum, Field, Label, oid};
 use nodedb_types::schema::Check;
 use nodedb_types::{CollectionId, DataType};

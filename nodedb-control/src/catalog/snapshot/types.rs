@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use nodedb_query::property_graph::PropertyGraph;
-use nodedb_query::user_type::{Declared, UserType, declared};
+use nodedb_expr::property_graph::PropertyGraph;
+use nodedb_expr::user_type::{Declared, UserType, declared};
 use nodedb_sql::name;
 use nodedb_types::datatype::{RowType, oid};
 use nodedb_types::schema::View;

@@ -57,7 +57,7 @@ pub(super) fn take(create: &mut CreateIndex, is_exclusion: bool) -> Result<Index
             .map(|(_, class)| class);
         if let Some(class) = class
             .as_ref()
-            .filter(|class| !is_exclusion && !nodedb_query::catalog::is_ordering_class(class))
+            .filter(|class| !is_exclusion && !nodedb_expr::catalog::is_ordering_class(class))
         {
             let method = properties.method.as_deref().unwrap_or("btree");
             let message =

@@ -28,7 +28,7 @@ pub async fn run(ddl: &DdlContext, what: &Reindex, stop: &mut Stop) -> Result<Ou
                             SqlState::WrongObjectType,
                             format!("\"{name}\" is not an index"),
                         ),
-                        false => nodedb_query::name::no_relation(&name.wanted()),
+                        false => nodedb_expr::name::no_relation(&name.wanted()),
                     })?;
             (vec![table.name.clone()], Some(name))
         }

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use nodedb_query::extension::{PLPGSQL, Package};
-use nodedb_query::routine::{Declared, Form, Language, Routine};
+use nodedb_expr::extension::{PLPGSQL, Package};
+use nodedb_expr::routine::{Declared, Form, Language, Routine};
 use nodedb_types::name::OWN_TEMPORARY;
 use nodedb_types::trigger::Triggers;
 use nodedb_types::{Collection, CollectionId, DataType, Failure, RelationName, Result};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use nodedb_query::extension::{Extension, PACKAGES, PLPGSQL, Package};
-use nodedb_query::function::resolve::has_function_like;
-use nodedb_query::routine::Routine;
+use nodedb_expr::extension::{Extension, PACKAGES, PLPGSQL, Package};
+use nodedb_expr::function::resolve::has_function_like;
+use nodedb_expr::routine::Routine;
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::create_extension::CreateExtension;
 use nodedb_types::access::{ObjectKind, Privilege};

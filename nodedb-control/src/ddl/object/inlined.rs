@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use nodedb_expr::routine::{Form, Language, Routine};
 use nodedb_query::Derived;
-use nodedb_query::routine::{Form, Language, Routine};
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 
 use crate::catalog::Snapshot;

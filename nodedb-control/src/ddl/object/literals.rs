@@ -2,7 +2,7 @@
 //!
 //! A `DROP` finds these definitions in the dependency graph. This module checks what any other statement has left.
 
-use nodedb_query::catalog::Registry;
+use nodedb_expr::catalog::Registry;
 use nodedb_types::{CollectionId, Failure, Result};
 
 use crate::catalog::Snapshot;

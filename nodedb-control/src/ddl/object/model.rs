@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use nodedb_query::name::denied;
+use nodedb_expr::name::denied;
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::model::{Action, ModelStatement};
 use nodedb_types::access::{Access, ObjectKind, Privilege};

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::property_graph::PropertyGraph;
 use nodedb_query::Rename;
-use nodedb_query::property_graph::PropertyGraph;
 use nodedb_sql::name;
 use nodedb_sql::statement::index::{CreateIndex, Element};
 use nodedb_sql::statement::property_graph::{CreateGraph, GraphChange, GraphStatement};

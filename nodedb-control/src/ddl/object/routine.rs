@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use nodedb_query::catalog::SessionInfo;
-use nodedb_query::context::BindContext;
+use nodedb_expr::catalog::SessionInfo;
+use nodedb_expr::routine::{Declared, Form, Language, Mode, Parameter, Routine, RoutineKind};
+use nodedb_query::BindContext;
 use nodedb_query::declared_type;
-use nodedb_query::routine::{Declared, Form, Language, Mode, Parameter, Routine, RoutineKind};
 use nodedb_sql::name;
 use nodedb_sql::statement::routine::{Alteration, CreateRoutine, RoutineStatement, Signature};
 use nodedb_types::access::ObjectKind;

@@ -9,7 +9,7 @@ pub(in crate::ddl) mod domain;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use nodedb_query::user_type::{Body, Composite, UserType};
+use nodedb_expr::user_type::{Body, Composite, UserType};
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::user_type::{
     Action, Attribute, AttributeChange, Definition, LabelChange, TypeStatement,
@@ -494,7 +494,7 @@ pub async fn check_cascaded(
 
 /// Fails with 0A000 for `regclass` and its like. Only a column remembers that its numbers stand for names.
 fn refuse_object_names(written: &sqlparser::ast::DataType, what: &str) -> Result<()> {
-    match nodedb_query::type_name::catalog_type(written) {
+    match nodedb_expr::type_name::catalog_type(written) {
         Some(of @ (CatalogType::Registered(_) | CatalogType::AllRegistered(_))) => {
             Err(Failure::unsupported(format!("{what} type {}", of.name()))
                 .with_hint("Use text, and cast it where the object is needed."))

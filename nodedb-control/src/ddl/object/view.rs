@@ -5,14 +5,13 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::property_graph::PropertyGraph;
+use nodedb_planner::plan::Command;
 use nodedb_query::Rename;
-use nodedb_query::plan::Command;
-use nodedb_query::property_graph::PropertyGraph;
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::alter_table::Operation;
 use nodedb_sql::statement::view::CreateView;
-use nodedb_types::access::Authority;
-use nodedb_types::access::ObjectKind;
+use nodedb_types::access::{Authority, ObjectKind};
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
 

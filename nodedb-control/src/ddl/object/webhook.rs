@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use nodedb_query::name::denied;
+use nodedb_expr::name::denied;
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::topic::GroupSource;
 use nodedb_sql::statement::webhook::{Action, Delivery, WebhookStatement};

@@ -1,8 +1,8 @@
 //! Tables with the engine `array`: the hidden column and the index of their tiles, and what keeps their shape intact.
 //!
-//! [`nodedb_query::array`] describes how an array is stored.
+//! [`nodedb_expr::array`] describes how an array is stored.
 
-use nodedb_query::array::{
+use nodedb_expr::array::{
     DENSE, DIMENSIONS, Shape, TILE_FUNCTION, TILE_INDEX, is_array, is_tile_index,
 };
 use nodedb_sql::build::Sql;

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_query::{Reads, casts_on_assignment};
+use nodedb_expr::coercion::casts_on_assignment;
+use nodedb_query::Reads;
 use nodedb_sql::build::Sql;
 use nodedb_sql::print::stored_expression;
 use nodedb_sql::statement::alter_table::ColumnChange;
@@ -228,7 +229,7 @@ async fn default_value(ddl: &DdlContext, collection: &Collection, at: usize) -> 
         return Ok(Value::Null);
     };
     // A cast would cut a value that is too long. An assignment refuses it, as when a row is written (C1).
-    let unlimited = nodedb_query::without_modifiers(column.data_type);
+    let unlimited = nodedb_expr::coercion::plain(column.data_type);
     let query = sql!(
         "SELECT CAST({} AS {})",
         Sql::stored(default)?,
@@ -578,17 +579,15 @@ async fn set_type(
     super::sync::refuse_subscribed(collection, "changing the type of a column of")?;
     super::partition::refuse_key_column(ddl, collection, at, "alter")?;
     let declared = create::declared(to, &ddl.catalog())?;
-    let (to, shown_as) = (
-        declared.data_type,
-        nodedb_query::type_name::catalog_type(to),
-    );
+    let (to, shown_as) = (declared.data_type, nodedb_expr::type_name::catalog_type(to));
     let mut changed = Collection::clone(collection);
     let column = &mut changed.columns[at];
     let (name, from) = (column.name.clone(), column.data_type);
     nodedb_query::check_column_type(&name, to)?;
     (column.data_type, column.domain, column.shown_as) = (to, declared.domain, shown_as);
-    column.collation =
-        collation.map_or(Ok(None), |name| nodedb_query::checked_collation(&name, to))?;
+    column.collation = collation.map_or(Ok(None), |name| {
+        nodedb_expr::collation::checked_collation(&name, to)
+    })?;
     pin_default_type(column, from)?;
     create::check_key_types(&changed)?;
     sequence::retype_identity(ddl, collection.id, at, to, stop).await?;

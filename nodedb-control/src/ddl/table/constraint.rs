@@ -2,7 +2,7 @@
 //! foreign keys.
 
 use nodedb_bridge::op;
-use nodedb_query::catalog::is_referable;
+use nodedb_expr::catalog::is_referable;
 use nodedb_sql::name::{fold, relation};
 use nodedb_sql::statement::table::{Constraint, ConstraintKind, ForeignKey};
 use nodedb_types::limits::NAME_BYTES_MAX;

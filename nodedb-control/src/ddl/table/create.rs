@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use nodedb_query::catalog::ResultColumn;
-use nodedb_query::user_type::Declared;
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::user_type::Declared;
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::fold;
 use nodedb_sql::print::stored_expression;
@@ -12,19 +12,17 @@ use nodedb_sql::sql;
 use nodedb_sql::statement::table::{
     ColumnClause, ColumnDefinition, Constraint, ConstraintKind, CreateTable,
 };
-use nodedb_types::budget;
 use nodedb_types::datatype::{CatalogType, Registry};
 use nodedb_types::properties::TableProperties;
-use nodedb_types::schema::check_width;
-use nodedb_types::schema::{AtCommit, Check, DOCUMENT};
+use nodedb_types::schema::{AtCommit, Check, DOCUMENT, check_width};
 use nodedb_types::{
     Collection, CollectionId, Column, DataType, Engine, Failure, Result, SchemaVersion, SqlState,
+    budget,
 };
 use sqlparser::ast::{DataType as SqlType, Expr, Ident};
 
 use super::{array, options, serial, timeseries};
-use crate::catalog::Snapshot;
-use crate::catalog::{key_value, type_use};
+use crate::catalog::{Snapshot, key_value, type_use};
 
 /// The key of documents in a collection without columns.
 const DOCUMENT_KEY: &str = "_id";
@@ -223,7 +221,7 @@ pub(super) fn column(
     let mut defined = Defined {
         column: Column {
             domain,
-            shown_as: nodedb_query::type_name::catalog_type(&definition.data_type),
+            shown_as: nodedb_expr::type_name::catalog_type(&definition.data_type),
             ..Column::new(name, data_type)
         },
         checks: Vec::new(),
@@ -236,7 +234,8 @@ pub(super) fn column(
         match clause {
             ColumnClause::NotNull => column.not_null = true,
             ColumnClause::Collate(name) => {
-                column.collation = nodedb_query::checked_collation(name, column.data_type)?
+                column.collation =
+                    nodedb_expr::collation::checked_collation(name, column.data_type)?
             }
             ColumnClause::Default(_) if column.is_generated => {
                 return Err(default_and_generated(column));
@@ -442,7 +441,7 @@ pub fn declared(written: &SqlType, catalog: &Snapshot) -> Result<Declared> {
         let name = written.to_string().to_lowercase();
         return Err(Failure::unsupported(format!("a column of type {name}")));
     }
-    match nodedb_query::type_name::catalog_type(written) {
+    match nodedb_expr::type_name::catalog_type(written) {
         Some(shown) => Ok(Declared {
             data_type: shown.computed_as(),
             domain: None,

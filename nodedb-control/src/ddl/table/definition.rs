@@ -1,6 +1,7 @@
 //! Computes a table's new definition for `ALTER TABLE`.
 
-use nodedb_query::array::is_array;
+use nodedb_expr::array::is_array;
+use nodedb_sql::name::fold;
 use nodedb_sql::statement::table::{ColumnDefinition, CreateTable};
 use nodedb_types::datatype::PRECISION_MAX;
 use nodedb_types::schema::{DOCUMENT, Reference};
@@ -10,9 +11,7 @@ use sqlparser::ast::Ident;
 
 use super::create::{self, check_key_types, check_of, key_columns, set_key};
 use super::{constraint, options, serial, timeseries};
-use crate::catalog::Snapshot;
-use crate::catalog::key_value;
-use nodedb_sql::name::fold;
+use crate::catalog::{Snapshot, key_value};
 
 /// A collection with another column, the unique indexes that come with it, and its sequence. The ids of both
 /// are still to be drawn. `None`: there is a column of this name.

@@ -8,9 +8,9 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::routine::Routine;
+use nodedb_expr::user_type::UserType;
 use nodedb_query::Derived;
-use nodedb_query::routine::Routine;
-use nodedb_query::user_type::UserType;
 use nodedb_types::{Collection, Failure, Result, SqlState};
 
 use super::{revalidate, rewrite};

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use nodedb_query::array::is_array;
+use nodedb_expr::array::is_array;
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::model::Embed;
 use nodedb_sql::statement::table::{ColumnClause, ColumnDefinition};

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{RowAction, RowWrite, SchemaStep};
-use nodedb_query::array::is_array;
-use nodedb_query::catalog::VERSIONING_OPTION;
+use nodedb_expr::array::is_array;
+use nodedb_expr::catalog::VERSIONING_OPTION;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::statement::table::CreateTable;

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use nodedb_query::catalog::SessionInfo;
-use nodedb_query::context::BindContext;
+use nodedb_expr::catalog::SessionInfo;
+use nodedb_query::BindContext;
 use nodedb_query::{Bucket, Incremental};
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -230,7 +230,7 @@ pub(super) async fn create_consumer(
         if !allowed.has(Privilege::Trigger) {
             let hint =
                 "An incremental view needs the privilege TRIGGER on the tables that it reads.";
-            return Err(nodedb_query::name::denied("table", &source.name).with_hint(hint));
+            return Err(nodedb_expr::name::denied("table", &source.name).with_hint(hint));
         }
     }
     let id = object::new_id(ddl, stop).await?;
@@ -304,7 +304,7 @@ fn expired_before_us(worker: &Worker, table: &Collection) -> Result<i64> {
     };
     let now = worker.node.clock.time().unix_us() + FREEZE_MARGIN_US;
     // It fails for a retention that reaches beyond the oldest time, which deletes nothing.
-    let oldest = nodedb_query::add_in(&TimeZone::of_offset(0), now, retention, -1);
+    let oldest = nodedb_expr::function::add_in(&TimeZone::of_offset(0), now, retention, -1);
     Ok(oldest.unwrap_or(i64::MIN))
 }
 

@@ -2,28 +2,26 @@
 //!
 //! [`expand`] replaces each `LIKE` by the definitions that it copies.
 
-use crate::catalog::Snapshot;
-use crate::ddl::change::DdlContext;
+use std::sync::Arc;
+
+use nodedb_expr::array::is_tile_index;
 use nodedb_query::Rename;
-use nodedb_query::array::is_tile_index;
 use nodedb_sql::build::Sql;
-use nodedb_sql::name::ident;
+use nodedb_sql::name::{ident, written as written_name};
 use nodedb_sql::statement::index::{CreateIndex, Element};
 use nodedb_sql::statement::sequence::{self, SequenceOption};
-use nodedb_sql::statement::table::{Attributes, Exclude};
 use nodedb_sql::statement::table::{
-    ColumnClause, ColumnDefinition, Constraint, ConstraintKind, CreateTable,
+    Attributes, ColumnClause, ColumnDefinition, Constraint, ConstraintKind, CreateTable, Exclude,
 };
 use nodedb_sql::{parse, sql};
 use nodedb_types::access::{ObjectKind, Privilege};
-use nodedb_types::budget;
 use nodedb_types::comment::{Comments, Described};
 use nodedb_types::sequence::Sequence;
-use nodedb_types::{Collection, Column, Failure, Index, RelationName, Result};
+use nodedb_types::{Collection, Column, Failure, Index, RelationName, Result, budget};
 use sqlparser::ast::{Expr, Ident};
-use std::sync::Arc;
 
-use nodedb_sql::name::written as written_name;
+use crate::catalog::Snapshot;
+use crate::ddl::change::DdlContext;
 
 /// A `CREATE TABLE` without LIKE, and the indexes that are to be made for it.
 pub struct Expanded {
@@ -75,7 +73,7 @@ pub fn expand(create: &CreateTable, ddl: &DdlContext) -> Result<Expanded> {
                 .allows(ObjectKind::Table, &ddl.who())
                 .has(Privilege::Select)
         }) {
-            return Err(nodedb_query::name::denied("table", &source));
+            return Err(nodedb_expr::name::denied("table", &source));
         }
         let columns: Result<Vec<_>> = match catalog.view(&source) {
             Some(view) => view

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use nodedb_query::catalog::ResultColumn;
-use nodedb_query::plan::Plan;
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_planner::plan::Plan;
 use nodedb_sql::build::Sql;
 use nodedb_sql::statement::alter_table::Operation;
 use nodedb_sql::statement::table::CreateTable;

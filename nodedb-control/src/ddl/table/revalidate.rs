@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nodedb_query::user_type::UserType;
+use nodedb_expr::user_type::UserType;
 use nodedb_query::{RowRule, RowRules};
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;

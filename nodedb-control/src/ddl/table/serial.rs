@@ -129,7 +129,7 @@ pub fn sequences(
             &mut sequence,
             None,
             Some(column.data_type),
-            nodedb_query::type_name::data_type,
+            nodedb_expr::type_name::data_type,
         )?;
         sequence.first = first.unwrap_or(sequence.start);
         sequence.owner = Some(Owner {

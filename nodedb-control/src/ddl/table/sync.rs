@@ -1,6 +1,6 @@
 //! The options `sync`, `sync_counters` and `sync_retention`, and what other schema changes do to a table in sync.
 
-use nodedb_query::array::is_array;
+use nodedb_expr::array::is_array;
 use nodedb_sql::name::fold;
 use nodedb_types::limits::SYNC_RETENTION_SECONDS;
 use nodedb_types::properties::Synced;

@@ -1,6 +1,6 @@
 //! `CREATE TOPIC` and the options of `ALTER TOPIC`. Names, owners, privileges and `DROP` are those of tables.
 
-use nodedb_query::catalog::ResultColumn;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::statement::alter_table::Operation;

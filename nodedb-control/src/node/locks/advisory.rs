@@ -10,9 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures::channel::oneshot;
 use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::LockWait;
-use nodedb_query::catalog::AdvisoryKey;
-use nodedb_types::DatabaseId;
-use nodedb_types::{Result, SessionId, TxnId};
+use nodedb_expr::catalog::AdvisoryKey;
+use nodedb_types::{DatabaseId, Result, SessionId, TxnId};
 
 use super::view::{Request, Target};
 use crate::node::Node;

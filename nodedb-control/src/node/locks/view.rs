@@ -3,8 +3,8 @@
 //! Row locks are on the cores. As in PostgreSQL they are not listed, and a session that waits for one is shown as
 //! waiting for its holder's transaction. That is known from its first check for a deadlock on.
 
-use nodedb_query::catalog::{AdvisoryKey, Fields};
-use nodedb_query::oid::table_oid;
+use nodedb_expr::catalog::{AdvisoryKey, Fields};
+use nodedb_expr::oid::table_oid;
 use nodedb_types::access::Authority;
 use nodedb_types::{CollectionId, SessionId, TxnId, Value};
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use nodedb_query::catalog::Fields;
+use nodedb_expr::catalog::Fields;
 use nodedb_types::{Collection, CollectionId, DatabaseId, IndexId, Value};
 
 use crate::catalog::{Catalogs, Snapshot};

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use nodedb_query::catalog::Fields;
+use nodedb_expr::catalog::Fields;
 use nodedb_types::access::Authority;
 use nodedb_types::limits::STATEMENT_STATISTICS_MAX;
 use nodedb_types::{DatabaseId, RoleId, Value};

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use arrow::array::ArrayRef;
 use nodedb_bridge::account::Charge;
-use nodedb_query::plan::Plan;
+use nodedb_planner::plan::Plan;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use nodedb_query::catalog::{ResultColumn, VirtualTable, similar};
+use nodedb_expr::catalog::{ResultColumn, VirtualTable, similar};
 use nodedb_sql::name;
 use nodedb_sql::statement::consumer::{Action, ConsumerStatement, Target};
 use nodedb_sql::statement::transaction::Modes;

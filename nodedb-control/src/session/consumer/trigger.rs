@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use nodedb_bridge::event::{EventOp, WriteEvent};
-use nodedb_query::context::BindContext;
-use nodedb_query::plan::trigger::PlannedTrigger;
+use nodedb_planner::plan::trigger::PlannedTrigger;
+use nodedb_query::BindContext;
 use nodedb_types::limits::{
     ASYNC_TRIGGER_ATTEMPTS, ASYNC_TRIGGER_BATCH_MS, ASYNC_TRIGGER_DEPTH_MAX,
 };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use nodedb_query::catalog::ResultColumn;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_types::limits::WEBHOOK_RETRY_AFTER_SECONDS_MAX;
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState, Value};
 use ring::{digest, hmac};

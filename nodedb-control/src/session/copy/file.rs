@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::schedule;
-use nodedb_query::catalog::FileWriter;
+use nodedb_expr::catalog::FileWriter;
+use nodedb_sql::statement::copy::{CopyTo, CopyValue};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::session::execution::{Execution, Tag};
 use crate::session::{Deadline, Session};
-use nodedb_sql::statement::copy::{CopyTo, CopyValue};
 
 /// Batches that wait to be written.
 const WAITING_MAX: usize = 4;

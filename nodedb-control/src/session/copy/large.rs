@@ -1,7 +1,7 @@
 //! Decodes a large row of a COPY, or completes a slow one, on another thread, so that the worker's other sessions do not wait for it (P5).
 
 use nodedb_bridge::plan::at_line;
-use nodedb_query::plan::Cost;
+use nodedb_planner::plan::Cost;
 use nodedb_types::{Result, Value, budget};
 
 use super::CopyIn;

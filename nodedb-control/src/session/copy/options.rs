@@ -1,13 +1,12 @@
 //! The options of COPY, checked as PostgreSQL checks them.
 
-use nodedb_query::catalog::ResultColumn;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_sql::name;
+use nodedb_sql::statement::copy::CopyValue;
 use nodedb_types::delimited::{Dialect, Quoting};
 use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{Collection, Failure, Result, SqlState};
 use sqlparser::ast;
-
-use nodedb_sql::statement::copy::CopyValue;
 
 /// Whether the first row names the columns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -13,10 +13,10 @@ use std::sync::atomic::Ordering;
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::live::{Inbox, QueryId, RowChange, Term, Watch};
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_planner::live::{LivePlan, RowQuery};
+use nodedb_planner::plan::Cost;
 use nodedb_query::Bound;
-use nodedb_query::catalog::ResultColumn;
-use nodedb_query::live::{LivePlan, RowQuery};
-use nodedb_query::plan::Cost;
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
 use nodedb_types::limits::{LIVE_PAUSE_MS_MIN, LIVE_POLL_MS, LIVE_ROWS_MAX};
@@ -123,7 +123,10 @@ impl Binding {
         let clauses = plan.tables.iter().flat_map(|(_, clauses)| clauses);
         let terms: usize = clauses.map(Vec::len).sum();
         // The values of the parameters are in the plan as well.
-        let values: usize = parameters.iter().map(nodedb_query::value_bytes).sum();
+        let values: usize = parameters
+            .iter()
+            .map(nodedb_expr::expr::simple::value_bytes)
+            .sum();
         let memory = session.keep(prepared.kept_bytes() + 3 * values + terms * TERM_BYTES)?;
         let mut watches = Vec::new();
         for (collection, clauses) in std::mem::take(&mut plan.tables) {

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::array::{Array, RecordBatch};
-use nodedb_query::catalog::ResultColumn;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_types::{Result, arrow_map, budget, text};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128_with_seed};
 

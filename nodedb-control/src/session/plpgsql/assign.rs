@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use nodedb_query::{
-    VariableUse, Variables, assigned, no_record_field, unassigned_record, with_element, with_slice,
-};
+use nodedb_expr::expr::simple::assigned;
+use nodedb_expr::function::subscript::{with_element, with_slice};
+use nodedb_query::{VariableUse, Variables, no_record_field, unassigned_record};
 use nodedb_sql::plpgsql::{Access, Slot, SqlId, Target};
 use nodedb_types::text::Style;
 use nodedb_types::value::{Element, Record};

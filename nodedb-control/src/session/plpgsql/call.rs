@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_query::routine::{Callee, Declared, Routine, plpgsql};
+use nodedb_expr::routine::{Callee, Declared, Routine, plpgsql};
 use nodedb_sql::plpgsql::Body;
 use nodedb_types::limits::PLAN_CACHE_BYTES;
 use nodedb_types::name::SearchPath;

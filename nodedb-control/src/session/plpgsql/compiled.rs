@@ -7,10 +7,11 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_query::catalog::{Registry, ResultColumn};
-use nodedb_query::context::BindContext;
+use nodedb_expr::catalog::{Registry, ResultColumn};
+use nodedb_expr::expr::simple::SimpleExpression;
+use nodedb_query::BindContext;
 use nodedb_query::plpgsql::{column_type, named_type, row_type};
-use nodedb_query::{Shape, SimpleExpression, Variable, no_record_field};
+use nodedb_query::{Shape, Variable, no_record_field};
 use nodedb_sql::parse::Parsed;
 use nodedb_sql::plpgsql::{Body, INITIALIZATION, Slot, Type, compilation_context};
 use nodedb_types::datatype::{Field, Pin, RowType};

@@ -7,7 +7,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
-use nodedb_query::{Shape, VariableUse, assigned, value_bytes};
+use nodedb_expr::expr::simple::{assigned, value_bytes};
+use nodedb_query::{Shape, VariableUse};
 use nodedb_sql::plpgsql::Slot;
 use nodedb_types::datatype::table::pseudo::RECORD;
 use nodedb_types::text::Style;

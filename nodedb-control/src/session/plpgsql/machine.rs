@@ -338,8 +338,11 @@ impl<'a> Machine<'a> {
 
     /// The value of an expression as an `integer`. `if_null`: the message for NULL.
     pub async fn integer(&mut self, id: SqlId, if_null: &str) -> Result<i64> {
-        match nodedb_query::assigned(self.value(id).await?, &DataType::Int4, self.session.style())?
-        {
+        match nodedb_expr::expr::simple::assigned(
+            self.value(id).await?,
+            &DataType::Int4,
+            self.session.style(),
+        )? {
             Value::Int4(number) => Ok(number.into()),
             _ => Err(null_not_allowed(if_null)),
         }

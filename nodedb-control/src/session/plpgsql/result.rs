@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
-use nodedb_query::routine::{Callee, RoutineKind};
-use nodedb_query::{assigned, is_same_type, value_bytes};
+use nodedb_expr::expr::simple::{assigned, is_same_type, value_bytes};
+use nodedb_expr::routine::{Callee, RoutineKind};
 use nodedb_sql::plpgsql::{Operand, Rows, Slot};
 use nodedb_types::datatype::table::pseudo::void;
 use nodedb_types::datatype::{Field, RowType};

@@ -5,8 +5,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
-use nodedb_query::catalog::environment::Environment;
-use nodedb_query::{Conflict, Inputs, Variable, VariableUse, Variables, assigned};
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::expr::simple::{Inputs, assigned};
+use nodedb_query::{Conflict, Variable, VariableUse, Variables};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::plpgsql::{IntoClause, Rows, SqlId, Target};
 use nodedb_sql::statement::Class;
@@ -281,7 +282,7 @@ impl Machine<'_> {
                 .data_type_hint()
                 .filter(|_| matches!(data_type, DataType::Record(_)));
             types.push(("", own.unwrap_or(data_type)));
-            memory.add(nodedb_query::value_bytes(&value))?;
+            memory.add(nodedb_expr::expr::simple::value_bytes(&value))?;
             values.push(value);
         }
         let all = self.session.parse_inner(&text).await?;

@@ -39,7 +39,7 @@ fn value_of(name: &str, data: &TriggerData) -> Result<Value> {
             "STATEMENT"
         }),
         "tg_op" => Value::from(data.event.name()),
-        "tg_relid" => Value::Int8(nodedb_query::oid::table_oid(&data.table)),
+        "tg_relid" => Value::Int8(nodedb_expr::oid::table_oid(&data.table)),
         "tg_relname" | "tg_table_name" => (*data.table.name).into(),
         "tg_table_schema" => data.table.name.schema().into(),
         "tg_nargs" => Value::Int4(trigger.arguments.len() as i32),

@@ -11,10 +11,10 @@ use arrow::array::RecordBatch;
 use futures::StreamExt;
 use futures::future::{Either, select};
 use nodedb_bridge::account::Charge;
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::routine::ProcedureCall;
+use nodedb_planner::plan::{Command, Plan};
 use nodedb_query::Bound;
-use nodedb_query::catalog::ResultColumn;
-use nodedb_query::plan::{Command, Plan};
-use nodedb_query::routine::ProcedureCall;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, Result, Value};
 

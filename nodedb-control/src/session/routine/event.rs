@@ -2,7 +2,7 @@
 
 use futures::channel::mpsc;
 use futures::{SinkExt, StreamExt};
-use nodedb_query::routine::EventFunction;
+use nodedb_expr::routine::EventFunction;
 use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::pseudo;
 use nodedb_types::limits::GROUP_BATCH_ROWS;

@@ -1,6 +1,6 @@
 //! The built-in functions that wait or change the session.
 
-use nodedb_query::routine::Internal;
+use nodedb_expr::routine::Internal;
 use nodedb_types::datatype::table::pseudo;
 use nodedb_types::{Failure, Result, SqlState, Value};
 

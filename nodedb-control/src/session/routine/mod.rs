@@ -21,7 +21,7 @@ mod sql;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
-use nodedb_query::routine::{Internal, Language, Routine};
+use nodedb_expr::routine::{Internal, Language, Routine};
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
 
 use super::Session;
@@ -87,7 +87,7 @@ impl Session {
             memory.add(
                 call.arguments
                     .iter()
-                    .map(nodedb_query::value_bytes)
+                    .map(nodedb_expr::expr::simple::value_bytes)
                     .sum::<usize>()
                     * ARGUMENT_COPIES,
             )?;

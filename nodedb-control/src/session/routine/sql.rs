@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::routine::Callee;
+use nodedb_planner::plan::Projection;
+use nodedb_query::BindContext;
 use nodedb_query::Variables;
-use nodedb_query::catalog::ResultColumn;
-use nodedb_query::context::BindContext;
-use nodedb_query::plan::Projection;
-use nodedb_query::routine::Callee;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, Result, SqlState, Value};

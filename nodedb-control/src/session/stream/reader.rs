@@ -26,7 +26,7 @@ pub(super) struct Found {
     pub table: Arc<Collection>,
     pub history: History,
     /// Keeps the definitions of the table's types while it is read.
-    _types: Vec<Arc<nodedb_query::user_type::UserType>>,
+    _types: Vec<Arc<nodedb_expr::user_type::UserType>>,
     who: Arc<Authority>,
 }
 

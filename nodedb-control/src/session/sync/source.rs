@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
-use nodedb_query::plan::Cost;
+use nodedb_planner::plan::Cost;
 use nodedb_sql::build::Sql;
 use nodedb_sql::{parse, sql};
 use nodedb_sync::{Column, Object, PullTable, Row, Schema};
@@ -231,7 +231,11 @@ impl Source {
                 let page = page
                     .map(|row| row_at(&batch, row, &types))
                     .collect::<Result<Vec<_>>>()?;
-                let bytes: usize = page.iter().flatten().map(nodedb_query::value_bytes).sum();
+                let bytes: usize = page
+                    .iter()
+                    .flatten()
+                    .map(nodedb_expr::expr::simple::value_bytes)
+                    .sum();
                 memory.add(
                     3 * bytes + MEMBER_BYTES * page.len() * (types.len() + self.table.key.len()),
                 )?;

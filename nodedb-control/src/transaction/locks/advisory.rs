@@ -7,15 +7,13 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nodedb_bridge::share::Claimant;
-use nodedb_query::catalog::{AdvisoryKey, AdvisoryLock, AdvisoryLocks};
-use nodedb_types::DatabaseId;
+use nodedb_expr::catalog::{AdvisoryKey, AdvisoryLock, AdvisoryLocks};
 use nodedb_types::limits::ADVISORY_LOCKS_PER_SESSION_MAX;
-use nodedb_types::{Failure, Result, SessionId, SqlState};
+use nodedb_types::{DatabaseId, Failure, Result, SessionId, SqlState};
 
 use super::table::with_lock_timeout;
 use crate::node::Node;
-use crate::node::locks::advisory::Key;
-use crate::node::locks::advisory::{Held, Owner, try_lock, wait};
+use crate::node::locks::advisory::{Held, Key, Owner, try_lock, wait};
 use crate::transaction::StatementContext;
 use crate::transaction::deadlock::unless_in_cycle;
 

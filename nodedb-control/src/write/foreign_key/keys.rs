@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use nodedb_query::without_modifiers;
+use nodedb_expr::coercion::plain as without_modifiers;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::schema::Reference;

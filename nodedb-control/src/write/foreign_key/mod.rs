@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::plan::{Lock, LockRow, LockRows, LockWaiting, Locked};
 use nodedb_bridge::request::Op;
-use nodedb_query::plan::{Change, Watched};
+use nodedb_planner::plan::{Change, Watched};
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::failure::Object;
@@ -31,6 +31,7 @@ use crate::execute::nested::{RunAs, Writer, as_stored};
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext};
+
 pub(super) use keys::Keys;
 pub(crate) use keys::compared;
 
@@ -188,7 +189,7 @@ async fn referring(
         for (of, reference) in catalog.references_to(written.collection.id) {
             // A statement on the partitioned table takes care of it, and can move rows.
             if catalog.parent(of).is_some_and(|parent| {
-                nodedb_query::expr::partition::parent_reference(parent, of, reference).is_some()
+                nodedb_expr::partition::parent_reference(parent, of, reference).is_some()
             }) {
                 continue;
             }
@@ -223,8 +224,7 @@ fn referred(
         return Ok((to.id, order(&to.key)));
     }
     let unique = catalog.indexes_of(to.id).find_map(|index| {
-        let is_meant =
-            nodedb_query::catalog::is_referable(index) && reference.is_to(&index.columns);
+        let is_meant = nodedb_expr::catalog::is_referable(index) && reference.is_to(&index.columns);
         let unique = index.unique.filter(|_| is_meant)?;
         Some((unique.entries, order(&index.columns)))
     });

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use futures::future::LocalBoxFuture;
-use nodedb_query::routine::Callee;
+use nodedb_expr::routine::Callee;
 use nodedb_types::trigger::Trigger;
 use nodedb_types::{CollectionId, Result, RoleId};
 

@@ -17,8 +17,8 @@ pub(super) mod row_by_row;
 
 use std::sync::Arc;
 
-use nodedb_query::plan::trigger::{PlannedTrigger, Triggers};
-use nodedb_query::plan::{Change, Watched};
+use nodedb_planner::plan::trigger::{PlannedTrigger, Triggers};
+use nodedb_planner::plan::{Change, Watched};
 use nodedb_types::trigger::{Event, Timing, Trigger};
 use nodedb_types::{ActorId, Collection, Failure, Result, RoleId, SqlState, Value, budget};
 
@@ -223,6 +223,6 @@ pub(super) async fn after(
 /// About how much memory a row takes, bytes.
 pub(super) fn row_bytes(row: &[Value]) -> usize {
     row.iter()
-        .map(|value| size_of::<Value>() + nodedb_query::value_bytes(value))
+        .map(|value| size_of::<Value>() + nodedb_expr::expr::simple::value_bytes(value))
         .sum()
 }

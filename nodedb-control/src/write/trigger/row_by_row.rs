@@ -10,10 +10,10 @@ use arrow::array::RecordBatch;
 use futures::StreamExt;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{Lock, RowWrite};
-use nodedb_query::plan::trigger::{
+use nodedb_planner::plan::trigger::{
     Candidate, Input, RowByRow, RowSink, Triggers, version_of, without_generated,
 };
-use nodedb_query::plan::{
+use nodedb_planner::plan::{
     self, Arbiters, Change, CheckQueries, Folded, Staged, affected_twice, merged_twice,
 };
 use nodedb_types::trigger::{Event, Timing};

@@ -15,16 +15,20 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use bytes::BytesMut;
 use nodedb_bridge::account::Charge;
-use nodedb_query::catalog::CatalogType;
-use nodedb_sql::name;
+use nodedb_control::node::listed::{Details, Listing};
+use nodedb_control::node::plans::{Kind, Prepared};
+use nodedb_control::session::Session;
+use nodedb_control::session::execution::{Execution, Tag};
+use nodedb_control::session::kept::{Evicted, KeptStatement, Paused};
+use nodedb_control::session::transaction::Status;
+use nodedb_expr::catalog::CatalogType;
 use nodedb_sql::statement::cursor::PreparedStatement;
 use nodedb_sql::statement::setting::{Discard, SettingStatement};
-use nodedb_types::budget;
+use nodedb_sql::{name, parse};
 use nodedb_types::limits::PREPARED_PER_SESSION_MAX;
 use nodedb_types::text::encoding::Encoding;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
-pub(super) use self::run::execute;
 use super::copy::{copy, copy_to};
 use super::frame::{Bind, Format, Message, Target};
 use super::parameters::Decoder;
@@ -34,13 +38,8 @@ use super::socket::{End, Socket};
 use super::value;
 use crate::buffers::Reservation;
 use crate::shared::Listening;
-use nodedb_control::node::listed::{Details, Listing};
-use nodedb_control::node::plans::{Kind, Prepared};
-use nodedb_control::session::Session;
-use nodedb_control::session::execution::{Execution, Tag};
-use nodedb_control::session::kept::{Evicted, KeptStatement, Paused};
-use nodedb_control::session::transaction::Status;
-use nodedb_sql::parse;
+
+pub(super) use self::run::execute;
 
 /// OID that a client gives a parameter whose type it leaves open: none, or `unknown`.
 const UNKNOWN_OIDS: [u32; 2] = [0, 705];

@@ -3,10 +3,11 @@
 //! A key is identified by its item, not only by its expression: `SELECT g a, g b … GROUP BY a, ROLLUP (b)`
 //! has two keys, and one of them is NULL in the total row.
 
+use nodedb_expr::function::compare::require_equality;
+
 use super::*;
 use crate::bind::name::fold_case;
 use crate::bind::select::{ordinal, refuse_text_constant};
-use crate::function::compare::require_equality;
 
 impl Binder<'_> {
     /// Adds a key unless it is there; returns its position.

@@ -1,17 +1,17 @@
 //! `f(direct arguments) WITHIN GROUP (ORDER BY keys)`, as a function of the array of the keys.
 
+use nodedb_expr::aggregate::ordered_set::{FINISH, ORDERED_SETS, direction};
+use nodedb_expr::coercion::{casts_implicitly, common_type, plain};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::resolve::undefined;
+use nodedb_expr::rel::{AggregateCall, AggregateKind, SortKey};
+use nodedb_expr::type_name::array_type;
 use nodedb_types::datatype::RowType;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::{self, Spanned};
 
-use crate::aggregate::ordered_set::{FINISH, ORDERED_SETS, direction};
 use crate::bind::select::sort_key;
 use crate::bind::{Binder, record, type_of};
-use crate::coercion::{casts_implicitly, common_type, plain};
-use crate::expr::Expr;
-use crate::expr::rel::{AggregateCall, AggregateKind, SortKey};
-use crate::function::resolve::undefined;
-use crate::type_name::array_type;
 
 /// What the final function needs besides the array.
 #[derive(Default)]

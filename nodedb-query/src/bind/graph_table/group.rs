@@ -3,6 +3,10 @@
 //! Outside of its own pattern it can be used only in an aggregate, as in `sum(e.km)`. The walk gives each such property as
 //! an array, and the aggregate becomes a subquery over the elements of these arrays.
 
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::{
+    AggregateCall, AggregateKind, ColumnId, Rel, SetCall, SortKey, Subquery, SubqueryKind,
+};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use super::pattern::Variable;
@@ -11,10 +15,6 @@ use crate::bind::Binder;
 use crate::bind::aggregate::Grouping;
 use crate::bind::name::NamedColumn;
 use crate::bind::set::no_columns;
-use crate::expr::Expr;
-use crate::expr::rel::{
-    AggregateCall, AggregateKind, ColumnId, Rel, SetCall, SortKey, Subquery, SubqueryKind,
-};
 
 impl Binder<'_> {
     /// Declares a group variable, and returns its columns.

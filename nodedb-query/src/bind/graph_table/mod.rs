@@ -13,6 +13,12 @@ mod walk;
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::coercion::common_type;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::rel::{ColumnId, JoinKind, Query, Rel, Scan, SetKind};
+use nodedb_planner::relational::visible;
 use nodedb_sql::extension;
 use nodedb_sql::graph_table::{Direction, GraphTable};
 use nodedb_types::{DataType, Failure, Result, Value};
@@ -24,12 +30,6 @@ use super::from::named;
 use super::name::{NamedColumn, NamedRelation, Scope};
 use super::property_graph::{ElementRows, NamedGraph};
 use super::set::no_columns;
-use crate::catalog::ResultColumn;
-use crate::coercion::common_type;
-use crate::expr::Expr;
-use crate::expr::rel::{ColumnId, JoinKind, Query, Rel, Scan, SetKind};
-use crate::function::compare::CompareOp;
-use crate::planner::visible;
 use pattern::{Branch, Hop, Kind, Mentions, Pattern, Variable};
 use walk::OpenWalk;
 

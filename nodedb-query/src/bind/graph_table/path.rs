@@ -3,6 +3,11 @@
 //! A path variable is a relation with the columns of [`PATH_FUNCTIONS`], and `path_length(p)` means `p.path_length`. An
 //! array over a path is the concatenation of its single elements and of the arrays that its walks give.
 
+use nodedb_expr::coercion::{is_integer, plain};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::array::{MADE, TEXTS};
+use nodedb_expr::function::path::{ALL_DIFFERENT, ELEMENT_ID};
+use nodedb_expr::type_name::array_type;
 use nodedb_sql::graph_table::{PathMode, Selector};
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Result, Value};
@@ -15,11 +20,6 @@ use crate::bind::Binder;
 use crate::bind::name::fold_case;
 use crate::bind::property_graph::ElementRows;
 use crate::bind::record::call;
-use crate::coercion::{is_integer, plain};
-use crate::expr::Expr;
-use crate::function::array::{MADE, TEXTS};
-use crate::function::path::{ALL_DIFFERENT, ELEMENT_ID};
-use crate::type_name::array_type;
 
 const PATH_FUNCTIONS: [&str; 4] = ["path_length", "vertices", "edges", "path_cost"];
 

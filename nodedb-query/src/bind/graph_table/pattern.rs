@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use nodedb_expr::property_graph::PropertyGraph;
 use nodedb_sql::graph_table::{
     Direction, EdgePattern, ElementPattern, GraphTable, PathMode, PathPattern, Selector,
 };
@@ -9,8 +10,6 @@ use nodedb_sql::name::lowered;
 use nodedb_sql::print::Edits;
 use nodedb_types::{Failure, Result, SqlState, budget};
 use sqlparser::ast::{Expr, SelectItem, SelectItemQualifiedWildcardKind};
-
-use crate::property_graph::PropertyGraph;
 
 /// The most combinations of tables and directions that one pattern may stand for.
 const BRANCHES_MAX: usize = 256;

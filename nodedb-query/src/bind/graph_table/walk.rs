@@ -1,5 +1,10 @@
 //! Binds a quantified edge pattern to a [`Walk`].
 
+use nodedb_expr::coercion::{is_integer, is_number, plain};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::walk::{EdgeTable, VertexTable, Walk, WalkEnd};
+use nodedb_expr::rel::{ColumnId, Rel, Scan};
+use nodedb_expr::type_name::array_type;
 use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::trigger::Timing;
 use nodedb_types::{DataType, Failure, Result, SqlState};
@@ -10,11 +15,6 @@ use super::{Match, Parts, columns_in, filtered, scan_of};
 use crate::bind::name::NamedColumn;
 use crate::bind::property_graph::ElementRows;
 use crate::bind::{Binder, Clause};
-use crate::coercion::{is_integer, is_number, plain};
-use crate::expr::Expr;
-use crate::expr::rel::walk::{EdgeTable, VertexTable, Walk, WalkEnd};
-use crate::expr::rel::{ColumnId, Rel, Scan};
-use crate::type_name::array_type;
 
 /// A walk that can still get more arrays.
 pub(super) struct OpenWalk {

@@ -14,13 +14,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use nodedb_expr::catalog::{ResultColumn, VirtualTable};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::{ColumnId, JoinKind, Query, Rel, Scan, VirtualRef};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Result, Value};
 
 use super::{Incremental, result_column};
-use crate::catalog::{ResultColumn, VirtualTable};
-use crate::expr::Expr;
-use crate::expr::rel::{ColumnId, JoinKind, Query, Rel, Scan, VirtualRef};
 
 pub(super) struct Derivation {
     /// The chosen scans with their rows; `None` stands for no rows.

@@ -9,6 +9,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use nodedb_expr::algorithm::{Algorithm, Call, Options};
+use nodedb_expr::coercion::{casts_implicitly, common_type, is_integer, is_number, plain};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::name::{PG_CATALOG, name_parts, qualified, relation_name};
+use nodedb_expr::property_graph::{Element, PropertyGraph};
+use nodedb_expr::rel::Rel;
 use nodedb_sql::name::ident;
 use nodedb_types::datatype::RowType;
 use nodedb_types::value::Element as ArrayElement;
@@ -16,15 +22,9 @@ use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArgOperator};
 
 use super::{ElementRows, NamedGraph};
-use crate::algorithm::{Algorithm, Call, Options};
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, NamedRelation, fold_case};
 use crate::bind::{Binder, type_of};
-use crate::coercion::{casts_implicitly, common_type, is_integer, is_number, plain};
-use crate::expr::Expr;
-use crate::expr::rel::Rel;
-use crate::name::{PG_CATALOG, name_parts, qualified, relation_name};
-use crate::property_graph::{Element, PropertyGraph};
 
 const TEXT: DataType = DataType::Text(None);
 

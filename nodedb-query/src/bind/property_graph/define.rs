@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use nodedb_expr::coercion::{is_integer, plain};
+use nodedb_expr::name::schema_and_name;
+use nodedb_expr::property_graph::{Element, Label, PropertyGraph};
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::{fold, ident};
 use nodedb_sql::statement::property_graph::{CreateGraph, ElementTable, End, Properties};
@@ -12,10 +15,7 @@ use sqlparser::ast;
 
 use crate::bind::name::{NamedColumn, NamedRelation};
 use crate::bind::{Binder, view_of};
-use crate::coercion::{is_integer, plain};
 use crate::context::BindContext;
-use crate::name::schema_and_name;
-use crate::property_graph::{Element, Label, PropertyGraph};
 
 /// An element table with its defaults filled in.
 struct Table<'a> {

@@ -7,16 +7,16 @@ mod define;
 
 use std::sync::Arc;
 
+use nodedb_expr::expr::Expr;
+use nodedb_expr::name::schema_and_name;
+use nodedb_expr::property_graph::{ElementQuery, PropertyGraph};
+use nodedb_expr::rel::Rel;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast;
 
 use super::from::named;
 use super::name::{NamedRelation, Scope};
 use super::{Binder, Clause};
-use crate::expr::Expr;
-use crate::expr::rel::Rel;
-use crate::name::schema_and_name;
-use crate::property_graph::{ElementQuery, PropertyGraph};
 
 pub use define::graph_of;
 

@@ -2,6 +2,11 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::coercion::casts_on_assignment;
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::routine::{Callee, Form, Routine, RoutineKind};
+use nodedb_planner::plan::Projection;
 use nodedb_sql::parse::Statement;
 use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::pseudo::RECORD;
@@ -11,12 +16,7 @@ use sqlparser::ast;
 use super::overload::Actual;
 use crate::bind::resolve::Resolver;
 use crate::bind::{Binder, Variables, bind_with};
-use crate::catalog::ResultColumn;
-use crate::coercion::casts_on_assignment;
 use crate::context::BindContext;
-use crate::expr::{ColumnId, Expr};
-use crate::plan::Projection;
-use crate::routine::{Callee, Form, Routine, RoutineKind};
 
 impl Variables {
     /// The names under which the SQL body of a callee finds its arguments. `is_result`: for the statement that gives the
@@ -149,7 +149,7 @@ const TEXT_COLUMN: ResultColumn = ResultColumn {
     name: String::new(),
     data_type: DataType::Text(None),
     shown_as: None,
-    source: crate::catalog::ColumnSource {
+    source: nodedb_expr::catalog::ColumnSource {
         table: 0,
         number: 0,
     },

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::routine::Routine;
 use nodedb_sql::parse;
 use nodedb_types::access::Condition;
 use nodedb_types::schema::View;
@@ -13,7 +14,6 @@ use super::RoutineState;
 use crate::bind::Binder;
 use crate::bind::resolve::Resolver;
 use crate::context::BindContext;
-use crate::routine::Routine;
 
 /// A stored text that can call routines.
 #[derive(Clone, Copy)]

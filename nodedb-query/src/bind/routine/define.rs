@@ -1,5 +1,10 @@
 //! `CREATE FUNCTION` and `CREATE PROCEDURE`: from the statement to a definition, with PostgreSQL's rules and messages.
 
+use nodedb_expr::coercion::{casts_on_assignment, plain};
+use nodedb_expr::name::{name_parts, schema_and_name};
+use nodedb_expr::routine::{
+    Attributes, Declared, Form, Language, Mode, Parameter, Polymorphic, Routine, RoutineKind, Shape,
+};
 use nodedb_sql::name::fold;
 use nodedb_sql::print;
 use nodedb_sql::statement::routine::{
@@ -15,12 +20,7 @@ use super::overload::{Actual, Wanted};
 use crate::bind::name::fold_case;
 use crate::bind::resolve::Resolver;
 use crate::bind::{Binder, type_of};
-use crate::coercion::{casts_on_assignment, plain};
 use crate::context::BindContext;
-use crate::name::{name_parts, schema_and_name};
-use crate::routine::{
-    Attributes, Declared, Form, Language, Mode, Parameter, Polymorphic, Routine, RoutineKind, Shape,
-};
 
 fn invalid<T>(message: impl Into<String>) -> Result<T> {
     Err(Failure::new(

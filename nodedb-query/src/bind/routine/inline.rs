@@ -5,6 +5,9 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::coercion::casts_on_assignment;
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::routine::{Callee, Form, Language};
 use nodedb_sql::parse::Statement;
 use nodedb_sql::query::is_bare_select;
 use nodedb_types::name::{PUBLIC, SearchPath};
@@ -14,9 +17,6 @@ use sqlparser::ast::{self, SelectItem, SetExpr};
 use crate::bind::Binder;
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, Scope};
-use crate::coercion::casts_on_assignment;
-use crate::expr::{ColumnId, Expr};
-use crate::routine::{Callee, Form, Language};
 
 /// Levels of functions that are inlined into each other. Deeper ones are called.
 const DEPTH_MAX: usize = 8;

@@ -20,6 +20,18 @@ mod statement;
 
 use std::sync::Arc;
 
+use nodedb_expr::aggregate::Aggregate;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::extension::Package;
+use nodedb_expr::function::resolve::resolve;
+use nodedb_expr::function::set::{is_set_function, record};
+use nodedb_expr::function::{Argument, absent, highlight, overloads};
+use nodedb_expr::name::{PG_CATALOG, denied, name_parts, schema_and_name};
+use nodedb_expr::rel::{SetCall, SetCallKind};
+use nodedb_expr::routine::{
+    Callee, Compiled, Declared, Routine, RoutineKind, internal_routines, not_callable,
+};
+use nodedb_expr::type_name::array_type;
 use nodedb_sql::print::Edits;
 use nodedb_sql::{extension, name, parse};
 use nodedb_types::access::{ObjectKind, Privilege};
@@ -31,18 +43,6 @@ use sqlparser::tokenizer::{Location, Span};
 
 use super::name::{Scope, fold_case};
 use super::{Binder, type_of};
-use crate::aggregate::Aggregate;
-use crate::expr::Expr;
-use crate::expr::rel::{SetCall, SetCallKind};
-use crate::extension::Package;
-use crate::function::resolve::resolve;
-use crate::function::set::{is_set_function, record};
-use crate::function::{Argument, absent, highlight, overloads};
-use crate::name::{PG_CATALOG, denied, name_parts, schema_and_name};
-use crate::routine::{
-    Callee, Compiled, Declared, Routine, RoutineKind, internal_routines, not_callable,
-};
-use crate::type_name::array_type;
 use overload::{Actual, Candidate, Given, Wanted};
 
 /// Words of the grammar that look like calls.
@@ -625,7 +625,7 @@ fn fields_of(data_type: DataType) -> Vec<(String, DataType)> {
 pub fn is_built_in(name: &str) -> bool {
     !overloads(name).is_empty()
         || Aggregate::named(name).is_some()
-        || crate::aggregate::ordered_set::ORDERED_SETS
+        || nodedb_expr::aggregate::ordered_set::ORDERED_SETS
             .iter()
             .any(|(own, _)| *own == name)
         || is_set_function(name)
@@ -653,7 +653,7 @@ pub fn has_built_in_meaning(name: &str) -> bool {
         || nodedb_bridge::op::text::function_named(name).is_some()
         || highlight::FUNCTIONS.iter().any(|own| own.name == name)
         || super::populate::Populate::named(name).is_some()
-        || crate::algorithm::Algorithm::named(name).is_some()
+        || nodedb_expr::algorithm::Algorithm::named(name).is_some()
 }
 
 /// The built-in function that would be called if there were no routine.

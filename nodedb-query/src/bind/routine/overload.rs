@@ -5,12 +5,11 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::coercion::{casts_implicitly, category, common_type, is_preferred, plain};
+use nodedb_expr::routine::{Mode, Polymorphic, Routine, RoutineKind, Shape};
+use nodedb_expr::type_name::array_type;
 use nodedb_types::datatype::table::range::{KINDS, Kind};
 use nodedb_types::{DataType, Failure, Result, SqlState};
-
-use crate::coercion::{casts_implicitly, category, common_type, is_preferred, plain};
-use crate::routine::{Mode, Polymorphic, Routine, RoutineKind, Shape};
-use crate::type_name::array_type;
 
 /// What an argument is converted to.
 #[derive(Clone, Copy, PartialEq, Debug)]

@@ -1,5 +1,7 @@
 //! The types that the declarations of a PL/pgSQL body name.
 
+use nodedb_expr::routine::Routine;
+use nodedb_expr::routine::plpgsql::signature;
 use nodedb_sql::build::Sql;
 use nodedb_sql::plpgsql::{self, Type, compilation_context};
 use nodedb_sql::sql;
@@ -9,8 +11,6 @@ use sqlparser::ast;
 
 use crate::bind::{bind, resolve_type};
 use crate::context::BindContext;
-use crate::routine::Routine;
-use crate::routine::plpgsql::signature;
 
 /// Checks the syntax of a new body, and that the types of its variables exist.
 pub fn check(routine: &Routine, context: &BindContext<'_>) -> Result<()> {

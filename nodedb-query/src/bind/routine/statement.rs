@@ -2,6 +2,10 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::{Query, Rel, SetCall};
+use nodedb_expr::routine::{Callee, ProcedureCall, RoutineKind};
 use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::pseudo::RECORD;
 use nodedb_types::{DataType, Failure, Result, SqlState};
@@ -12,10 +16,6 @@ use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, NamedRelation, fold_case};
 use crate::bind::set::no_columns;
 use crate::bind::{Binder, Template};
-use crate::catalog::ResultColumn;
-use crate::expr::Expr;
-use crate::expr::rel::{Query, Rel, SetCall};
-use crate::routine::{Callee, ProcedureCall, RoutineKind};
 
 impl Binder<'_> {
     /// A call in `FROM`; `None` if it is not a routine's.

@@ -8,14 +8,14 @@
 //!
 //! Beside `facet` or `rrf`, `count(*) OVER ()` is the facet of a constant.
 
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::function::search::FACET_VALUES;
+use nodedb_expr::rel::{SetCall, SetCallKind, WindowCall, WindowKind};
+use nodedb_planner::relational::row_number;
 use nodedb_types::limits::FACETS_MAX;
 
 use super::search::{Windows, aggregate_of, ascending, compared, filtered, is_null, null};
 use super::*;
-use crate::expr::rel::{SetCall, SetCallKind, WindowCall, WindowKind};
-use crate::function::compare::CompareOp;
-use crate::function::search::FACET_VALUES;
-use crate::planner::row_number;
 
 const JSONB: DataType = DataType::Jsonb;
 
@@ -70,10 +70,10 @@ impl Binder<'_> {
             }
             ref other => {
                 let types = vec![None; other.len()];
-                return Err(crate::function::resolve::undefined("facet", &types));
+                return Err(nodedb_expr::function::resolve::undefined("facet", &types));
             }
         };
-        crate::function::compare::require_equality([value.data_type()])?;
+        nodedb_expr::function::compare::require_equality([value.data_type()])?;
         Ok(WindowCall {
             kind: WindowKind::Facet,
             arguments: vec![value, limit],

@@ -1,9 +1,12 @@
 //! `ORDER BY rrf(ranking, …) DESC`: reciprocal rank fusion.
 //!
 //! 1. Each ranking is a top-k query over the rows of the WHERE clause, so it uses its index. It returns only keys.
-//! 2. The lists of keys are fused ([`crate::function::search`]).
+//! 2. The lists of keys are fused ([`nodedb_expr::function::search`]).
 //! 3. The query reads the best rows by key, and computes its select list for them alone.
 
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::function::search::{FUSED_KEYS, FUSED_SCORE, KEYS, WEIGHTS};
+use nodedb_expr::rel::{Scan, WindowCall, WindowKind};
 use nodedb_types::limits::RANKINGS_MAX;
 
 use super::search::{
@@ -12,9 +15,6 @@ use super::search::{
 };
 use super::*;
 use crate::bind::record::call;
-use crate::expr::rel::{Scan, WindowCall, WindowKind};
-use crate::function::compare::CompareOp;
-use crate::function::search::{FUSED_KEYS, FUSED_SCORE, KEYS, WEIGHTS};
 
 /// The least number of rows that are taken from each ranking, unless the call says otherwise.
 const DEPTH_DEFAULT: i64 = 100;
@@ -136,7 +136,7 @@ impl Binder<'_> {
             kind: WindowKind::Fusion,
             arguments: options.collect(),
             returns: DataType::Float8,
-            ..crate::planner::row_number(Vec::new(), order)
+            ..nodedb_planner::relational::row_number(Vec::new(), order)
         })
     }
 

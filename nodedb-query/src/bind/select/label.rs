@@ -73,7 +73,7 @@ fn strong_name(e: &ast::Expr) -> Option<String> {
 }
 
 fn type_label(declared: &ast::DataType) -> String {
-    match crate::type_name::data_type(declared) {
+    match nodedb_expr::type_name::data_type(declared) {
         Ok(data_type) if matches!(declared, ast::DataType::Array(_)) => {
             data_type.element_or_self().catalog_name().into_owned()
         }

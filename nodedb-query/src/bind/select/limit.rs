@@ -4,13 +4,13 @@
 //! count from a subquery, and for `WITH TIES`, a window numbers the rows and a filter keeps the wanted
 //! ones. Ties share their rank, so the ties of the last row are kept.
 
+use nodedb_expr::coercion::casts_on_assignment;
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::rel::{WindowCall, WindowKind};
 use sqlparser::ast;
 
 use super::search::{bigint, compared};
 use super::*;
-use crate::coercion::casts_on_assignment;
-use crate::expr::rel::{WindowCall, WindowKind};
-use crate::function::compare::CompareOp;
 
 /// What a query's tail says of the number of rows.
 #[derive(Clone, Default)]

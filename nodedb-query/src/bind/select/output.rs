@@ -1,7 +1,8 @@
 //! The end of a SELECT: its select list, DISTINCT and ORDER BY as operators.
 
+use nodedb_expr::function::compare::require_equality;
+
 use super::*;
-use crate::function::compare::require_equality;
 
 /// Fails with 42P10 unless the order begins with the expressions of `DISTINCT ON`.
 pub(super) fn check_distinct_on(on: &[Expr], keys: &[SortKey]) -> Result<()> {
@@ -27,7 +28,10 @@ impl Binder<'_> {
         });
         Rel::Window {
             input: Box::new(rel),
-            calls: vec![(id, crate::planner::row_number(Vec::new(), Vec::new()))],
+            calls: vec![(
+                id,
+                nodedb_planner::relational::row_number(Vec::new(), Vec::new()),
+            )],
         }
     }
 

@@ -3,15 +3,16 @@
 //!
 //! They are collected like window functions, and allowed in the same places. Then each becomes uncorrelated subqueries
 //! over copies of the query's rows. The executor evaluates those first, at the statement's snapshot, and the copies share
-//! their evaluated set ([`crate::expr::rel::hints`]). A copy includes the row policies, so nothing else has to apply them.
+//! their evaluated set ([`nodedb_expr::rel::hints`]). A copy includes the row policies, so nothing else has to apply them.
+
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::function::search::PAGE_END;
+use nodedb_expr::rel::recursion::is_in_recursion;
+use nodedb_expr::rel::{Scan, WindowCall, WindowKind};
+use nodedb_planner::relational::visible;
 
 use super::*;
 use crate::bind::record::call;
-use crate::expr::rel::recursion::is_in_recursion;
-use crate::expr::rel::{Scan, WindowCall, WindowKind};
-use crate::function::compare::CompareOp;
-use crate::function::search::PAGE_END;
-use crate::planner::visible;
 
 /// An operator counts as so many expressions. Nested calls copy copies, and must soon reach the statement's limit.
 const OPERATOR_SIZE: usize = 50;

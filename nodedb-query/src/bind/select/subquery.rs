@@ -1,9 +1,10 @@
 //! Subqueries as expressions: scalar, `EXISTS`, `IN`, and compared with `ANY` or `ALL`.
 
+use nodedb_expr::rel::SortKey;
+use nodedb_expr::type_name::array_type;
+
 use super::super::row::row_of;
 use super::*;
-use crate::expr::rel::SortKey;
-use crate::type_name::array_type;
 
 impl Binder<'_> {
     pub(in crate::bind) fn scalar_subquery(&mut self, query: &ast::Query) -> Result<Expr> {
@@ -104,7 +105,7 @@ impl Binder<'_> {
         let op = match kind {
             SubqueryKind::Any(op) | SubqueryKind::All(op) => op,
             SubqueryKind::Scalar | SubqueryKind::Exists | SubqueryKind::In => {
-                crate::function::compare::CompareOp::Eq
+                nodedb_expr::function::compare::CompareOp::Eq
             }
         };
         let inner = Expr::column(*id, column.data_type);
@@ -121,7 +122,8 @@ impl Binder<'_> {
         };
         if !matches!(
             op,
-            crate::function::compare::CompareOp::Eq | crate::function::compare::CompareOp::NotEq
+            nodedb_expr::function::compare::CompareOp::Eq
+                | nodedb_expr::function::compare::CompareOp::NotEq
         ) && self.apply_collation(&mut [operand.clone(), inner.clone()])?
         {
             return Err(Failure::unsupported(

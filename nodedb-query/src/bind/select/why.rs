@@ -7,6 +7,9 @@
 
 mod condition;
 
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::function::search::ERROR_OF;
+use nodedb_expr::rel::Scan;
 use nodedb_sql::print;
 
 use self::condition::Condition;
@@ -16,9 +19,6 @@ use super::search::{
 };
 use super::*;
 use crate::bind::record::call;
-use crate::expr::rel::Scan;
-use crate::function::compare::CompareOp;
-use crate::function::search::ERROR_OF;
 
 const WHAT: &str = "EXPLAIN WHY";
 const TEXT: DataType = DataType::Text(None);

@@ -5,16 +5,16 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::expr::Expr;
+use nodedb_expr::name::schema_and_name;
+use nodedb_expr::rel::Scan;
+use nodedb_planner::access::expression_index::partial;
 use nodedb_sql::extension::{self, Arbiter};
 use nodedb_types::{Collection, Failure, Index, Result, SqlState};
 use sqlparser::ast;
 
 use crate::bind::Binder;
 use crate::bind::name::{NamedRelation, fold_case};
-use crate::expr::Expr;
-use crate::expr::rel::Scan;
-use crate::name::schema_and_name;
-use crate::rules::expression_index::partial;
 
 /// What stands behind ON CONFLICT.
 struct Target {

@@ -1,11 +1,11 @@
 //! The `SET` list of an UPDATE, and the columns that it changes.
 
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::Scan;
 use nodedb_types::{Failure, Result, SqlState};
 use sqlparser::ast;
 
 use crate::bind::row::row_of;
-use crate::expr::Expr;
-use crate::expr::rel::Scan;
 
 /// Columns that a statement changes, with those that are generated from them.
 pub(super) fn with_generated(

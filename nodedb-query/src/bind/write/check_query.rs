@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::{ColumnId, Query, Rel, Scan};
+use nodedb_planner::plan::row_checks::RowCheck;
+use nodedb_planner::plan::{CheckQuery, Checked, Violation};
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use super::target::Target;
 use crate::bind::Binder;
-use crate::catalog::ResultColumn;
-use crate::expr::Expr;
-use crate::expr::rel::{ColumnId, Query, Rel, Scan};
-use crate::plan::row_checks::RowCheck;
-use crate::plan::{CheckQuery, Checked, Violation};
 
 /// Conditions over the target's scan, each with the rows that must satisfy it.
 #[derive(Clone, Default)]

@@ -2,6 +2,11 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::expr::Expr;
+use nodedb_expr::name::schema_and_name;
+use nodedb_expr::rel::{ColumnId, Scan};
+use nodedb_planner::plan::Checked;
+use nodedb_planner::plan::row_checks::RowCheck;
 use nodedb_sql::extension::{self, Arbiter};
 use nodedb_types::access::PolicyCommand;
 use nodedb_types::schema::IndexState;
@@ -12,11 +17,6 @@ use super::check_query::Conditions;
 use super::target::Target;
 use crate::bind::Binder;
 use crate::bind::name::{NamedRelation, Scope};
-use crate::expr::Expr;
-use crate::expr::rel::{ColumnId, Scan};
-use crate::name::schema_and_name;
-use crate::plan::Checked;
-use crate::plan::row_checks::RowCheck;
 
 #[derive(Clone)]
 pub(super) struct Conflict {

@@ -1,6 +1,9 @@
 //! Writes of documents: single fields, which are named like columns, and whole documents, whose members
 //! go to the columns of the same names.
 
+use nodedb_expr::expr::{Expr, Unknown};
+use nodedb_expr::function::document::{CHECKED, REST, SET, UNSET};
+use nodedb_expr::name::name_parts;
 use nodedb_sql::extension::is_unset;
 use nodedb_types::schema::{DOCUMENT, Identity};
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
@@ -9,9 +12,6 @@ use sqlparser::tokenizer::Span;
 
 use crate::bind::sequence::is_default;
 use crate::bind::{Binder, document, type_of};
-use crate::expr::{Expr, Unknown};
-use crate::function::document::{CHECKED, REST, SET, UNSET};
-use crate::name::name_parts;
 
 /// What makes an object of names and values.
 const OBJECT: &str = "jsonb_build_object";

@@ -4,6 +4,9 @@
 //! symbolically: every step has the condition under which it is reached, and `NEW.c := e` makes the column's value
 //! `CASE WHEN reached THEN e ELSE value END`. If any of the triggers does something else, all of them are interpreted.
 
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::Scan;
+use nodedb_expr::routine::{Language, plpgsql};
 use nodedb_sql::parse::{self, Statement};
 use nodedb_sql::plpgsql::{Access, Action, Body, Operand, SqlId, TRIGGER_VARIABLES};
 use nodedb_sql::print;
@@ -13,9 +16,6 @@ use sqlparser::ast;
 
 use super::trigger::{Versions, is_fired};
 use crate::bind::Binder;
-use crate::expr::Expr;
-use crate::expr::rel::Scan;
-use crate::routine::{Language, plpgsql};
 
 /// The slot of `NEW`.
 const NEW: usize = 0;

@@ -3,13 +3,13 @@
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::schedule;
+use nodedb_planner::plan::trigger::{Input, RowByRow, RowSink, batch_of};
+use nodedb_planner::plan::{Arbiters, CheckQueries};
 use nodedb_types::Value;
 use nodedb_types::trigger::Timing;
 
 use super::conflict::Action;
 use super::*;
-use crate::plan::trigger::{Input, RowByRow, RowSink, batch_of};
-use crate::plan::{Arbiters, CheckQueries};
 
 /// The scan that is written, its new values, and the columns of what it is joined with.
 type Changed<'a> = (
@@ -84,14 +84,14 @@ impl WriteTemplate {
                     has_arbiters: arbiters.is_some(),
                 };
                 WriteSource::Read {
-                    read: Box::new(rules::plan_query(query.clone(), given)?),
+                    read: Box::new(access::plan_query(query.clone(), given)?),
                     sink: self.sink(kind, checks, given)?,
                 }
             }
             WriteKind::Merge { query, commands } => {
                 let commands = commands.clone();
                 WriteSource::Read {
-                    read: Box::new(rules::plan_query(query.clone(), given)?),
+                    read: Box::new(access::plan_query(query.clone(), given)?),
                     sink: self.sink(SinkKind::Merge { commands }, checks, given)?,
                 }
             }
@@ -156,7 +156,7 @@ impl WriteTemplate {
     /// All that the write reads or is given, in the form that its sink takes.
     pub(super) fn input(&self, given: &Given<'_>) -> Result<Input> {
         let read =
-            |query| Ok::<_, Failure>(Input::Read(Box::new(rules::plan_query(query, given)?)));
+            |query| Ok::<_, Failure>(Input::Read(Box::new(access::plan_query(query, given)?)));
         Ok(match &self.kind {
             WriteKind::Rows { rows, .. } => {
                 let values = |row: &Vec<Expr>| row.iter().map(|e| given.value(e)).collect();
@@ -377,7 +377,7 @@ impl WriteTemplate {
             None => SinkKind::Delete,
         };
         Ok(WriteSource::Read {
-            read: Box::new(rules::plan_query(read, given)?),
+            read: Box::new(access::plan_query(read, given)?),
             sink: self.sink(kind, checks, given)?,
         })
     }
@@ -395,7 +395,7 @@ impl WriteTemplate {
             return Ok(None);
         };
         let conjuncts = given.fold(predicate)?.conjuncts();
-        let Some((keys, rest)) = rules::keys_of(scan, conjuncts)? else {
+        let Some((keys, rest)) = access::keys_of(scan, conjuncts)? else {
             return Ok(None);
         };
         let condition = (!rest.is_empty()).then(|| Expr::all(rest));

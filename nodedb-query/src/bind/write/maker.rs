@@ -5,12 +5,12 @@
 
 use std::ops::Range;
 
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_planner::plan::types;
 use nodedb_types::{ShardId, Value, key, row};
 
 use super::*;
 use crate::Bound;
-use crate::catalog::environment::Environment;
-use crate::plan::types;
 
 /// Hidden keys that are taken at a time: four times as many as before, up to so many.
 const IDS_AT_ONCE_MAX: u64 = 16 << 10;
@@ -90,7 +90,7 @@ impl Bound {
                 .take(BATCH_ROWS)
                 .map(|row| row::RowView::new(row)?.to_values(&types));
             let values = values.collect::<Result<Vec<_>>>()?;
-            batches.push(crate::plan::trigger::batch_of(
+            batches.push(nodedb_planner::plan::trigger::batch_of(
                 types.iter().copied(),
                 &values,
             )?);

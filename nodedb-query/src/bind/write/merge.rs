@@ -4,6 +4,12 @@
 //! number, and a pair without one is left out; what becomes of the row is computed by that number. The
 //! [`Sink`](crate::plan::Sink) then knows for each row whether it is inserted, updated or deleted.
 
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::name::schema_and_name;
+use nodedb_expr::rel::{ColumnId, JoinKind, Rel, Scan};
+use nodedb_planner::plan::Command;
 use nodedb_sql::extension;
 use nodedb_types::access::Privilege;
 use nodedb_types::trigger::Event;
@@ -17,12 +23,6 @@ use super::{
 };
 use crate::bind::Binder;
 use crate::bind::name::{NamedRelation, Scope};
-use crate::catalog::ResultColumn;
-use crate::expr::Expr;
-use crate::expr::rel::{ColumnId, JoinKind, Rel, Scan};
-use crate::function::compare::CompareOp;
-use crate::name::schema_and_name;
-use crate::plan::Command;
 
 /// What a clause does to a row.
 enum Action {
@@ -253,7 +253,7 @@ impl Binder<'_> {
         let mut known = joined.columns();
         known.retain(|(id, _)| !scan.identity.contains(id));
         known.extend(identity.iter().copied());
-        let searches = crate::planner::visible(&joined).into_iter();
+        let searches = nodedb_planner::relational::visible(&joined).into_iter();
         let is_search = |id: ColumnId| self.extras.values().flatten().any(|x| x.column == id);
         let searches = searches.filter(|column| is_search(column.0) && !known.contains(column));
         known.extend(searches.collect::<Vec<_>>());

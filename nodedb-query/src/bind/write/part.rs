@@ -2,6 +2,11 @@
 //!
 //! They become an assignment of the whole column. Several of them to one column are applied in their order.
 
+use nodedb_expr::coercion::{casts_implicitly, casts_on_assignment};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::json_part::WITH_JSON_PART;
+use nodedb_expr::function::record::{OPEN_BOUND, WITH_PART};
+use nodedb_expr::rel::Scan;
 use nodedb_sql::extension::{slice_of, subscript_of};
 use nodedb_types::value::{Dimension, Element};
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
@@ -12,11 +17,6 @@ use crate::bind::expression::number;
 use crate::bind::name::fold_case;
 use crate::bind::record::call;
 use crate::bind::{Binder, type_of};
-use crate::coercion::{casts_implicitly, casts_on_assignment};
-use crate::expr::Expr;
-use crate::expr::rel::Scan;
-use crate::function::json_part::WITH_JSON_PART;
-use crate::function::record::{OPEN_BOUND, WITH_PART};
 
 /// Positions of columns, and rows with a value for each of them.
 type InsertedRows = (Vec<usize>, Vec<Vec<Expr>>);

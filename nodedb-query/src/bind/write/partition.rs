@@ -13,6 +13,16 @@ use std::sync::Arc;
 
 use arrow::array::{RecordBatch, new_null_array};
 use nodedb_bridge::plan::OutputColumn;
+use nodedb_expr::batch::arrow_failure;
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::expr::fold::Given;
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::partition::{Child, Leaf, Level, Partitions, has_same_key, take};
+use nodedb_expr::rel::Scan;
+use nodedb_planner::access::{self, partitions};
+use nodedb_planner::plan::partition::{PartitionedWrite, Routed, Router};
+use nodedb_planner::plan::trigger::{Input, Triggers};
+use nodedb_planner::plan::{Command, Plan, ROW_IDENTITY, Returning, WritePlan, WriteSource};
 use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::trigger::{Event, Timing};
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, Value};
@@ -20,18 +30,8 @@ use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, Value};
 use super::check_query::Conditions;
 use super::conflict::{Action, Conflict};
 use super::{WriteKind, WriteTemplate, instantiate, with_generated};
-use crate::batch::arrow_failure;
 use crate::bind::Binder;
 use crate::bind::partition::relation_over;
-use crate::catalog::environment::Environment;
-use crate::expr::fold::Given;
-use crate::expr::partition::{Child, Leaf, Level, Partitions, has_same_key, take};
-use crate::expr::rel::Scan;
-use crate::expr::{ColumnId, Expr};
-use crate::plan::partition::{PartitionedWrite, Routed, Router};
-use crate::plan::trigger::{Input, Triggers};
-use crate::plan::{Command, Plan, ROW_IDENTITY, Returning, WritePlan, WriteSource};
-use crate::rules::{self, partitions};
 
 /// The writes of the leaves of one statement.
 pub(super) struct LeafWrites {
@@ -75,7 +75,7 @@ impl Destination<'_> {
         let oid = self.root.partitions.as_ref().map(|tree| tree.oid);
         let value = || {
             Expr::Constant(
-                crate::oid::table_oid(&self.scan.collection).into(),
+                nodedb_expr::oid::table_oid(&self.scan.collection).into(),
                 DataType::Int8,
             )
         };
@@ -154,7 +154,7 @@ impl Destination<'_> {
             .transpose()?;
         let condition =
             instantiate::own_condition(&rel, &scan, assignments.as_deref()).filter(|_| *alone);
-        let key = condition.and_then(|all| rules::FixedKey::of(&scan, &all.conjuncts()));
+        let key = condition.and_then(|all| access::FixedKey::of(&scan, &all.conjuncts()));
         Ok(WriteKind::Change {
             rel,
             scan,

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use nodedb_bridge::plan::OutputColumn;
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::expr::compiled::positioned;
+use nodedb_expr::rel::{ColumnId, Scan};
+use nodedb_planner::plan::{Projection, Returning};
 use nodedb_types::{DataType, Failure, Result};
 use sqlparser::ast;
 
 use crate::bind::Binder;
 use crate::bind::name::Scope;
-use crate::catalog::ResultColumn;
-use crate::expr::compiled::positioned;
-use crate::expr::rel::{ColumnId, Scan};
-use crate::plan::{Projection, Returning};
 
 impl Binder<'_> {
     #[allow(clippy::type_complexity)]

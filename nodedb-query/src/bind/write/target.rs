@@ -6,6 +6,10 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::expr::Expr;
+use nodedb_expr::name::{denied, name_parts, schema_and_name};
+use nodedb_expr::rel::{ColumnId, Rel, Scan};
+use nodedb_planner::plan::{Command, Violation};
 use nodedb_sql::extension::is_only;
 use nodedb_sql::name::ident;
 use nodedb_sql::parse;
@@ -23,10 +27,6 @@ use crate::bind::history::not_versioned;
 use crate::bind::name::{NamedColumn, NamedRelation, Scope, fold_case};
 use crate::bind::permit::Relation;
 use crate::context::BindContext;
-use crate::expr::Expr;
-use crate::expr::rel::{ColumnId, Rel, Scan};
-use crate::name::{denied, name_parts, schema_and_name};
-use crate::plan::{Command, Violation};
 
 const NO_SINGLE_TABLE: &str = "that do not select from a single table or view";
 const WINDOWS: &str = "that return window functions";

@@ -3,8 +3,9 @@
 //! The statement changes the rows whose period overlaps the portion, and an update also cuts their period to it. The write
 //! pipeline then inserts what the old rows had outside of the portion.
 
+use nodedb_expr::function::compare::CompareOp;
+
 use super::*;
-use crate::function::compare::CompareOp;
 
 impl Binder<'_> {
     /// Restricts the rows of a write to a portion, and returns its ends. `assignments`: those of an update.

@@ -2,6 +2,12 @@
 
 use std::sync::Arc;
 
+use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::compiled::positioned;
+use nodedb_expr::expr::fold::Given;
+use nodedb_expr::rel::ColumnId;
+use nodedb_expr::routine::Callee;
+use nodedb_planner::plan::trigger::{Condition, PlannedTrigger, Triggers};
 use nodedb_sql::statement::trigger::Definition;
 use nodedb_sql::{parse, print};
 use nodedb_types::schema::ReferenceAction;
@@ -13,12 +19,6 @@ use crate::bind::Binder;
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, NamedRelation, Scope};
 use crate::context::BindContext;
-use crate::expr::Expr;
-use crate::expr::compiled::positioned;
-use crate::expr::fold::Given;
-use crate::expr::rel::ColumnId;
-use crate::plan::trigger::{Condition, PlannedTrigger, Triggers};
-use crate::routine::Callee;
 
 /// The ids of a table's columns in the old and in the new row.
 pub(in crate::bind) struct Versions {
@@ -82,7 +82,7 @@ pub fn trigger_condition(
 pub fn truncate_triggers(
     table: &Collection,
     context: &BindContext<'_>,
-    environment: &crate::catalog::environment::Environment,
+    environment: &nodedb_expr::catalog::environment::Environment,
 ) -> Result<Option<Arc<Triggers>>> {
     let bound = Binder::new(context, &[]).triggers(table, &[Event::Truncate], &[], false)?;
     bound
@@ -95,7 +95,7 @@ pub fn async_trigger(
     table: &Collection,
     definition: &Arc<Trigger>,
     context: &BindContext<'_>,
-    environment: &crate::catalog::environment::Environment,
+    environment: &nodedb_expr::catalog::environment::Environment,
 ) -> Result<Vec<PlannedTrigger>> {
     let mut binder = Binder::new(context, &[]);
     let callee = Arc::new(Callee::of_trigger(binder.trigger_function(definition)?));
@@ -183,7 +183,7 @@ impl Binder<'_> {
     pub(super) fn trigger_function(
         &self,
         trigger: &Trigger,
-    ) -> Result<Arc<crate::routine::Routine>> {
+    ) -> Result<Arc<nodedb_expr::routine::Routine>> {
         let found = self.context.catalog.routine(trigger.routine);
         found.ok_or_else(|| {
             Failure::internal(format!("trigger \"{}\" has no function", trigger.name))

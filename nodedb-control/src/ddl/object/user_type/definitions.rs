@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use nodedb_bridge::port::TableEvent;
-use nodedb_query::routine::{Declared, Routine};
-use nodedb_query::user_type::{Body, UserType};
+use nodedb_expr::routine::{Declared, Routine};
+use nodedb_expr::user_type::{Body, UserType};
 use nodedb_query::{Place, rebound};
 use nodedb_types::access::Authority;
 use nodedb_types::schema::{Stream, View};
@@ -12,10 +12,9 @@ use nodedb_types::trigger::{Trigger, Triggers};
 use nodedb_types::value::Element;
 use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result};
 
+use crate::catalog::Snapshot;
 use crate::catalog::dependency::{Address, Part};
 use crate::catalog::object::{Kind, Object};
-
-use crate::catalog::Snapshot;
 use crate::catalog::type_use::{needed_by, stored_name, with_type_names};
 use crate::ddl::change::DdlContext;
 use crate::ddl::object::{routine, view};

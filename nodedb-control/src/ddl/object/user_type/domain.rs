@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use nodedb_query::user_type::{Body, Domain, UserType};
+use nodedb_expr::user_type::{Body, Domain, UserType};
 use nodedb_sql::name::fold;
 use nodedb_sql::print::stored_expression;
 use nodedb_sql::statement::user_type::{DomainChange, DomainClause};

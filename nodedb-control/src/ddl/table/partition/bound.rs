@@ -1,6 +1,6 @@
 //! Evaluates the bound of a new partition, and checks it against those that its table has.
 
-use nodedb_query::expr::partition::key_types;
+use nodedb_expr::partition::key_types;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use nodedb_query::expr::partition::{has_same_key, positions, same_indexes, same_reference};
+use nodedb_expr::partition::{has_same_key, positions, same_indexes, same_reference};
 use nodedb_sql::name::{fold, ident};
 use nodedb_sql::statement::alter_table::{ColumnChange, Operation};
 use nodedb_sql::statement::index::CreateIndex;
@@ -426,7 +426,7 @@ async fn repeat(
         // Triggers and checks run with the rights of the partition's writers.
         let allowed = partition.access.allows(ObjectKind::Table, &ddl.who());
         if !added.triggers.is_empty() && !allowed.has(Privilege::Trigger) {
-            return Err(nodedb_query::name::denied("table", &partition.name));
+            return Err(nodedb_expr::name::denied("table", &partition.name));
         }
         if !added.checks.is_empty() {
             ddl.owns(&partition.access, "table", &partition.name)?;

@@ -42,7 +42,7 @@ fn wrong_kind(message: impl Into<String>) -> Failure {
 fn check_engine(table: &Collection) -> Result<()> {
     table.require_table()?;
     let is_plain = matches!(table.engine, Engine::DocumentStrict | Engine::Columnar)
-        && !nodedb_query::array::is_array(table);
+        && !nodedb_expr::array::is_array(table);
     match is_plain && table.at_commit == AtCommit::Stays {
         true => Ok(()),
         false => Err(Failure::unsupported(
@@ -295,7 +295,7 @@ async fn check_rows(ddl: &DdlContext, name: &RelationName, is_default: bool) -> 
         match ddl
             .caller
             .computer()
-            .run(nodedb_query::plan::Cost::Unknown, holds)
+            .run(nodedb_planner::plan::Cost::Unknown, holds)
             .await?
         {
             true => Ok(()),
@@ -372,12 +372,12 @@ pub fn check_attached_index(
     let (above, below) = (table(parent)?, table(&name)?);
     ddl.owns(&above.access, "index", parent)?;
     let is_same = match (catalog.index(parent), catalog.index(&name)) {
-        (Some(wanted), Some(own)) => nodedb_query::expr::partition::same_indexes(
+        (Some(wanted), Some(own)) => nodedb_expr::partition::same_indexes(
             (above, std::slice::from_ref(wanted)),
             (below, vec![own.clone()]),
         )[0]
         .is_some(),
-        (None, None) => nodedb_query::expr::partition::has_same_key(above, below),
+        (None, None) => nodedb_expr::partition::has_same_key(above, below),
         _ => false,
     };
     let message = format!("cannot attach index \"{name}\" as a partition of index \"{parent}\"");

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use arrow::array::RecordBatch;
 use futures::StreamExt;
 use nodedb_bridge::event::WriteEvent;
+use nodedb_planner::plan::Plan;
 use nodedb_query::Incremental;
-use nodedb_query::plan::Plan;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
@@ -235,8 +235,8 @@ impl<'a> Collector<'a> {
         };
         let commit_us = (change.commit_ts.unix_ms() as i64 + 1) * 1000;
         let utc = nodedb_types::datetime::TimeZone::of_offset(0);
-        let is_old =
-            nodedb_query::add_in(&utc, commit_us, retention, -1).is_ok_and(|oldest| time < oldest);
+        let is_old = nodedb_expr::function::add_in(&utc, commit_us, retention, -1)
+            .is_ok_and(|oldest| time < oldest);
         if is_old {
             self.state.deleted_before_us = self.state.deleted_before_us.max(time + 1);
         }

@@ -1,0 +1,185 @@
+//! The names of columns in the output of `EXPLAIN`.
+
+use std::collections::BTreeMap;
+
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::rel::{AggregateCall, AggregateKind, Rel, SetCallKind, WindowCall, WindowKind};
+use nodedb_planner::relational::Graph;
+
+/// Longest name in characters; the rest of a computed column's expression is left out.
+const NAME_LENGTH_MAX: usize = 60;
+
+/// Names of all columns of a plan. One that is computed is called by its expression.
+#[derive(Default)]
+pub(super) struct Names {
+    columns: BTreeMap<ColumnId, String>,
+    /// Parts of the graph whose columns have names.
+    parts: Vec<bool>,
+    marks: usize,
+}
+
+impl Names {
+    pub(super) fn of(graph: &Graph) -> Names {
+        let mut names = Names {
+            parts: vec![false; graph.parts.len()],
+            ..Names::default()
+        };
+        names.add(graph, &graph.root);
+        names
+    }
+
+    pub(super) fn show(&self, e: &Expr) -> String {
+        e.display(&|id| self.get(id))
+    }
+
+    pub(super) fn show_all<'e>(&self, list: impl IntoIterator<Item = &'e Expr>) -> String {
+        let shown: Vec<String> = list.into_iter().map(|e| self.show(e)).collect();
+        shown.join(", ")
+    }
+
+    pub(super) fn get(&self, id: ColumnId) -> String {
+        let found = self.columns.get(&id);
+        found.map_or_else(|| format!("{id:?}"), String::clone)
+    }
+
+    fn set(&mut self, id: ColumnId, name: String) {
+        let name = match name.char_indices().nth(NAME_LENGTH_MAX) {
+            Some((end, _)) => format!("{}…", &name[..end]),
+            None => name,
+        };
+        self.columns.insert(id, name);
+    }
+
+    fn set_all<'e>(&mut self, list: impl IntoIterator<Item = &'e (ColumnId, Expr)>) {
+        for (id, e) in list {
+            self.set(*id, self.show(e));
+        }
+    }
+
+    fn add(&mut self, graph: &Graph, rel: &Rel) {
+        for input in rel.inputs() {
+            self.add(graph, input);
+        }
+        match rel {
+            Rel::Scan(scan) => {
+                for (id, column) in scan.columns.iter().zip(&scan.collection.columns) {
+                    self.set(*id, format!("{}.{}", scan.name, column.name));
+                }
+                for (id, what) in scan.identity.iter().zip(["row", "version", "shard", "key"]) {
+                    self.set(*id, format!("{}'s {what}", scan.name));
+                }
+                for extra in &scan.extras {
+                    let (function, query) = (extra.function.name, self.show(&extra.query));
+                    self.set(extra.column, format!("{function}({}, {query})", scan.name));
+                }
+            }
+            Rel::Virtual { table, columns } => {
+                for (id, column) in columns.iter().zip(table.table.columns()) {
+                    self.set(*id, column.name);
+                }
+            }
+            Rel::Project { expressions, .. } => self.set_all(expressions),
+            Rel::Aggregate {
+                keys, aggregates, ..
+            } => {
+                self.set_all(keys);
+                for (id, call) in aggregates {
+                    self.set(*id, self.aggregate(call));
+                }
+            }
+            Rel::Window { calls, .. } => {
+                for (id, call) in calls {
+                    self.set(*id, self.window(call));
+                }
+            }
+            Rel::Expand { calls, .. } => {
+                for (id, call) in calls {
+                    let name = match &call.kind {
+                        SetCallKind::Routine(callee) => &*callee.routine.name,
+                        SetCallKind::Ordinality => "ordinality",
+                        SetCallKind::Series => "generate_series",
+                        SetCallKind::Function(function) => function.name,
+                    };
+                    self.set(*id, format!("{name}({})", self.show_all(&call.arguments)));
+                }
+            }
+            Rel::Algorithm { call, columns, .. } => {
+                for ((id, _), (name, _)) in columns.iter().zip(call.columns()) {
+                    self.set(*id, name);
+                }
+            }
+            Rel::Series { column, .. } => self.set(*column, "generate_series".to_owned()),
+            Rel::Mark { column, .. } => {
+                self.marks += 1;
+                self.set(*column, format!("mark {}", self.marks));
+            }
+            Rel::SetOperation { columns, left, .. } => {
+                for ((id, _), (of_left, _)) in columns.iter().zip(left.columns()) {
+                    self.set(*id, self.get(of_left));
+                }
+            }
+            Rel::Shared { part, columns } => {
+                if !std::mem::replace(&mut self.parts[*part], true) {
+                    self.add(graph, &graph.parts[*part].rel);
+                }
+                for ((id, _), (own, _)) in columns.iter().zip(&graph.parts[*part].columns) {
+                    self.set(*id, self.get(*own));
+                }
+            }
+            Rel::Walk(walk) => {
+                for end in &walk.ends {
+                    for (id, _) in &end.columns {
+                        self.set(*id, format!("the walk's key of ({})", end.name));
+                    }
+                }
+                self.number("walk.", &walk.arrays);
+                self.set(walk.length, "walk.length".to_owned());
+                self.set(walk.cost, "walk.cost".to_owned());
+            }
+            Rel::Values { columns, .. } => self.number("", columns),
+            Rel::Recursive { name, columns, .. } | Rel::Working { name, columns } => {
+                self.number(&format!("{name}."), columns);
+            }
+            Rel::Filter { .. }
+            | Rel::Join { .. }
+            | Rel::Sort { .. }
+            | Rel::Limit { .. }
+            | Rel::Distinct { .. } => {}
+        }
+    }
+
+    fn number(&mut self, before: &str, columns: &[(ColumnId, nodedb_types::DataType)]) {
+        for (number, (id, _)) in (1..).zip(columns) {
+            self.set(*id, format!("{before}column{number}"));
+        }
+    }
+
+    fn aggregate(&self, call: &AggregateCall) -> String {
+        let distinct = if call.distinct { "DISTINCT " } else { "" };
+        let arguments = match call.kind {
+            AggregateKind::CountStar => "*".to_owned(),
+            _ => self.show_all(&call.arguments),
+        };
+        format!("{}({distinct}{arguments})", call.kind.definition().name)
+    }
+
+    fn window(&self, call: &WindowCall) -> String {
+        let name = match call.kind {
+            WindowKind::RowNumber => "row_number",
+            WindowKind::Rank => "rank",
+            WindowKind::DenseRank => "dense_rank",
+            WindowKind::PercentRank => "percent_rank",
+            WindowKind::CumeDist => "cume_dist",
+            WindowKind::Ntile => "ntile",
+            WindowKind::Lag => "lag",
+            WindowKind::Lead => "lead",
+            WindowKind::FirstValue => "first_value",
+            WindowKind::LastValue => "last_value",
+            WindowKind::NthValue => "nth_value",
+            WindowKind::Fusion => "rrf",
+            WindowKind::Facet => "facet",
+            WindowKind::Aggregate(kind) => kind.definition().name,
+        };
+        format!("{name}({}) OVER (…)", self.show_all(&call.arguments))
+    }
+}

@@ -1,0 +1,15 @@
+//! The relational executor and `EXPLAIN`. This is the only crate that uses DataFusion.
+//!
+//! An [`Executor`] runs a relational plan of `nodedb-planner` on threads of its own. It reads rows through [`Scans`], which
+//! the control plane implements, and spills to [`TemporaryFiles`] when a statement's memory is used up.
+
+mod explain;
+mod ledger;
+mod run;
+
+pub use explain::{Analyzed, Explained, explain};
+pub use ledger::ByteLedger;
+pub use run::{
+    Executor, ExecutorConfig, Outline, Reports, RowStream, RunContext, ScanItem, ScanRun,
+    ScanStream, Scans, TemporaryFile, TemporaryFiles, TemporaryFilesConfig, run_inline,
+};

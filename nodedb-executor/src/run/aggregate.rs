@@ -1,0 +1,560 @@
+//! Exact sums and averages, as PostgreSQL's numeric ones, and the first value of a group.
+//!
+//! The running sum is a 256-bit integer in units of the argument's scale, so the order of rows
+//! does not matter and nothing is rounded before the end. Open numerics are added as they are.
+
+use std::cmp::Ordering;
+use std::hash::Hash;
+use std::sync::{Arc, LazyLock};
+
+use arrow::array::types::{Decimal128Type, Decimal256Type, Int64Type};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanArray, Decimal128Array, Decimal256Array, Int64Array,
+    new_empty_array,
+};
+use arrow::datatypes::{DataType as Arrow, Field, FieldRef, i256};
+use datafusion_common::{Result, ScalarValue};
+use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature, Volatility,
+};
+use nodedb_expr::aggregate::SUMMED_DIGITS_MAX;
+use nodedb_expr::batch::array_of;
+use nodedb_expr::function::compare::order;
+use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numeric_at, open_numerics, value_at};
+use nodedb_types::numeric::{DECIMAL_NAN, Numeric};
+use nodedb_types::{DataType, Value};
+
+use super::distinct::Distinct;
+use super::error::wrap;
+
+/// `sum(bigint | numeric)` and `avg(bigint | numeric)`.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Exact {
+    average: bool,
+    signature: Signature,
+}
+
+static SUM: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| udaf(false));
+static AVERAGE: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| udaf(true));
+
+fn udaf(average: bool) -> Arc<AggregateUDF> {
+    Arc::new(AggregateUDF::from(Exact {
+        average,
+        signature: Signature::any(1, Volatility::Immutable),
+    }))
+}
+
+pub(super) fn sum() -> Arc<AggregateUDF> {
+    SUM.clone()
+}
+
+pub(super) fn average() -> Arc<AggregateUDF> {
+    AVERAGE.clone()
+}
+
+/// Digits behind the point of an argument type.
+fn scale_of(arrow: &Arrow) -> u8 {
+    match arrow {
+        Arrow::Decimal128(_, scale) => (*scale).max(0) as u8,
+
+        _ => 0,
+    }
+}
+
+/// An open numeric as the library carries it.
+pub(super) fn open_numeric(value: Option<Numeric>) -> ScalarValue {
+    ScalarValue::LargeBinary(value.as_ref().map(Numeric::to_bytes))
+}
+
+/// The least or the greatest of values whose order is not that of their bytes.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Extreme {
+    greatest: bool,
+    of: DataType,
+    signature: Signature,
+}
+
+pub(super) fn extreme(greatest: bool, of: DataType) -> Arc<AggregateUDF> {
+    Arc::new(AggregateUDF::from(Extreme {
+        greatest,
+        of,
+        signature: Signature::any(1, Volatility::Immutable),
+    }))
+}
+
+impl AggregateUDFImpl for Extreme {
+    fn name(&self) -> &str {
+        match self.greatest {
+            true => "greatest_value",
+            false => "least_value",
+        }
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, arguments: &[Arrow]) -> Result<Arrow> {
+        Ok(arguments[0].clone())
+    }
+
+    fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        Ok(Box::new(Best {
+            greatest: self.greatest,
+            of: self.of,
+            value: Value::Null,
+        }))
+    }
+
+    fn state_fields(&self, arguments: StateFieldsArgs) -> Result<Vec<FieldRef>> {
+        let value = arguments.return_field.data_type().clone();
+        let name = format!("{}[value]", arguments.name);
+        Ok(vec![Arc::new(Field::new(name, value, true))])
+    }
+}
+
+/// The best of the values so far.
+#[derive(Debug)]
+struct Best {
+    greatest: bool,
+    of: DataType,
+    value: Value,
+}
+
+impl Accumulator for Best {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        for row in (0..values[0].len()).filter(|row| values[0].is_valid(*row)) {
+            let value = value_at(&values[0], row, &self.of).map_err(wrap)?;
+            let is_better = self.value.is_null()
+                || match order(&value, &self.value).map_err(wrap)? {
+                    Ordering::Equal => false,
+                    other => other.is_gt() == self.greatest,
+                };
+            if is_better {
+                self.value = value;
+            }
+        }
+        Ok(())
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        ScalarValue::try_from_array(&array_of(&self.of, [&self.value]).map_err(wrap)?, 0)
+    }
+
+    fn size(&self) -> usize {
+        size_of::<Best>() + nodedb_expr::size::heap_bytes(&self.value)
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        Ok(vec![self.evaluate()?])
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        self.update_batch(states)
+    }
+}
+
+/// The first value of a group, of any type.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct First {
+    signature: Signature,
+}
+
+static FIRST: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| {
+    Arc::new(AggregateUDF::from(First {
+        signature: Signature::any(1, Volatility::Immutable),
+    }))
+});
+
+pub(super) fn first_value() -> Arc<AggregateUDF> {
+    FIRST.clone()
+}
+
+impl AggregateUDFImpl for First {
+    fn name(&self) -> &str {
+        "first_value_of_group"
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, arguments: &[Arrow]) -> Result<Arrow> {
+        Ok(arguments[0].clone())
+    }
+
+    fn accumulator(&self, arguments: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        Ok(Box::new(FirstValue {
+            value: ScalarValue::try_from(arguments.return_field.data_type())?,
+            is_known: false,
+        }))
+    }
+
+    fn state_fields(&self, arguments: StateFieldsArgs) -> Result<Vec<FieldRef>> {
+        let name = arguments.name;
+        let value = arguments.return_field.data_type().clone();
+        Ok(vec![
+            Arc::new(Field::new(format!("{name}[value]"), value, true)),
+            Arc::new(Field::new(format!("{name}[known]"), Arrow::Boolean, true)),
+        ])
+    }
+}
+
+#[derive(Debug)]
+struct FirstValue {
+    value: ScalarValue,
+    is_known: bool,
+}
+
+impl Accumulator for FirstValue {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        if !self.is_known && !values[0].is_empty() {
+            self.value = ScalarValue::try_from_array(&values[0], 0)?;
+            self.is_known = true;
+        }
+        Ok(())
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        Ok(self.value.clone())
+    }
+
+    fn size(&self) -> usize {
+        size_of::<FirstValue>() + self.value.size()
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        Ok(vec![
+            self.value.clone(),
+            ScalarValue::Boolean(Some(self.is_known)),
+        ])
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        let known = states[1].as_boolean();
+        let first = (0..known.len()).find(|row| known.is_valid(*row) && known.value(*row));
+        match first {
+            Some(row) if !self.is_known => {
+                self.value = ScalarValue::try_from_array(&states[0], row)?;
+                self.is_known = true;
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl AggregateUDFImpl for Exact {
+    fn name(&self) -> &str {
+        if self.average {
+            "exact_avg"
+        } else {
+            "exact_sum"
+        }
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, arguments: &[Arrow]) -> Result<Arrow> {
+        Ok(match arguments.first() {
+            _ if self.average => OPEN_NUMERIC,
+            Some(Arrow::Int64) => Arrow::Decimal128(38, 0),
+            Some(Arrow::Decimal128(..=SUMMED_DIGITS_MAX, scale)) => Arrow::Decimal128(38, *scale),
+            _ => OPEN_NUMERIC,
+        })
+    }
+
+    fn accumulator(&self, arguments: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        let argument = arguments.expr_fields[0].data_type();
+        let running = Box::new(Running {
+            average: self.average,
+            of: argument.clone(),
+            returns: arguments.return_field.data_type().clone(),
+            sum: ExactSum::default(),
+        });
+        Ok(match arguments.is_distinct {
+            true => Box::new(Distinct::new(argument, running)),
+            false => running,
+        })
+    }
+
+    fn groups_accumulator_supported(&self, arguments: AccumulatorArgs) -> bool {
+        !arguments.is_distinct
+    }
+
+    fn create_groups_accumulator(
+        &self,
+        arguments: AccumulatorArgs,
+    ) -> Result<Box<dyn GroupsAccumulator>> {
+        Ok(Box::new(RunningGroups {
+            average: self.average,
+            of: arguments.expr_fields[0].data_type().clone(),
+            returns: arguments.return_field.data_type().clone(),
+            sums: Vec::new(),
+        }))
+    }
+
+    fn state_fields(&self, arguments: StateFieldsArgs) -> Result<Vec<FieldRef>> {
+        let name = arguments.name;
+        if arguments.is_distinct {
+            let argument = arguments.input_fields[0].data_type();
+            return Ok(Distinct::state_fields(name, argument));
+        }
+        Ok(vec![
+            Arc::new(Field::new(
+                format!("{name}[sum]"),
+                match arguments.input_fields[0].data_type() {
+                    open if *open == OPEN_NUMERIC => OPEN_NUMERIC,
+                    _ => Arrow::Decimal256(76, 0),
+                },
+                true,
+            )),
+            Arc::new(Field::new(format!("{name}[count]"), Arrow::Int64, true)),
+        ])
+    }
+}
+
+/// The sum of integers or numerics of one Arrow type, and how many they are.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ExactSum {
+    /// In units of the values' scale, or [`NAN`]. Fewer than 2^64 values cannot overflow it.
+    sum: i256,
+    /// The sum of open numerics.
+    open: Numeric,
+    count: i64,
+}
+
+const NAN: i256 = i256::MAX;
+
+impl ExactSum {
+    /// Adds the value of a row, unless it is NULL.
+    pub(super) fn add(&mut self, values: &ArrayRef, row: usize) -> Result<()> {
+        if values.is_valid(row) {
+            self.count += 1;
+            self.add_value(values, row)?;
+        }
+        Ok(())
+    }
+
+    /// Adds a value, or the sum of several, without counting it.
+    #[inline]
+    fn add_value(&mut self, values: &ArrayRef, row: usize) -> Result<()> {
+        let units = match values.data_type() {
+            Arrow::Int64 => i256::from(values.as_primitive::<Int64Type>().value(row)),
+            Arrow::Decimal128(..) => match values.as_primitive::<Decimal128Type>().value(row) {
+                DECIMAL_NAN => NAN,
+                units => i256::from_i128(units),
+            },
+            Arrow::Decimal256(..) => values.as_primitive::<Decimal256Type>().value(row),
+            _ => {
+                let sum =
+                    open_numeric_at(values, row).and_then(|value| self.open.checked_add(&value));
+                self.open = sum.map_err(wrap)?;
+                return Ok(());
+            }
+        };
+        self.add_units(units);
+        Ok(())
+    }
+
+    #[inline]
+    fn add_units(&mut self, units: i256) {
+        self.sum = match self.sum == NAN || units == NAN {
+            true => NAN,
+            false => self.sum.wrapping_add(units),
+        };
+    }
+
+    pub(super) fn merge(&mut self, other: &ExactSum) -> Result<()> {
+        self.add_units(other.sum);
+        self.open = self.open.checked_add(&other.open).map_err(wrap)?;
+        self.count += other.count;
+        Ok(())
+    }
+
+    /// Adds a row of [`Exact`]'s states.
+    fn merge_state(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
+        if states[0].is_valid(row) && states[1].is_valid(row) {
+            self.count += states[1].as_primitive::<Int64Type>().value(row);
+            self.add_value(&states[0], row)?;
+        }
+        Ok(())
+    }
+
+    /// The sum or the average of values of a type; `None` when there are none.
+    pub(super) fn value(&self, of: &Arrow, average: bool) -> nodedb_types::Result<Option<Numeric>> {
+        let total = match self.sum {
+            _ if self.count == 0 => return Ok(None),
+            _ if *of == OPEN_NUMERIC => self.open.clone(),
+            NAN => Numeric::NAN,
+            sum => Numeric::from_decimal256(sum, scale_of(of) as i8)?,
+        };
+        Ok(Some(match average {
+            true => total.checked_div(&Numeric::from_i64(self.count))?,
+            false => total,
+        }))
+    }
+
+    /// [`ExactSum::value`] in the type that the aggregate returns.
+    fn shown_as(&self, of: &Arrow, average: bool, returns: &Arrow) -> Result<ScalarValue> {
+        let value = self.value(of, average).map_err(wrap)?;
+        let Some(value) = value else {
+            return ScalarValue::try_from(returns);
+        };
+        Ok(match returns {
+            Arrow::Decimal128(precision, scale) => {
+                let units = value
+                    .to_decimal128(*precision, *scale as u8)
+                    .map_err(wrap)?;
+                ScalarValue::Decimal128(Some(units), *precision, *scale)
+            }
+            _ => open_numeric(Some(value)),
+        })
+    }
+}
+
+#[derive(Debug)]
+struct Running {
+    average: bool,
+    of: Arrow,
+    returns: Arrow,
+    sum: ExactSum,
+}
+
+impl Accumulator for Running {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        for row in 0..values[0].len() {
+            self.sum.add(&values[0], row)?;
+        }
+        Ok(())
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        self.sum.shown_as(&self.of, self.average, &self.returns)
+    }
+
+    fn size(&self) -> usize {
+        size_of::<Running>()
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        let all = states(std::slice::from_ref(&self.sum), &self.of)?;
+        all.iter()
+            .map(|state| ScalarValue::try_from_array(state, 0))
+            .collect()
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        (0..states[0].len()).try_for_each(|row| self.sum.merge_state(states, row))
+    }
+}
+
+/// The same for many groups at once.
+#[derive(Debug)]
+struct RunningGroups {
+    average: bool,
+    of: Arrow,
+    returns: Arrow,
+    sums: Vec<ExactSum>,
+}
+
+impl RunningGroups {
+    /// Sums that have the scale of their values, if all of them fit.
+    fn as_decimals(&self, sums: &[ExactSum]) -> Option<Decimal128Array> {
+        if self.average || self.returns != Arrow::Decimal128(38, scale_of(&self.of) as i8) {
+            return None;
+        }
+        let values = sums.iter().map(|sum| {
+            sum.sum
+                .to_i128()
+                .filter(|n| n.unsigned_abs() < 10u128.pow(38))
+        });
+        let values: Vec<i128> = values.collect::<Option<_>>()?;
+        let nulls = sums.iter().map(|sum| sum.count > 0).collect();
+        Some(Decimal128Array::new(values.into(), Some(nulls)).with_data_type(self.returns.clone()))
+    }
+}
+
+/// What travels between stages.
+fn states(sums: &[ExactSum], of: &Arrow) -> Result<Vec<ArrayRef>> {
+    let totals = match *of == OPEN_NUMERIC {
+        true => open_numerics(sums.len(), None, |at| Ok(sums[at].open.clone())).map_err(wrap)?,
+        false => {
+            let totals = Decimal256Array::from_iter_values(sums.iter().map(|sum| sum.sum));
+            Arc::new(totals.with_data_type(Arrow::Decimal256(76, 0)))
+        }
+    };
+    let counts = Int64Array::from_iter_values(sums.iter().map(|sum| sum.count));
+    Ok(vec![totals, Arc::new(counts)])
+}
+
+fn counts(filter: Option<&BooleanArray>, row: usize) -> bool {
+    filter.is_none_or(|filter| filter.is_valid(row) && filter.value(row))
+}
+
+impl GroupsAccumulator for RunningGroups {
+    fn update_batch(
+        &mut self,
+        values: &[ArrayRef],
+        groups: &[usize],
+        filter: Option<&BooleanArray>,
+        count: usize,
+    ) -> Result<()> {
+        self.sums.resize(count, ExactSum::default());
+        for (row, group) in groups.iter().enumerate() {
+            if counts(filter, row) {
+                self.sums[*group].add(&values[0], row)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], count: usize) -> Result<()> {
+        self.sums.resize(count, ExactSum::default());
+        (0..groups.len()).try_for_each(|row| self.sums[groups[row]].merge_state(states, row))
+    }
+
+    fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
+        let sums = emit_to.take_needed(&mut self.sums);
+        if let Some(array) = self.as_decimals(&sums) {
+            return Ok(Arc::new(array));
+        }
+        let values = sums.iter();
+        let values = values.map(|sum| sum.shown_as(&self.of, self.average, &self.returns));
+        let values = values.collect::<Result<Vec<_>>>()?;
+        match values.is_empty() {
+            true => Ok(new_empty_array(&self.returns)),
+            false => ScalarValue::iter_to_array(values),
+        }
+    }
+
+    fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
+        states(&emit_to.take_needed(&mut self.sums), &self.of)
+    }
+
+    fn convert_to_state(
+        &self,
+        values: &[ArrayRef],
+        filter: Option<&BooleanArray>,
+    ) -> Result<Vec<ArrayRef>> {
+        let mut sums = vec![ExactSum::default(); values[0].len()];
+        for (row, sum) in sums.iter_mut().enumerate() {
+            if counts(filter, row) {
+                sum.add(&values[0], row)?;
+            }
+        }
+        states(&sums, &self.of)
+    }
+
+    fn size(&self) -> usize {
+        let open = self.sums.iter().take_while(|_| self.of == OPEN_NUMERIC);
+        // A sample is enough: this is called for each batch.
+        let sampled: usize = open.step_by(64).map(|sum| sum.open.heap_bytes()).sum();
+        size_of::<RunningGroups>()
+            + self.sums.capacity() * size_of::<ExactSum>()
+            + sampled * self.sums.len().min(64)
+    }
+}

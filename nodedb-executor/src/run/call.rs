@@ -1,0 +1,101 @@
+//! Operators that call routines. They await the session, which runs each call ([`nodedb_expr::expr::call`]).
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+use datafusion_common::Result;
+use datafusion_execution::TaskContext;
+use futures::future::{BoxFuture, ready};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use nodedb_expr::batch::batch_of;
+use nodedb_expr::expr::{Expr, call};
+use nodedb_expr::routine::{Callee, Pieces, Routines};
+use nodedb_types::{Failure, Value};
+
+use super::cell::Computed;
+use super::error::wrap;
+use super::operator::{Input, operator};
+use super::threads;
+
+/// The session's port, as an extension of a query's task.
+pub(super) struct Port(pub Arc<dyn Routines>);
+
+impl Port {
+    /// Fails with 0A000 in a statement whose session does not serve calls.
+    pub(super) fn of(context: &TaskContext) -> Result<Arc<Port>> {
+        let port = context.session_config().get_extension();
+        port.ok_or_else(|| wrap(Failure::unsupported("calling a routine in this statement")))
+    }
+}
+
+impl Routines for Port {
+    fn call(
+        &self,
+        callee: &Arc<Callee>,
+        arguments: Vec<Vec<Value>>,
+    ) -> BoxFuture<'static, nodedb_types::Result<Vec<Value>>> {
+        let results = self.0.call(callee, arguments);
+        async move {
+            let _calling = threads::calling()?;
+            results.await
+        }
+        .boxed()
+    }
+
+    fn open(
+        &self,
+        callee: &Arc<Callee>,
+        arguments: Vec<Value>,
+    ) -> BoxFuture<'static, nodedb_types::Result<Pieces>> {
+        let pieces = self.0.open(callee, arguments);
+        async move {
+            let _calling = threads::calling()?;
+            pieces.await
+        }
+        .boxed()
+    }
+}
+
+/// As [`super::cell::compute`], for plain cells.
+pub(super) fn compute(input: Input, computed: Computed, schema: SchemaRef) -> Input {
+    let cells = computed
+        .cells
+        .map(|cells| cells.into_iter().map(|cell| cell.expr));
+    let step = Arc::new(Step {
+        condition: computed.condition,
+        cells: cells.map(Iterator::collect),
+        schema: schema.clone(),
+    });
+    operator("Call", vec![input], schema, move |inputs, context| {
+        let (step, port) = (step.clone(), Port::of(&context)?);
+        let rows = inputs[0].execute(0, context)?.and_then(move |batch| {
+            let (step, port) = (step.clone(), port.clone());
+            async move { step.apply(batch, &port).await.map_err(wrap) }
+        });
+        Ok(rows.try_filter(|rows| ready(rows.num_rows() > 0)).boxed())
+    })
+}
+
+struct Step {
+    condition: Option<Expr>,
+    cells: Option<Vec<Expr>>,
+    schema: SchemaRef,
+}
+
+impl Step {
+    async fn apply(
+        &self,
+        mut batch: RecordBatch,
+        port: &Port,
+    ) -> nodedb_types::Result<RecordBatch> {
+        if let Some(condition) = &self.condition {
+            batch = call::filter(condition, batch, port).await?;
+        }
+        let Some(cells) = &self.cells else {
+            return Ok(batch);
+        };
+        let columns = call::evaluate_all(cells, &batch, port).await?;
+        batch_of(self.schema.clone(), columns, batch.num_rows())
+    }
+}

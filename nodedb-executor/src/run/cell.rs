@@ -1,0 +1,164 @@
+//! Columns that an operator computes, and the operator that filters and computes.
+//!
+//! A cell is an expression over the input's positions, in a [`Form`] that the operator above asks
+//! for: DataFusion's operators compare what Arrow gives them, so what they group, sort or match by
+//! comes in a form in which values that SQL takes as equal have equal bits.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow::compute::{concat_batches, filter_record_batch};
+use arrow::datatypes::{DataType as Arrow, Field, Schema, SchemaRef};
+use datafusion_common::Result;
+use futures::{StreamExt, TryStreamExt, stream};
+use nodedb_expr::expr::{Expr, eval};
+use nodedb_types::arrow_map::arrow_type;
+use nodedb_types::{DataType, budget};
+
+use super::error::wrap;
+use super::key;
+use super::operator::{Input, operator};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// As it is.
+    Plain,
+    /// Equal bits for equal values, of the same type: what is grouped by and shown.
+    Canonical,
+    /// Equal bits for equal values, in SQL's order: what is grouped, sorted or matched by.
+    Key,
+    /// A float as an integer in its order, and back.
+    Rank,
+    OfRank,
+    /// As another Arrow type, by Arrow's cast.
+    As(DataType),
+}
+
+/// A column that is computed.
+#[derive(Clone, Debug)]
+pub(super) struct Cell {
+    pub expr: Expr,
+    pub form: Form,
+}
+
+impl Cell {
+    pub(super) fn new(expr: Expr, form: Form) -> Cell {
+        Cell { expr, form }
+    }
+
+    pub(super) fn arrow_type(&self) -> Arrow {
+        let own = self.expr.data_type();
+        match self.form {
+            Form::Plain | Form::Canonical => arrow_type(&own),
+            Form::Key => key::type_of_key(&own),
+            Form::Rank => key::type_of_rank(&own),
+            Form::OfRank => arrow_type(&own),
+            Form::As(to) => arrow_type(&to),
+        }
+    }
+
+    fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef> {
+        let array = eval::evaluate(&self.expr, batch).map_err(wrap)?;
+        let own = self.expr.data_type();
+        Ok(match self.form {
+            Form::Plain => array,
+            Form::Canonical => key::canonical(&array, &own).map_err(wrap)?,
+            Form::Key => key::of(&array, &own),
+            Form::Rank => key::rank(&array),
+            Form::OfRank => key::ranked(&array),
+            Form::As(to) => arrow::compute::cast(&array, &arrow_type(&to))?,
+        })
+    }
+}
+
+/// Cells and conditions over an input's columns.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Computed {
+    /// Rows for which it is not true are left out.
+    pub condition: Option<Expr>,
+    /// `None`: the input's columns as they are.
+    pub cells: Option<Vec<Cell>>,
+}
+
+impl Computed {
+    pub(super) fn apply(&self, batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
+        budget::scope(|| Ok(self.compute(batch, schema))).map_err(wrap)?
+    }
+
+    fn compute(&self, batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
+        let batch = match &self.condition {
+            None => batch,
+            Some(condition) => {
+                let mask = eval::holds(condition, &batch).map_err(wrap)?;
+                filter_record_batch(&batch, &mask)?
+            }
+        };
+        let Some(cells) = &self.cells else {
+            return Ok(batch);
+        };
+        // No row may reach an expression that fails.
+        if batch.num_rows() == 0 {
+            return Ok(RecordBatch::new_empty(schema.clone()));
+        }
+        if let Some(rows) = eval::row_by_row(cells.iter().map(|cell| &cell.expr), &batch) {
+            let cells = Computed {
+                condition: None,
+                cells: Some(cells.clone()),
+            };
+            let rows = rows.map(|row| cells.apply(row, schema));
+            return Ok(concat_batches(schema, &rows.collect::<Result<Vec<_>>>()?)?);
+        }
+        let arrays = cells
+            .iter()
+            .map(|cell| cell.evaluate(&batch))
+            .collect::<Result<Vec<_>>>()?;
+        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+        Ok(RecordBatch::try_new_with_options(
+            schema.clone(),
+            arrays,
+            &options,
+        )?)
+    }
+}
+
+/// The schema of cells, named by position.
+pub(super) fn schema_of_cells(cells: &[Cell]) -> SchemaRef {
+    let fields = cells.iter().enumerate();
+    let fields = fields.map(|(i, cell)| Field::new(i.to_string(), cell.arrow_type(), true));
+    Arc::new(Schema::new(fields.collect::<Vec<_>>()))
+}
+
+/// The rows of an input under a condition, with columns computed of them.
+pub(super) fn compute(input: Input, computed: Computed) -> Input {
+    let schema = match &computed.cells {
+        Some(cells) => schema_of_cells(cells),
+        None => input.schema(),
+    };
+    let cells = computed.cells.iter().flatten().map(|cell| &cell.expr);
+    if cells.chain(&computed.condition).any(Expr::calls_routine) {
+        return super::call::compute(input, computed, schema);
+    }
+    let given = schema.clone();
+    operator("Compute", vec![input], schema, move |inputs, context| {
+        let (computed, schema) = (computed.clone(), given.clone());
+        let rows = inputs[0].execute(0, context)?;
+        let rows = rows.map(move |batch| computed.apply(batch?, &schema));
+        Ok(rows
+            .filter(|batch| {
+                let is_empty = matches!(batch, Ok(batch) if batch.num_rows() == 0);
+                std::future::ready(!is_empty)
+            })
+            .boxed())
+    })
+}
+
+/// The rows of an input, each as a batch of its own.
+pub(super) fn single_rows(input: Input) -> Input {
+    let schema = input.schema();
+    operator("Single Rows", vec![input], schema, |inputs, context| {
+        let rows = inputs[0].execute(0, context)?.map_ok(|batch| {
+            stream::iter((0..batch.num_rows()).map(move |row| Ok(batch.slice(row, 1))))
+        });
+        Ok(rows.try_flatten().boxed())
+    })
+}

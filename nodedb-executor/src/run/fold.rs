@@ -1,0 +1,124 @@
+//! Runs a [`Fold`] in DataFusion's hash aggregation.
+
+use std::sync::Arc;
+
+use arrow::array::ArrayRef;
+use arrow::datatypes::{DataType as Arrow, Field, FieldRef};
+use datafusion_common::{Result, ScalarValue};
+use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
+use nodedb_expr::aggregate::Fold;
+use nodedb_expr::batch::array_of;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::AggregateCall;
+use nodedb_types::arrow_map::{arrow_type, value_at};
+use nodedb_types::{DataType, Value};
+
+use super::error::wrap;
+
+/// The function for a call of a fold.
+pub(super) fn of(fold: &'static Fold, call: &AggregateCall) -> Arc<AggregateUDF> {
+    let state = fold.initial.iter().filter_map(Value::data_type_hint);
+    Arc::new(AggregateUDF::from(Folding(Arc::new(Definition {
+        fold,
+        arguments: call.arguments.iter().map(Expr::data_type).collect(),
+        state: state.collect(),
+        returns: call.returns,
+        signature: Signature::variadic_any(Volatility::Immutable),
+    }))))
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Definition {
+    fold: &'static Fold,
+    arguments: Vec<DataType>,
+    state: Vec<DataType>,
+    returns: DataType,
+    signature: Signature,
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Folding(Arc<Definition>);
+
+impl AggregateUDFImpl for Folding {
+    fn name(&self) -> &str {
+        self.0.fold.name
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.0.signature
+    }
+
+    fn return_type(&self, _: &[Arrow]) -> Result<Arrow> {
+        Ok(arrow_type(&self.0.returns))
+    }
+
+    fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        Ok(Box::new(Group {
+            definition: self.0.clone(),
+            state: self.0.fold.initial.to_vec(),
+        }))
+    }
+
+    fn state_fields(&self, arguments: StateFieldsArgs) -> Result<Vec<FieldRef>> {
+        let fields = self.0.state.iter().enumerate().map(|(at, data_type)| {
+            let name = format!("{}[{at}]", arguments.name);
+            Arc::new(Field::new(name, arrow_type(data_type), true))
+        });
+        Ok(fields.collect())
+    }
+}
+
+/// The state of one group.
+#[derive(Debug)]
+struct Group {
+    definition: Arc<Definition>,
+    state: Vec<Value>,
+}
+
+fn scalar((value, data_type): (&Value, &DataType)) -> Result<ScalarValue> {
+    ScalarValue::try_from_array(&array_of(data_type, [value]).map_err(wrap)?, 0)
+}
+
+impl Accumulator for Group {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        let Definition {
+            fold, arguments, ..
+        } = &*self.definition;
+        (0..values[0].len())
+            .try_for_each(|row| fold.add(&mut self.state, values.iter().zip(arguments), row))
+            .map_err(wrap)
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        let Definition { fold, state, .. } = &*self.definition;
+        let merge = |row| {
+            let other = states
+                .iter()
+                .zip(state)
+                .map(|(array, t)| value_at(array, row, t));
+            (fold.combine)(
+                &mut self.state,
+                &other.collect::<nodedb_types::Result<Vec<_>>>()?,
+            )
+        };
+        (0..states[0].len()).try_for_each(merge).map_err(wrap)
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        self.state
+            .iter()
+            .zip(&self.definition.state)
+            .map(scalar)
+            .collect()
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        let result = (self.definition.fold.finish)(&self.state).map_err(wrap)?;
+        scalar((&result, &self.definition.returns))
+    }
+
+    fn size(&self) -> usize {
+        size_of::<Group>() + size_of_val(&self.state[..])
+    }
+}

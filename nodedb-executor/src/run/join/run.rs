@@ -1,0 +1,184 @@
+//! The steps of a join.
+//!
+//! 1. The first right rows are read, then the first left rows: where one side is empty, the join may
+//!    have ended.
+//! 2. All right rows are read into a store, and a hash table is made over them.
+//! 3. The left rows are read block by block, and their matches are emitted.
+//! 4. Right rows that are shown by themselves follow.
+//!
+//! When the right rows do not fit into memory and the query may use temporary files, both inputs are
+//! divided into parts ([`super::part`]). Each pair of parts is joined by the same steps, one pair after
+//! the other. Where dividing does not help, [`super::rounds`] joins the inputs.
+
+use std::sync::Arc;
+
+use datafusion_common::{DataFusionError, Result};
+use datafusion_execution::memory_pool::{MemoryConsumer, MemoryReservation};
+use datafusion_execution::{SendableRecordBatchStream, TaskContext};
+
+use super::block::Block;
+use super::emitter::Emitter;
+use super::input::{Input, Rows};
+use super::part::Part;
+use super::probe::{Found, Probe, Surroundings};
+use super::program::{Program, Side};
+use super::store::Store;
+use crate::run::error::wrap;
+use crate::run::memory::is_exhausted;
+use crate::run::row_file::RowFile;
+use crate::run::temporary::TemporaryFiles;
+
+/// What a join may hold.
+pub(super) struct Means {
+    /// Charged with the right rows in memory.
+    pub store: MemoryReservation,
+    /// Charged with temporary buffers.
+    pub step: MemoryReservation,
+    /// For rows that do not fit into memory.
+    pub files: Option<Arc<TemporaryFiles>>,
+}
+
+/// Two inputs that are joined: the whole ones, or parts of them.
+pub(super) struct Inputs<'a> {
+    pub left: Input<'a>,
+    /// The left rows, if they are in a file.
+    pub left_file: Option<Arc<RowFile>>,
+    pub right: Input<'a>,
+    /// How often they were divided.
+    pub depth: u32,
+}
+
+/// A right block that did not fit into the store, and the error of the attempt.
+pub(super) struct Refused {
+    pub block: Block,
+    pub error: DataFusionError,
+}
+
+/// A join that is running.
+pub(super) struct Run<'a> {
+    pub around: Surroundings<'a>,
+    pub means: &'a Means,
+}
+
+pub(super) async fn run(
+    program: Arc<Program>,
+    left: SendableRecordBatchStream,
+    right: SendableRecordBatchStream,
+    means: Means,
+    emitter: Arc<Emitter>,
+) -> Result<()> {
+    let (program, emitter) = (&*program, &*emitter);
+    let run = Run {
+        around: Surroundings {
+            program,
+            emitter,
+            memory: &means.step,
+        },
+        means: &means,
+    };
+    let inputs = Inputs {
+        left: Input::new(left, Some(&program.left), program.sizes, emitter),
+        left_file: None,
+        right: Input::new(right, Some(&program.right), program.sizes, emitter),
+        depth: 0,
+    };
+    let mut parts = run.join(inputs).await?;
+    while let Some(part) = parts.pop() {
+        parts.extend(run.join(run.inputs(part)).await?);
+    }
+    Ok(())
+}
+
+impl Means {
+    pub(super) fn new(context: &TaskContext) -> Means {
+        let files = TemporaryFiles::of(context);
+        let consumer = |can_spill| {
+            let consumer = MemoryConsumer::new("join");
+            consumer
+                .with_can_spill(can_spill)
+                .register(context.memory_pool())
+        };
+        Means {
+            store: consumer(files.is_some()),
+            step: consumer(false),
+            files,
+        }
+    }
+}
+
+impl Run<'_> {
+    /// Joins two inputs, or divides them into parts that are still to be joined.
+    async fn join(&self, mut inputs: Inputs<'_>) -> Result<Vec<Part>> {
+        let mode = self.around.program.mode;
+        if !inputs.right.has_rows().await? && mode.needs_right_rows() {
+            return Ok(Vec::new());
+        }
+        let waits = self.around.program.is_right_first && inputs.depth == 0;
+        if !waits && mode.needs_left_rows() && !inputs.left.has_rows().await? {
+            return Ok(Vec::new());
+        }
+        let mut store = self.store();
+        let Some(refused) = self.fill(&mut store, &mut inputs.right).await? else {
+            self.probe(&store, inputs.left).await?;
+            return Ok(Vec::new());
+        };
+        if waits && mode.needs_left_rows() && !inputs.left.has_rows().await? {
+            return Ok(Vec::new());
+        }
+        match &self.means.files {
+            None => Err(refused.error),
+            Some(files) if self.can_divide(&inputs) => {
+                self.divide(files, store, refused, inputs).await
+            }
+            Some(files) => {
+                self.join_in_rounds(files, store, refused, inputs).await?;
+                Ok(Vec::new())
+            }
+        }
+    }
+
+    pub(super) fn store(&self) -> Store {
+        Store::new(self.around.program, self.means.store.new_empty())
+    }
+
+    /// Reads right rows until the input ends or a block does not fit.
+    pub(super) async fn fill(
+        &self,
+        store: &mut Store,
+        right: &mut Input<'_>,
+    ) -> Result<Option<Refused>> {
+        while let Some(rows) = right.next_compact(self.around.memory).await? {
+            let block = Block::new(self.around.program, Side::Right, rows).map_err(wrap)?;
+            match store.reserve(&block) {
+                Ok(()) => store.push(block),
+                Err(error) if is_exhausted(&error) => return Ok(Some(Refused { block, error })),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    async fn probe(&self, store: &Store, mut left: Input<'_>) -> Result<()> {
+        let mut probe = Probe::new(self.around, store).await?;
+        while let Some(rows) = left.next_block(self.around.memory).await? {
+            let (block, bytes) = self.left_block(rows)?;
+            let mut found = vec![Found::Nothing; block.rows.count];
+            if self.around.program.mode.is_by_pair() {
+                probe.pairs(&block, &mut found, true).await?;
+            } else {
+                probe.exists(&block, &mut found).await?;
+                probe.emit_left(&block, &found).await?;
+            }
+            self.around.memory.shrink(bytes);
+        }
+        probe.finish().await
+    }
+
+    /// A block of left rows, and the bytes that are charged for it.
+    pub(super) fn left_block(&self, rows: Rows) -> Result<(Block, usize)> {
+        let block = Block::new(self.around.program, Side::Left, rows).map_err(wrap)?;
+        let bytes = self.around.block_bytes(&block);
+        self.around.memory.try_grow(bytes)?;
+        Ok((block, bytes))
+    }
+}

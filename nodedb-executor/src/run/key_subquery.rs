@@ -1,0 +1,250 @@
+//! `key IN (subquery)` below a ranking: the subquery is evaluated first, and its keys become a condition of the scan.
+//!
+//! As a semi join it would stand between the scan and `ORDER BY distance LIMIT k`, so the index could not rank. As a
+//! set of constants it is one more set of the set query, and the ranking is inside their intersection. `EXISTS` with
+//! one equality to the outer row is treated alike.
+//!
+//! The subquery must be a whole term of a condition, where unknown counts as false. So its NULLs are left out. If its
+//! keys do not fit into memory, it stays a semi join.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use futures::StreamExt;
+use nodedb_bridge::account::Charge;
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::expr::list::ConstantSet;
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::rel::recursion::is_in_recursion;
+use nodedb_expr::rel::{Query, Rel, Subquery, SubqueryKind};
+use nodedb_expr::size::heap_bytes;
+use nodedb_planner::plan::relational::RelationalPlan;
+use nodedb_planner::relational::visible;
+use nodedb_types::arrow_map::value_at;
+use nodedb_types::vector::Metric;
+use nodedb_types::{DataType, Result, key};
+
+use super::probe::known;
+use super::temporary::TemporaryFiles;
+use super::{RunContext, session};
+
+/// The only column of a subquery that is evaluated. Neither the binder nor the planner gives this id.
+const KEY: ColumnId = ColumnId(u32::MAX - 1);
+/// Memory for a key as a value, in the set and as key bytes, beside three copies of its content.
+const BYTES_PER_KEY: usize = 160;
+/// The keys of a subquery may take this part of the statement's memory.
+const MEMORY_SHARE: usize = 4;
+
+/// What a term of a condition is replaced by, given its operand and the query of its distinct keys.
+type Replacement<'a> = dyn FnMut(&Expr, &Subquery) -> Option<Expr> + 'a;
+
+/// Offers each such term to `value`, inner ones first.
+pub(super) fn replace(rel: &mut Rel, value: &mut Replacement<'_>) {
+    for input in rel.inputs_mut() {
+        replace(input, value);
+    }
+    for slot in rel.expressions_mut() {
+        if slot.has_subquery() {
+            let taken = std::mem::replace(slot, Expr::bool(true));
+            let Ok(done) = taken.transform::<Infallible>(&mut |mut e| {
+                if let Expr::Subquery(subquery) = &mut e {
+                    replace(&mut subquery.rel, value);
+                }
+                Ok(e)
+            });
+            *slot = done;
+        }
+    }
+    if let Rel::Limit {
+        input,
+        limit: Some(_),
+        ..
+    } = rel
+        && let Rel::Sort { input, keys } = &mut **input
+        && keys.first().is_some_and(|key| is_ranking(&key.expr, input))
+    {
+        replace_in_chain(input, value);
+    }
+}
+
+/// Whether the relation is a chain over one table, and the expression is a distance or a text score.
+fn is_ranking(e: &Expr, rel: &Rel) -> bool {
+    match rel {
+        Rel::Project { input, expressions } => {
+            let found = expressions
+                .iter()
+                .find(|(id, _)| e.as_column() == Some(*id));
+            is_ranking(found.map_or(e, |(_, meaning)| meaning), input)
+        }
+        Rel::Filter { input, .. } => is_ranking(e, input),
+        Rel::Limit { input, .. } if rel.is_barrier() => is_ranking(e, input),
+        Rel::Scan(scan) if !scan.is_fenced => match e {
+            Expr::Call { function, .. } => {
+                Metric::from_operator(function.name).is_some()
+                    || function.name.ends_with("distance")
+            }
+            _ => (scan.extras.iter()).any(|x| x.is_score() && e.as_column() == Some(x.column)),
+        },
+        _ => false,
+    }
+}
+
+fn replace_in_chain(rel: &mut Rel, value: &mut Replacement<'_>) {
+    if let Rel::Filter { input, predicate } = rel
+        && predicate.has_subquery()
+    {
+        let mut terms = std::mem::replace(predicate, Expr::bool(true)).conjuncts();
+        for term in &mut terms {
+            let found = membership(term, input);
+            if let Some(set) = found.and_then(|(operand, keys)| value(&operand, &keys)) {
+                *term = set;
+            }
+        }
+        *predicate = Expr::all(terms);
+    }
+    for input in rel.inputs_mut() {
+        replace_in_chain(input, value);
+    }
+}
+
+/// The operand and the query of the distinct keys, if a condition over `input` says that the one is among the other.
+fn membership(term: &Expr, input: &Rel) -> Option<(Expr, Subquery)> {
+    let Expr::Subquery(subquery) = term else {
+        return None;
+    };
+    let (operand, key, rel) = match subquery.kind {
+        SubqueryKind::In | SubqueryKind::Any(CompareOp::Eq) => {
+            let (id, data_type) = *subquery.columns.first()?;
+            let key = Expr::column(id, data_type);
+            (subquery.operand.clone()?, key, subquery.rel.clone())
+        }
+        SubqueryKind::Exists => decorrelated(&subquery.rel, input)?,
+        _ => return None,
+    };
+    let data_type = key.data_type();
+    let mut rel = Rel::Distinct {
+        input: Box::new(Rel::Project {
+            input: Box::new(rel),
+            expressions: vec![(KEY, key)],
+        }),
+        on: None,
+        order: Vec::new(),
+    };
+    let is_apart = key::is_key_type(&data_type)
+        && !operand.has_subquery()
+        && !term.is_volatile()
+        && !term.calls_routine()
+        && rel.outer_columns().is_empty()
+        && !is_in_recursion(&mut rel, &mut Vec::new());
+    let keys = Subquery {
+        kind: SubqueryKind::In,
+        rel,
+        columns: vec![(KEY, data_type)],
+        operand: None,
+    };
+    is_apart.then_some((operand, keys))
+}
+
+/// The query of an `EXISTS` without its equality with the columns of `outer`: the two sides of that, and the rest.
+fn decorrelated(rel: &Rel, outer: &Rel) -> Option<(Expr, Expr, Rel)> {
+    let (input, predicate) = match rel {
+        Rel::Project { input, .. } => return decorrelated(input, outer),
+        Rel::Filter { input, predicate } => (input.clone(), predicate),
+        _ => return None,
+    };
+    let around = visible(outer);
+    let is_outer = |e: &Expr| {
+        let used = e.columns();
+        let is_around = |id: &ColumnId| around.iter().any(|(known, _)| known == id);
+        !used.is_empty() && used.iter().all(|(id, _)| is_around(id))
+    };
+    let mut terms = predicate.clone().conjuncts();
+    let (at, operand, key) = terms.iter().enumerate().find_map(|(at, term)| match term {
+        Expr::Compare(CompareOp::Eq, l, r) if is_outer(l) => Some((at, l.clone(), r.clone())),
+        Expr::Compare(CompareOp::Eq, l, r) if is_outer(r) => Some((at, r.clone(), l.clone())),
+        _ => None,
+    })?;
+    terms.remove(at);
+    let operand = operand.replace(&|e| match e {
+        Expr::Column { id, data_type, .. } => Some(Expr::column(*id, *data_type)),
+        _ => None,
+    });
+    let predicate = Expr::all(terms);
+    Some((operand, *key, Rel::Filter { input, predicate }))
+}
+
+/// Evaluates these subqueries of a query and puts their keys into it. The charge is for the keys.
+pub(super) async fn evaluate_all(
+    rel: &mut Rel,
+    environment: &Environment,
+    context: &RunContext,
+    files: Option<&TemporaryFiles>,
+) -> Result<Vec<Charge>> {
+    let mut charges = Vec::new();
+    // By what they are. `None`: too many keys.
+    let mut terms: BTreeMap<String, Option<Expr>> = BTreeMap::new();
+    loop {
+        let mut next = None;
+        replace(rel, &mut |operand, keys| {
+            let shown = format!("{operand:?} {keys:?}");
+            let term = terms.get(&shown).cloned();
+            if term.is_none() && next.is_none() {
+                next = Some((shown, operand.clone(), keys.clone()));
+            }
+            term.flatten()
+        });
+        let Some((shown, operand, keys)) = next else {
+            return Ok(charges);
+        };
+        let found = evaluate(keys, operand.data_type(), environment, context, files);
+        let term = match found.await {
+            Ok(None) => None,
+            Ok(Some((set, charge))) => {
+                charges.push(charge);
+                Some(Expr::InSet(Box::new(operand), Arc::new(set)))
+            }
+            Err(failure) if failure.is_of_values() => Some(known(Err(failure), DataType::Bool)),
+            Err(failure) => return Err(failure),
+        };
+        terms.insert(shown, term);
+    }
+}
+
+/// The keys as a set for operands of a type; `None` if they do not fit into memory.
+async fn evaluate(
+    keys: Subquery,
+    of: DataType,
+    environment: &Environment,
+    context: &RunContext,
+    files: Option<&TemporaryFiles>,
+) -> Result<Option<(ConstantSet, Charge)>> {
+    let data_type = keys.columns[0].1;
+    let column = ResultColumn {
+        name: "key".to_owned(),
+        data_type,
+        shown_as: None,
+        source: Default::default(),
+    };
+    let query = Query {
+        rel: keys.rel,
+        columns: vec![(KEY, column)],
+    };
+    let plan = RelationalPlan::new(query, environment.clone());
+    let mut rows = session::run(plan, context.clone(), files.cloned());
+    let (mut values, mut charge) = (Vec::new(), Charge::new(context.account.clone()));
+    while let Some(batch) = rows.next().await {
+        let (batch, mut bytes) = (batch?, 0);
+        for row in 0..batch.num_rows() {
+            let value = value_at(batch.column(0), row, &data_type)?;
+            bytes += BYTES_PER_KEY + 3 * heap_bytes(&value);
+            values.extend((!value.is_null()).then_some(value));
+        }
+        if charge.add(bytes).is_err() || charge.bytes() > context.account.limit() / MEMORY_SHARE {
+            return Ok(None);
+        }
+    }
+    Ok(Some((ConstantSet::computed(values, of)?, charge)))
+}

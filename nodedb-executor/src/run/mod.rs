@@ -1,0 +1,172 @@
+//! The relational executor: physical operators on threads of their own.
+//!
+//! The planner's graph ([`nodedb_planner::relational`]) becomes operators of one partition each ([`physical`]).
+//! Joins, windows, recursion and everything that evaluates expressions are ours; sorts and hash
+//! aggregation are DataFusion's, over columns that are computed before ([`cell`]), so only our
+//! evaluator knows what an expression means. Scans are set queries ([`scan`]) that control opens through
+//! [`Scans`]. Subqueries that refer to nothing around them are evaluated first ([`probe`]). Each query
+//! runs on one of the executor's threads; memory is charged to the statement's account ([`memory`]).
+//! [`run_inline`] runs a query wherever it is polled, for the simulation.
+
+mod aggregate;
+mod algorithm;
+mod at_time;
+mod call;
+mod cell;
+mod centroid;
+mod collect;
+mod column;
+mod constants;
+mod cores;
+mod distinct;
+mod emitter;
+mod error;
+mod expand;
+mod fold;
+mod grouping;
+mod join;
+mod key;
+mod key_filter;
+mod key_set;
+mod key_subquery;
+mod memory;
+mod operator;
+pub(crate) mod outline;
+mod partial;
+mod physical;
+pub(crate) mod probe;
+mod recursion;
+mod row_file;
+pub mod scan;
+mod series;
+mod session;
+mod shared;
+mod size;
+mod sketch;
+mod sort;
+mod stop;
+mod stream;
+mod temporary;
+mod threads;
+mod variance;
+mod walk;
+mod window;
+
+use std::sync::{Arc, Mutex, OnceLock};
+
+use arrow::array::RecordBatch;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::plan::{Get, ScanReport, SetQuery};
+use nodedb_expr::routine::Routines;
+use nodedb_planner::plan::relational::RelationalPlan;
+use nodedb_types::Result;
+
+pub(crate) use join::uses_tree;
+pub use outline::Outline;
+pub use temporary::{TemporaryFile, TemporaryFiles, TemporaryFilesConfig};
+pub use threads::{Executor, ExecutorConfig, RowStream};
+
+/// How the executor reads rows; control implements it for one statement.
+pub trait Scans: Send + Sync {
+    /// Opens a set query on every core: one stream each. A ranking by text has had its round of
+    /// statistics when the streams start.
+    fn query(&self, query: SetQuery) -> BoxFuture<'static, Result<Vec<ScanStream>>>;
+
+    /// Reads rows by key; missing keys give no row.
+    fn get(&self, get: Get) -> BoxFuture<'static, Result<Vec<ScanStream>>>;
+}
+
+/// What a core sends for a scan. It ends after the last item or with a failure.
+pub type ScanStream = BoxStream<'static, Result<ScanItem>>;
+
+#[derive(Debug)]
+pub enum ScanItem {
+    Batch(RecordBatch),
+    Count(u64),
+    Report(Box<ScanReport>),
+}
+
+/// What a run reads from and charges to.
+#[derive(Clone)]
+pub struct RunContext {
+    pub scans: Arc<dyn Scans>,
+    pub account: Arc<MemoryAccount>,
+    /// Set if the statement's session serves calls of routines.
+    pub routines: Option<Arc<dyn Routines>>,
+    /// What is to be reported; see [`Reports`].
+    pub explain: Option<Reports>,
+    /// The rows that it sees satisfy all foreign keys that cannot be deferred, so a plan may rely on these.
+    pub foreign_keys_hold: bool,
+}
+
+/// What one core did for one scan.
+#[derive(Debug, Clone)]
+pub struct ScanRun {
+    /// The id of the scan's scan, which no other scan of the plan has; `None` where the plan is one
+    /// set query.
+    pub(crate) scan_id: Option<u32>,
+    /// What the core was asked; `None` for rows by key.
+    pub(crate) query: Option<Arc<SetQuery>>,
+    pub report: ScanReport,
+}
+
+impl ScanRun {
+    /// For a plan that is one set query.
+    pub fn of_plan(report: ScanReport) -> ScanRun {
+        ScanRun {
+            scan_id: None,
+            query: None,
+            report,
+        }
+    }
+}
+
+/// What `EXPLAIN` learns of a query: how it will run, or with `ANALYZE` what each scan did.
+#[derive(Clone, Default)]
+pub struct Reports {
+    runs: Arc<Mutex<Vec<ScanRun>>>,
+    outline: Option<Arc<OnceLock<Outline>>>,
+}
+
+impl Reports {
+    /// For a query that is planned and does not run: it gives no rows.
+    pub fn of_plan() -> Reports {
+        Reports {
+            outline: Some(Arc::default()),
+            ..Reports::default()
+        }
+    }
+
+    /// The plan, once the query's rows have ended; `None` for a query that needs none.
+    pub fn outline(&self) -> Option<&Outline> {
+        self.outline.as_ref()?.get()
+    }
+
+    fn wanted_outline(&self) -> Option<&OnceLock<Outline>> {
+        self.outline.as_deref()
+    }
+
+    fn push(&self, run: ScanRun) {
+        if let Ok(mut runs) = self.runs.lock() {
+            runs.push(run);
+        }
+    }
+
+    /// Everything so far, in the order in which it came.
+    pub fn take(&self) -> Vec<ScanRun> {
+        self.runs
+            .lock()
+            .map(|mut r| std::mem::take(&mut *r))
+            .unwrap_or_default()
+    }
+}
+
+/// Runs a query in the task that polls the stream: one partition, no thread, no spilling.
+pub fn run_inline(
+    plan: RelationalPlan,
+    context: RunContext,
+) -> BoxStream<'static, Result<RecordBatch>> {
+    session::run(plan, context, None)
+}

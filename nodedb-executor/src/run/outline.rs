@@ -1,0 +1,197 @@
+//! A relational plan for `EXPLAIN`: the planner's graph and the set query of each scan. Only the sizes of
+//! collections are read for it.
+
+use std::convert::Infallible;
+
+use nodedb_bridge::plan::{Get, SetQuery};
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::{Rel, Scan};
+use nodedb_planner::access::grouped::grouped;
+use nodedb_planner::plan::relational::RelationalPlan;
+use nodedb_planner::relational::{self, Columns, Graph, Wanted, of_parts};
+use nodedb_types::{DataType, Result, Value};
+
+use super::RunContext;
+use super::probe::{self, ahead, folded};
+use super::scan::{self, Read, ReadSource, Ready};
+use super::session::sizes;
+
+/// What `EXPLAIN` shows of a relational plan.
+pub struct Outline {
+    pub(crate) query: Planned,
+    /// Subqueries that are evaluated before it, in this order.
+    pub(crate) ahead: Vec<Planned>,
+    /// See [`probe::Apart`], one per subquery.
+    likes: Vec<Option<(Value, DataType)>>,
+    environment: Environment,
+}
+
+pub(crate) struct Planned {
+    pub graph: Graph,
+    /// What is wanted of the root, and of each part.
+    pub wanted: Wanted,
+    pub parts: Vec<Wanted>,
+}
+
+/// What the cores are asked for a relation, and what is left to do with it.
+pub(crate) struct ScanOutline {
+    pub asked: Asked,
+    /// Conditions that are tested on what the cores give.
+    pub rest: Vec<Expr>,
+    pub offset: u64,
+    pub limit: Option<u64>,
+    /// Whether the order is by a value that is not known yet, and is replaced by a stand-in.
+    pub is_guessed: bool,
+}
+
+pub(crate) enum Asked {
+    Query(Box<SetQuery>),
+    Keys(Get),
+}
+
+impl Planned {
+    async fn new(mut rel: Rel, shown: &Columns, context: &RunContext) -> Result<Planned> {
+        let sizes = sizes(&mut rel, context).await?;
+        let graph = relational::plan(rel, sizes, context.foreign_keys_hold)?;
+        let wanted: Wanted = shown.iter().map(|(id, _)| *id).collect();
+        Ok(Planned {
+            parts: of_parts(&graph, &wanted),
+            wanted,
+            graph,
+        })
+    }
+}
+
+impl Outline {
+    pub(super) async fn new(plan: RelationalPlan, context: &RunContext) -> Result<Outline> {
+        let mut rel = plan.query.rel;
+        let (mut ahead, mut likes) = (Vec::new(), Vec::new());
+        for apart in probe::set_apart(&mut rel)? {
+            let data_type = apart.subquery.data_type();
+            likes.push(apart.like.map(|like| (like, data_type)));
+            let (rel, shown) = (apart.subquery.rel, &apart.subquery.columns);
+            ahead.push(Planned::new(rel, shown, context).await?);
+        }
+        let shown = plan.query.columns.iter();
+        let shown = shown.map(|(id, column)| (*id, column.data_type)).collect();
+        Ok(Outline {
+            query: Planned::new(rel, &shown, context).await?,
+            ahead,
+            likes,
+            environment: plan.environment,
+        })
+    }
+
+    /// The relation with values in place of those that are not known yet, where an index may rank by
+    /// them, and whether there were any.
+    fn with_likes(&self, rel: &Rel) -> (Rel, bool) {
+        let (mut rel, mut any) = (rel.clone(), false);
+        let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {
+            let like = ahead(&e).and_then(|number| self.likes.get(number - 1)?.clone());
+            any |= like.is_some();
+            Ok(match like {
+                Some((value, data_type)) => Expr::Constant(value, data_type),
+                None => folded(e),
+            })
+        });
+        (rel, any)
+    }
+
+    /// A relation that is one set query as a whole, with the scan below it.
+    pub(crate) fn whole<'r>(&self, rel: &'r Rel) -> Result<Option<(&'r Scan, ScanOutline)>> {
+        let Some(scan) = scan_below(rel) else {
+            return Ok(None);
+        };
+        let (known, is_guessed) = self.with_likes(rel);
+        let ready = Ready::new(&known)?;
+        Ok(ready.map(|(ready, _)| {
+            let scan_outline = ScanOutline {
+                asked: Asked::Query(Box::new(ready.query)),
+                rest: Vec::new(),
+                offset: ready.offset,
+                limit: ready.limit,
+                is_guessed,
+            };
+            (scan, scan_outline)
+        }))
+    }
+
+    /// The scan below a grouping that the cores begin.
+    pub(crate) fn groups<'r>(
+        &self,
+        rel: &'r Rel,
+        wanted: &Wanted,
+    ) -> Result<Option<(&'r Scan, ScanOutline)>> {
+        let (input, keys, sets, calls) = match rel {
+            Rel::Aggregate {
+                input,
+                keys,
+                sets,
+                aggregates,
+            } => {
+                let calls = aggregates.iter().filter(|(id, _)| wanted.contains(id));
+                let calls: Vec<_> = calls.map(|(_, call)| call.clone()).collect();
+                let keys = keys.iter().map(|(_, e)| e.clone()).collect();
+                (input, keys, sets.as_deref(), calls)
+            }
+            Rel::Distinct { input, .. } => {
+                let own = input.columns().into_iter();
+                let keys: Vec<Expr> = own.map(|(id, t)| Expr::column(id, t)).collect();
+                (input, keys, None, Vec::new())
+            }
+            _ => return Ok(None),
+        };
+        if keys.is_empty() && calls.is_empty() {
+            return Ok(None);
+        }
+        let Some(scan) = scan_below(input) else {
+            return Ok(None);
+        };
+        let grouped = grouped(input, &keys, sets, &calls, &self.environment)?;
+        Ok(grouped.map(|grouped| {
+            let scan_outline = ScanOutline {
+                asked: Asked::Query(Box::new(grouped.query)),
+                rest: Vec::new(),
+                offset: 0,
+                limit: None,
+                is_guessed: false,
+            };
+            (scan, scan_outline)
+        }))
+    }
+
+    /// A scan under conditions.
+    pub(crate) fn scan_outline(
+        &self,
+        scan: &Scan,
+        conditions: Vec<Expr>,
+        wanted: &Wanted,
+    ) -> Result<ScanOutline> {
+        let (inside, rest, columns) = scan::split(scan, conditions, wanted);
+        let read = Read::new(scan, inside, &columns, &self.environment)?;
+        Ok(ScanOutline {
+            asked: match read.source {
+                ReadSource::Query(query) => Asked::Query(Box::new(query)),
+                ReadSource::Get(get) => Asked::Keys(get),
+            },
+            rest,
+            offset: 0,
+            limit: None,
+            is_guessed: false,
+        })
+    }
+}
+
+/// The scan that a chain of operators reads.
+fn scan_below(rel: &Rel) -> Option<&Scan> {
+    match rel {
+        Rel::Scan(scan) => Some(scan),
+        Rel::Filter { input, .. }
+        | Rel::Project { input, .. }
+        | Rel::Sort { input, .. }
+        | Rel::Limit { input, .. }
+        | Rel::Aggregate { input, .. } => scan_below(input),
+        _ => None,
+    }
+}

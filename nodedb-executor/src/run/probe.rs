@@ -1,0 +1,406 @@
+//! Uncorrelated scalar subqueries, which are evaluated before the rest of the plan.
+//!
+//! As a join, such a subquery could not give an index its argument, as in `ORDER BY v <=> (SELECT …)
+//! LIMIT 5` or `WHERE id = (SELECT max(id) …)`. So it is evaluated once at the statement's snapshot and
+//! replaced by its value. If it fails because of its data, it is replaced by an expression that raises
+//! the same error for the first row that needs it, as in PostgreSQL. Correlated subqueries and `IN
+//! (SELECT …)` are joined, and fail the statement whether or not a row needs them. The exception is `IN` below a
+//! ranking ([`super::key_subquery`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures::StreamExt;
+use nodedb_expr::batch::{rows_only, single};
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::expr::fold::cast_constant;
+use nodedb_expr::expr::list::ConstantSet;
+use nodedb_expr::expr::{Expr, eval};
+use nodedb_expr::function::search::{ERROR_OF, FUSED_KEYS, KEYS};
+use nodedb_expr::function::{Argument, Function, Kernel, Returns};
+use nodedb_expr::rel::recursion::is_in_recursion;
+use nodedb_expr::rel::{Query, Rel, Subquery, SubqueryKind};
+use nodedb_planner::plan::relational::RelationalPlan;
+use nodedb_types::arrow_map::value_at;
+use nodedb_types::geo::{Geometry, SRID_WGS84};
+use nodedb_types::vector::Metric;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, key};
+
+use super::temporary::TemporaryFiles;
+use super::{RunContext, constants, key_subquery, session};
+
+/// What the evaluation of a subquery gave.
+type Outcome = std::result::Result<Value, Failure>;
+
+/// Fails as a subquery did. SQL cannot call it: it is in no table of functions.
+static FAILED: Function = Function::new(
+    "failed subquery",
+    &[Argument::Any; 4],
+    Returns::Same,
+    Kernel::Row(fail),
+    "fails with a code, a message, a detail and a hint",
+)
+.sees_null();
+
+/// Stands for the value of a subquery, in a plan that is only shown. SQL cannot call it.
+static AHEAD: Function = Function::new(
+    "InitPlan",
+    &[Argument::Any],
+    Returns::Same,
+    Kernel::Row(|_| Err(Failure::internal("a subquery was not evaluated"))),
+    "the value of a subquery that is evaluated first",
+)
+.sees_null();
+
+fn fail(arguments: &[Value]) -> Result<Value> {
+    let text = |at: usize| match arguments.get(at) {
+        Some(Value::Text(text)) => Some(text.clone()),
+        _ => None,
+    };
+    let code = text(0).and_then(|code| SqlState::from_code(&code));
+    let code = code.unwrap_or(SqlState::DataException);
+    let mut failure = Failure::new(code, text(1).unwrap_or_default());
+    if let Some(detail) = text(2) {
+        failure = failure.with_detail(detail);
+    }
+    if let Some(hint) = text(3) {
+        failure = failure.with_hint(hint);
+    }
+    Err(failure)
+}
+
+/// What stands for a subquery whose outcome is known.
+pub(super) fn known(outcome: Outcome, returns: DataType) -> Expr {
+    let failure = match outcome {
+        Ok(value) => return Expr::Constant(value, returns),
+        Err(failure) => failure,
+    };
+    let text = |text: Option<&str>| {
+        let value = text.map_or(Value::Null, |text| Value::Text(text.to_owned()));
+        Expr::Constant(value, DataType::Text(None))
+    };
+    let (code, message) = (failure.code().code(), failure.message());
+    let parts = [Some(code), Some(message), failure.detail(), failure.hint()];
+    Expr::Call {
+        function: &FAILED,
+        arguments: parts.map(text).into(),
+        returns,
+    }
+}
+
+/// The subquery that an expression is, when its value can be had first.
+fn subquery_of(e: &Expr) -> Option<&Subquery> {
+    let Expr::Subquery(subquery) = e else {
+        return None;
+    };
+    let apart = subquery.kind == SubqueryKind::Scalar
+        && subquery.rel.outer_columns().is_empty()
+        && !is_in_recursion(&mut subquery.rel.clone(), &mut Vec::new());
+    apart.then_some(subquery)
+}
+
+/// Dimensions of a column, casts aside.
+fn dimensions_of(e: &Expr) -> Option<usize> {
+    match e {
+        Expr::Cast { operand, .. } => dimensions_of(operand),
+        Expr::Column { data_type, .. } if data_type.is_dense_vector() => {
+            data_type.length().map(|n| n as usize)
+        }
+        _ => None,
+    }
+}
+
+/// A cast of a constant as the constant that it gives: an index ranks by a value. One that fails
+/// stays: no row may reach it.
+pub(super) fn folded(e: Expr) -> Expr {
+    let Expr::Cast {
+        operand,
+        to,
+        explicit,
+    } = e
+    else {
+        return e;
+    };
+    let operand = Box::new(folded(*operand));
+    if operand.constant().is_some() {
+        return cast_constant(operand, to, explicit);
+    }
+    Expr::Cast {
+        operand,
+        to,
+        explicit,
+    }
+}
+
+/// Replaces each such subquery by what `value` gives for it, told the dimensions of the column beside
+/// it where it is an operand of a distance. One for which it gives nothing stays. Inner subqueries
+/// come before those around them.
+fn replace(
+    rel: &mut Rel,
+    value: &mut dyn FnMut(&Subquery, Option<usize>) -> Option<Expr>,
+) -> Result<()> {
+    for input in rel.inputs_mut() {
+        replace(input, value)?;
+    }
+    for slot in rel.expressions_mut() {
+        if slot.has_subquery() {
+            let taken = std::mem::replace(slot, Expr::bool(true));
+            *slot = replaced(taken, None, value)?;
+        }
+    }
+    Ok(())
+}
+
+/// As [`replace`], within an expression; `beside`: the dimensions of the column whose distance from
+/// it is asked for.
+fn replaced(
+    e: Expr,
+    beside: Option<usize>,
+    value: &mut dyn FnMut(&Subquery, Option<usize>) -> Option<Expr>,
+) -> Result<Expr> {
+    match e {
+        Expr::Subquery(mut subquery) => {
+            replace(&mut subquery.rel, value)?;
+            if let Some(operand) = subquery.operand.take() {
+                subquery.operand = Some(replaced(operand, None, value)?);
+            }
+            let whole = Expr::Subquery(subquery);
+            let found = subquery_of(&whole).and_then(|subquery| value(subquery, beside));
+            Ok(found.unwrap_or(whole))
+        }
+        Expr::Call {
+            function,
+            arguments,
+            returns,
+        } if Metric::from_operator(function.name).is_some() => {
+            let dimensions = arguments.iter().find_map(dimensions_of);
+            let arguments = arguments.into_iter().map(|argument| {
+                let is_probe = argument.has_subquery();
+                let argument = replaced(argument, dimensions, value)?;
+                Ok(if is_probe { folded(argument) } else { argument })
+            });
+            Ok(Expr::Call {
+                function,
+                arguments: arguments.collect::<Result<_>>()?,
+                returns,
+            })
+        }
+        cast @ Expr::Cast { .. } => cast.map_children(&mut |child| replaced(child, beside, value)),
+        other => {
+            let e = other.map_children(&mut |child| replaced(child, None, value))?;
+            Ok(settled(&e).unwrap_or(e))
+        }
+    }
+}
+
+/// The arguments of a call of one function.
+fn arguments_of<'e>(e: &'e Expr, called: &Function) -> Option<&'e [Expr]> {
+    match e {
+        Expr::Call {
+            function,
+            arguments,
+            ..
+        } if std::ptr::eq(*function, called) => Some(arguments),
+        _ => None,
+    }
+}
+
+/// What the binder's own functions become once their subqueries are known. The best keys of a fusion become a set that
+/// the cores can look up. If they cannot be computed, the first row that is tested reports why. The elements
+/// of `= ANY (ARRAY(SELECT …))` become a set, too.
+fn settled(e: &Expr) -> Option<Expr> {
+    if let Some([subquery]) = arguments_of(e, &ERROR_OF) {
+        return arguments_of(subquery, &FAILED)?.get(1).cloned();
+    }
+    let Expr::InArray(operand, array) = e else {
+        return None;
+    };
+    let data_type = operand.data_type();
+    if !array.is_constant() || !key::is_key_type(&data_type) {
+        return None;
+    }
+    let elements = eval::evaluate(array, &rows_only(1).ok()?).ok()?;
+    let is_fused = arguments_of(array, &FUSED_KEYS).is_some();
+    let of = if is_fused { KEYS } else { array.data_type() };
+    let Ok(Value::Array(elements)) = single(&elements, &of) else {
+        return None;
+    };
+    let elements = elements.items().ok()?;
+    let set = match is_fused {
+        true => ConstantSet::new(elements, DataType::Bytea),
+        // Also NULL is in no empty array.
+        false if elements.is_empty() => return Some(Expr::bool(false)),
+        false => ConstantSet::computed(elements, data_type),
+    };
+    Some(Expr::InSet(operand.clone(), Arc::new(set.ok()?)))
+}
+
+/// Evaluates these subqueries of a query and puts their values into it: first those that have none
+/// of them inside, then those around them.
+pub(super) async fn evaluate_subqueries(
+    query: &mut Query,
+    environment: &Environment,
+    context: &RunContext,
+    files: Option<&TemporaryFiles>,
+) -> Result<()> {
+    let mut has_json = false;
+    loop {
+        // By what they are: one that stands in several places has one value.
+        let mut seen = BTreeSet::new();
+        // In the order of the statement, which matters to calls with effects.
+        let mut innermost: Vec<(String, Subquery)> = Vec::new();
+        replace(&mut query.rel, &mut |subquery, _| {
+            if !has_inner(subquery) {
+                let shown = format!("{subquery:?}");
+                if seen.insert(shown.clone()) {
+                    innermost.push((shown, subquery.clone()));
+                }
+            }
+            None
+        })?;
+        if innermost.is_empty() {
+            if has_json {
+                constants::lift(&mut query.rel);
+            }
+            return Ok(());
+        }
+        let mut outcomes: BTreeMap<String, Outcome> = BTreeMap::new();
+        for (shown, mut subquery) in innermost {
+            if has_json {
+                constants::lift(&mut subquery.rel);
+            }
+            let outcome = match evaluate(subquery, environment, context, files).await {
+                Err(failure) if !failure.is_of_values() => return Err(failure),
+                outcome => outcome,
+            };
+            has_json |= matches!(outcome, Ok(Value::Jsonb(_)));
+            outcomes.insert(shown, outcome);
+        }
+        replace(&mut query.rel, &mut |subquery, _| {
+            let outcome = outcomes.get(&format!("{subquery:?}")).cloned();
+            outcome.map(|outcome| known(outcome, subquery.data_type()))
+        })?;
+    }
+}
+
+/// Whether a subquery has another inside whose value is to be had before.
+fn has_inner(subquery: &Subquery) -> bool {
+    let mut found = false;
+    let looked = replace(&mut subquery.rel.clone(), &mut |_, _| {
+        found = true;
+        None
+    });
+    // Nothing is replaced, so nothing can fail.
+    looked.is_ok() && found
+}
+
+async fn evaluate(
+    subquery: Subquery,
+    environment: &Environment,
+    context: &RunContext,
+    files: Option<&TemporaryFiles>,
+) -> Result<Value> {
+    let [(id, data_type)] = subquery.columns[..] else {
+        return Err(Failure::internal("a scalar subquery of several columns"));
+    };
+    let column = ResultColumn {
+        name: "probe".to_owned(),
+        data_type,
+        shown_as: None,
+        source: Default::default(),
+    };
+    let query = Query {
+        rel: subquery.rel,
+        columns: vec![(id, column)],
+    };
+    let plan = RelationalPlan::new(query, environment.clone());
+    let mut rows = session::run(plan, context.clone(), files.cloned());
+    let mut found = None;
+    while let Some(batch) = rows.next().await {
+        let batch = batch?;
+        for row in 0..batch.num_rows() {
+            let value = value_at(batch.column(0), row, &data_type)?;
+            if found.replace(value).is_some() {
+                return Err(Failure::new(
+                    SqlState::CardinalityViolation,
+                    "more than one row returned by a subquery used as an expression",
+                ));
+            }
+        }
+    }
+    Ok(found.unwrap_or(Value::Null))
+}
+
+/// Takes these subqueries out of a query that is only shown, equal ones once, and puts calls of
+/// [`AHEAD`] with their numbers, from 1, in their place. One may refer to those before it.
+pub(super) fn set_apart(rel: &mut Rel) -> Result<Vec<Apart>> {
+    let mut found: Vec<(String, Apart)> = Vec::new();
+    replace(rel, &mut |subquery, dimensions| {
+        let like = like(subquery.data_type(), dimensions);
+        Some(stand_in(&mut found, subquery, like, subquery.data_type()))
+    })?;
+    let keys_apart = |rel: &mut Rel, found: &mut Vec<(String, Apart)>| {
+        key_subquery::replace(rel, &mut |operand, keys| {
+            let keys = stand_in(found, keys, None, operand.data_type());
+            Some(Expr::InList(Box::new(operand.clone()), vec![keys]))
+        });
+    };
+    for at in 0..found.len() {
+        let mut inner = found[at].1.subquery.rel.clone();
+        keys_apart(&mut inner, &mut found);
+        found[at].1.subquery.rel = inner;
+    }
+    keys_apart(rel, &mut found);
+    Ok(found.into_iter().map(|(_, apart)| apart).collect())
+}
+
+/// The call of [`AHEAD`] for a subquery, which is added to `found` if it is not there.
+fn stand_in(
+    found: &mut Vec<(String, Apart)>,
+    subquery: &Subquery,
+    like: Option<Value>,
+    returns: DataType,
+) -> Expr {
+    let shown = format!("{subquery:?}");
+    let at = found.iter().position(|(known, _)| *known == shown);
+    let at = at.unwrap_or_else(|| {
+        let subquery = subquery.clone();
+        found.push((shown, Apart { subquery, like }));
+        found.len() - 1
+    });
+    Expr::Call {
+        function: &AHEAD,
+        arguments: vec![Expr::Constant(Value::Int4(at as i32 + 1), DataType::Int4)],
+        returns,
+    }
+}
+
+/// A subquery that is evaluated before the query around it.
+pub(super) struct Apart {
+    pub subquery: Subquery,
+    /// A value for which the same index ranks as for the subquery's own; which one that is follows
+    /// from the type and the dimensions alone. `None` where an index does not rank by such values.
+    pub like: Option<Value>,
+}
+
+fn like(data_type: DataType, dimensions: Option<usize>) -> Option<Value> {
+    let place = |srid| Geometry::point(0.0, 0.0, srid).map(|place| place.to_ewkb());
+    match data_type {
+        _ if data_type.is_dense_vector() => {
+            let ones = Value::Vector(vec![1.0; dimensions?]);
+            ones.coerce(&data_type.without_length()).ok()
+        }
+        DataType::Geography(_) => place(SRID_WGS84).map(Value::Geography).ok(),
+        DataType::Geometry(_) => place(0).map(Value::Geometry).ok(),
+        _ => None,
+    }
+}
+
+/// The number of the subquery for whose value an expression stands.
+pub(crate) fn ahead(e: &Expr) -> Option<usize> {
+    match arguments_of(e, &AHEAD)? {
+        [Expr::Constant(Value::Int4(number), _)] => usize::try_from(*number).ok(),
+        _ => None,
+    }
+}

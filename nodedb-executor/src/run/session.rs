@@ -1,0 +1,202 @@
+//! Runs one query: plans it, makes its operators, and reads their rows.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use datafusion_execution::TaskContext;
+use datafusion_execution::config::SessionConfig;
+use datafusion_execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
+use datafusion_execution::runtime_env::RuntimeEnvBuilder;
+use futures::future::try_join_all;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt};
+use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::plan::{SetExpr, SetQuery};
+use nodedb_expr::batch::{batch_of, result_schema, rows_only};
+use nodedb_expr::expr::{ColumnId, Expr, call, eval};
+use nodedb_expr::rel::Rel;
+use nodedb_planner::plan::Cost;
+use nodedb_planner::plan::relational::{RelationalPlan, one_row};
+use nodedb_planner::relational::{self, Sizes};
+use nodedb_types::{Failure, Result, budget};
+
+use super::call::Port;
+use super::error::unwrap;
+use super::memory::AccountPool;
+use super::physical::Physical;
+use super::temporary::TemporaryFiles;
+use super::{Outline, Reports, RunContext, key_subquery, probe, scan};
+
+/// Most memory that a sort keeps for merging what it has put aside: DataFusion's default.
+const SORT_RESERVATION_BYTES_MAX: usize = 10 << 20;
+
+/// The environment of a query's operators. Without `files`, rows that do not fit into memory fail it
+/// with 53200.
+pub(super) fn task(
+    account: &Arc<MemoryAccount>,
+    files: Option<&TemporaryFiles>,
+) -> datafusion_common::Result<Arc<TaskContext>> {
+    let mut config = SessionConfig::new()
+        .with_sort_spill_reservation_bytes((account.limit() / 8).min(SORT_RESERVATION_BYTES_MAX));
+    let mode = match files {
+        Some(files) => {
+            config = config.with_extension(Arc::new(files.clone()));
+            DiskManagerMode::Custom(Arc::new(files.clone()))
+        }
+        None => DiskManagerMode::Disabled,
+    };
+    let runtime = RuntimeEnvBuilder::new()
+        .with_memory_pool(Arc::new(AccountPool::new(account.clone())))
+        .with_disk_manager_builder(DiskManagerBuilder::default().with_mode(mode))
+        .build_arc()?;
+    let task = TaskContext::default().with_session_config(config);
+    Ok(Arc::new(task.with_runtime(runtime)))
+}
+
+async fn start(
+    mut plan: RelationalPlan,
+    context: RunContext,
+    files: Option<TemporaryFiles>,
+) -> Result<BoxStream<'static, Result<RecordBatch>>> {
+    if let Some(outline) = context.explain.as_ref().and_then(Reports::wanted_outline) {
+        // It can be set only once, and only this code sets it.
+        let _ = outline.set(Outline::new(plan, &context).await?);
+        return Ok(stream::empty().boxed());
+    }
+    let columns = plan.columns();
+    let (query, environment) = (&mut plan.query, &plan.environment);
+    probe::evaluate_subqueries(query, environment, &context, files.as_ref()).await?;
+    let keys = key_subquery::evaluate_all(&mut query.rel, environment, &context, files.as_ref());
+    let held = keys.await?;
+    let mut task = task(&context.account, files.as_ref()).map_err(unwrap)?;
+    if let Some(routines) = context.routines.clone() {
+        let config = task
+            .session_config()
+            .clone()
+            .with_extension(Arc::new(Port(routines)));
+        let with_port = TaskContext::default().with_session_config(config);
+        task = Arc::new(with_port.with_runtime(task.runtime_env()));
+    }
+    let shown = plan.query.columns.iter();
+    let shown = shown.map(|(id, column)| (*id, column.data_type)).collect();
+    let sizes = sizes(&mut plan.query.rel, &context).await?;
+    let rows = budget::scope(|| {
+        let graph = relational::plan(plan.query.rel, sizes, context.foreign_keys_hold)?;
+        let physical = Physical::query(graph, &shown, context, plan.environment).map_err(unwrap)?;
+        physical.execute(0, task).map_err(unwrap)
+    })?;
+    let schema = result_schema(&columns);
+    let rows = rows.map(move |batch| {
+        let _keys_are_charged = &held;
+        let batch = batch.map_err(unwrap)?;
+        let rows = batch.num_rows();
+        batch_of(schema.clone(), batch.columns().to_vec(), rows)
+    });
+    // An operator that has failed may say so again and again.
+    let mut failed = false;
+    let rows = rows.take_while(move |batch| {
+        let is_open = !failed;
+        failed |= batch.is_err();
+        std::future::ready(is_open)
+    });
+    Ok(rows.boxed())
+}
+
+/// How many rows the collections of a query have, if it reads several or joins one in a recursion.
+pub(super) async fn sizes(rel: &mut Rel, context: &RunContext) -> Result<Sizes> {
+    let mut collections = BTreeSet::new();
+    let mut scans = 0;
+    rel.leaves_mut(&mut |leaf| {
+        if let Rel::Scan(scan) = leaf {
+            collections.insert(scan.collection.id);
+        }
+        scans += usize::from(matches!(leaf, Rel::Scan(_) | Rel::Working { .. }));
+    });
+    let mut sizes = Sizes::default();
+    if scans < 2 {
+        return Ok(sizes);
+    }
+    let counts = collections.into_iter().map(|collection| {
+        let query = SetQuery::count(collection, Vec::new(), SetExpr::All);
+        async move { Ok::<_, Failure>((collection, scan::count(query, context).await?)) }
+    });
+    for (collection, rows) in try_join_all(counts).await? {
+        sizes.set(collection, rows);
+    }
+    Ok(sizes)
+}
+
+/// The row of a query that reads nothing, if a worker can compute it without delaying other sessions.
+pub(super) fn short_constant(
+    plan: &RelationalPlan,
+    context: &RunContext,
+) -> Option<Result<RecordBatch>> {
+    let expressions = constant(plan, context).filter(|_| !plan.calls_routines())?;
+    let row = || constant_row(plan, expressions);
+    match Cost::of(expressions.iter().map(|(_, e)| e)) {
+        Cost::Small => Some(budget::scope(row)),
+        Cost::Unknown => budget::attempt(row),
+        Cost::UnknownWithEffects => None,
+    }
+}
+
+/// The expressions of a query that reads nothing, such as `SELECT 1`; it needs no plan. `None` where the
+/// plan is all that is wanted: its functions may do something.
+fn constant<'p>(plan: &'p RelationalPlan, context: &RunContext) -> Option<&'p [(ColumnId, Expr)]> {
+    let reports = context.explain.as_ref();
+    if reports.is_some_and(|reports| reports.wanted_outline().is_some()) {
+        return None;
+    }
+    one_row(plan)
+}
+
+fn constant_row(plan: &RelationalPlan, expressions: &[(ColumnId, Expr)]) -> Result<RecordBatch> {
+    let row = rows_only(1)?;
+    let mut arrays = Vec::with_capacity(plan.query.columns.len());
+    for (id, _) in &plan.query.columns {
+        let found = expressions.iter().find(|(known, _)| known == id);
+        let (_, e) = found.ok_or_else(|| Failure::internal(format!("{id:?} is not computed")))?;
+        arrays.push(eval::evaluate(e, &row)?);
+    }
+    batch_of(result_schema(&plan.columns()), arrays, 1)
+}
+
+/// The same for expressions that call routines.
+async fn called_row(plan: RelationalPlan, port: Port) -> Result<RecordBatch> {
+    let (ids, expressions): (Vec<_>, Vec<_>) =
+        one_row(&plan).unwrap_or_default().iter().cloned().unzip();
+    let values = call::evaluate_all(&expressions, &rows_only(1)?, &port).await?;
+    let shown = plan.query.columns.iter().map(|(id, _)| {
+        let at = ids.iter().position(|known| known == id);
+        at.map(|at| values[at].clone())
+            .ok_or_else(|| Failure::internal(format!("{id:?} is not computed")))
+    });
+    batch_of(
+        result_schema(&plan.columns()),
+        shown.collect::<Result<_>>()?,
+        1,
+    )
+}
+
+/// The query's rows, computed on the polling thread.
+pub(super) fn run(
+    plan: RelationalPlan,
+    context: RunContext,
+    files: Option<TemporaryFiles>,
+) -> BoxStream<'static, Result<RecordBatch>> {
+    if let Some(expressions) = constant(&plan, &context) {
+        if let Some(routines) = context.routines.clone().filter(|_| plan.calls_routines()) {
+            return stream::once(called_row(plan, Port(routines))).boxed();
+        }
+        let row = budget::scope(|| constant_row(&plan, expressions));
+        return stream::once(async move { row }).boxed();
+    }
+    start(plan, context, files)
+        .map(|started| match started {
+            Ok(rows) => rows,
+            Err(failure) => stream::once(async move { Err(failure) }).boxed(),
+        })
+        .flatten_stream()
+        .boxed()
+}

@@ -1,0 +1,71 @@
+//! Sorting: the library's external sort over columns that are computed first.
+
+use std::sync::Arc;
+
+use arrow::compute::SortOptions;
+use datafusion_common::Result;
+use datafusion_physical_expr::{LexOrdering, PhysicalExpr, PhysicalSortExpr};
+use datafusion_physical_plan::sorts::sort::SortExec;
+use nodedb_expr::rel::SortKey;
+use nodedb_types::DataType;
+
+use super::cell::{Cell, Computed, Form, compute};
+use super::grouping::{Cells, output};
+use super::operator::Input;
+
+/// A computed column in the direction of a key.
+pub(super) fn direction(expr: Arc<dyn PhysicalExpr>, key: &SortKey) -> PhysicalSortExpr {
+    let options = SortOptions {
+        descending: key.descending,
+        nulls_first: key.nulls_first,
+    };
+    PhysicalSortExpr { expr, options }
+}
+
+/// The input in an order, cut to its first rows where `first` says so.
+pub(super) fn sorted(input: Input, order: Vec<PhysicalSortExpr>, first: Option<usize>) -> Input {
+    match LexOrdering::new(order) {
+        Some(order) => Arc::new(SortExec::new(order, input).with_fetch(first)),
+        None => input,
+    }
+}
+
+/// The input's columns in the order of keys over its positions. `types`: of its columns.
+pub(super) fn sort(
+    input: Input,
+    types: &[DataType],
+    keys: &[SortKey],
+    first: Option<usize>,
+) -> Result<Input> {
+    let mut cells = Cells::default();
+    for (at, data_type) in types.iter().enumerate() {
+        cells.push(Cell::new(output(at, *data_type), Form::Plain));
+    }
+    let order = keys.iter().map(|key| {
+        let form = match nodedb_expr::function::compare::is_its_key(key.expr.data_type()) {
+            true => Form::Plain,
+            false => Form::Key,
+        };
+        direction(cells.add(&key.expr, form), key)
+    });
+    let order = order.collect();
+    let more = cells.len() > types.len();
+    let input = match more {
+        false => input,
+        true => compute(input, computed(cells.into_list())),
+    };
+    let rows = sorted(input, order, first);
+    if !more {
+        return Ok(rows);
+    }
+    let own = types.iter().enumerate();
+    let own = own.map(|(at, data_type)| Cell::new(output(at, *data_type), Form::Plain));
+    Ok(compute(rows, computed(own.collect())))
+}
+
+fn computed(cells: Vec<Cell>) -> Computed {
+    Computed {
+        condition: None,
+        cells: Some(cells),
+    }
+}

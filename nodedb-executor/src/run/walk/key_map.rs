@@ -1,0 +1,138 @@
+//! Gives keys their numbers. A key of one integer is looked up as it is, any other in Arrow's row format.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, Hasher, RandomState};
+
+use arrow::array::types::Int64Type;
+use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::row::{RowConverter, SortField};
+use datafusion_common::Result;
+use nodedb_types::DataType;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::NONE;
+use crate::run::key;
+
+type Map<K> = HashMap<K, u32, Seed>;
+
+pub(super) enum KeyMap {
+    Integers(Map<i64>),
+    Rows {
+        types: Vec<DataType>,
+        converter: RowConverter,
+        numbers: Map<Box<[u8]>>,
+        key_bytes: usize,
+    },
+}
+
+impl KeyMap {
+    pub(super) fn new(types: &[DataType]) -> Result<KeyMap> {
+        if types == [DataType::Int8] {
+            return Ok(KeyMap::Integers(Map::default()));
+        }
+        let fields = types.iter().map(|t| SortField::new(key::type_of_key(t)));
+        Ok(KeyMap::Rows {
+            types: types.to_vec(),
+            converter: RowConverter::new(fields.collect())?,
+            numbers: Map::default(),
+            key_bytes: 0,
+        })
+    }
+
+    /// The number of each row's key, or [`NONE`] if it has a NULL. `unknown` gets the row of a key without a number. It
+    /// returns a new number, or [`NONE`] to leave the key out.
+    pub(super) fn numbers(
+        &mut self,
+        keys: &[ArrayRef],
+        mut unknown: impl FnMut(usize) -> u32,
+    ) -> Result<Vec<u32>> {
+        let mut found = vec![NONE; keys[0].len()];
+        let has_nulls = keys.iter().any(|column| column.null_count() > 0);
+        let rows = found.iter_mut().enumerate();
+        let rows = rows.filter(|(row, _)| !has_nulls || keys.iter().all(|c| c.is_valid(*row)));
+        match self {
+            KeyMap::Integers(numbers) => {
+                let values = keys[0].as_primitive::<Int64Type>().values();
+                for (row, number) in rows {
+                    *number = numbers.get(&values[row]).copied().unwrap_or_else(|| {
+                        let new = unknown(row);
+                        if new != NONE {
+                            numbers.insert(values[row], new);
+                        }
+                        new
+                    });
+                }
+            }
+            KeyMap::Rows {
+                types,
+                converter,
+                numbers,
+                key_bytes,
+            } => {
+                let forms = keys.iter().zip(&*types).map(|(array, t)| key::of(array, t));
+                let values = converter.convert_columns(&forms.collect::<Vec<_>>())?;
+                for (row, number) in rows {
+                    let value = values.row(row).data();
+                    *number = numbers.get(value).copied().unwrap_or_else(|| {
+                        let new = unknown(row);
+                        if new != NONE {
+                            *key_bytes += value.len();
+                            numbers.insert(value.into(), new);
+                        }
+                        new
+                    });
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            KeyMap::Integers(numbers) => numbers.capacity() * 20,
+            KeyMap::Rows {
+                numbers, key_bytes, ..
+            } => numbers.capacity() * 40 + key_bytes,
+        }
+    }
+}
+
+/// Random, so that a user cannot choose keys that collide. No result depends on it.
+pub(super) struct Seed(u64);
+
+impl Default for Seed {
+    fn default() -> Seed {
+        Seed(RandomState::new().hash_one(0))
+    }
+}
+
+impl BuildHasher for Seed {
+    type Hasher = KeyHasher;
+
+    fn build_hasher(&self) -> KeyHasher {
+        KeyHasher(self.0)
+    }
+}
+
+/// One multiplication for an integer. The standard hasher would be most of the work for an edge.
+pub(super) struct KeyHasher(u64);
+
+impl Hasher for KeyHasher {
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = xxh3_64_with_seed(bytes, self.0);
+    }
+
+    fn write_i64(&mut self, value: i64) {
+        // 2^64 divided by the golden ratio. Both halves of the product are used, so all bits of the key reach the low ones.
+        let product = u128::from(value as u64 ^ self.0) * 0x9E37_79B9_7F4A_7C15;
+        self.0 = product as u64 ^ (product >> 64) as u64;
+    }
+
+    fn write_usize(&mut self, length: usize) {
+        self.0 ^= length as u64;
+    }
+}

@@ -1,0 +1,170 @@
+//! Ordered-set and hypothetical-set aggregates: `percentile_cont(0.5) WITHIN GROUP (ORDER BY x)`.
+//!
+//! The binder collects the values of a group with `array_agg`, and calls one of these functions with that array and
+//! the direct arguments (`bind/aggregate/within_group.rs`).
+
+use std::cmp::Ordering;
+
+use nodedb_types::value::{Array, Element};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+
+use crate::function::compare::order;
+use crate::function::datetime::{combine, scaled};
+use crate::function::record::internal;
+use crate::function::{Argument, Function};
+
+/// Their names, with a line for the reference documentation.
+pub static ORDERED_SETS: [(&str, &str); 7] = [
+    ("mode", "the most frequent value"),
+    (
+        "percentile_cont",
+        "the value at a fraction of the order, interpolated",
+    ),
+    (
+        "percentile_disc",
+        "the first value at or beyond a fraction of the order",
+    ),
+    ("rank", "the rank that a further row would have"),
+    ("dense_rank", "the same without gaps"),
+    (
+        "percent_rank",
+        "the relative rank that a further row would have",
+    ),
+    ("cume_dist", "the share of the rows up to a further row"),
+];
+
+/// How a key is sorted, as a character of the third argument.
+pub fn direction(is_descending: bool, are_nulls_first: bool) -> char {
+    char::from(b'0' + u8::from(is_descending) + 2 * u8::from(are_nulls_first))
+}
+
+fn compare(a: &[Value], b: &[Value], directions: &[u8]) -> Result<Ordering> {
+    for ((a, b), direction) in a.iter().zip(b).zip(directions) {
+        let (order, is_reversed) = match (a.is_null(), b.is_null()) {
+            (false, false) => (order(a, b)?, direction & 1 != 0),
+            (a, b) => (a.cmp(&b), direction & 2 != 0),
+        };
+        if order.is_ne() {
+            return Ok(if is_reversed { order.reverse() } else { order });
+        }
+    }
+    Ok(Ordering::Equal)
+}
+
+/// Values of one ordered type always have an order.
+fn total(a: &[Value], b: &[Value], directions: &[u8]) -> Ordering {
+    compare(a, b, directions).unwrap_or(Ordering::Equal)
+}
+
+/// Takes the name of the aggregate, the array, the directions of the keys, and the direct arguments. Without directions
+/// the array is sorted already.
+pub static FINISH: Function = internal("within_group", &[Argument::Any], |values, returns| {
+    let [
+        Value::Text(name),
+        collected,
+        Value::Text(directions),
+        direct @ ..,
+    ] = values
+    else {
+        return Err(Failure::internal(
+            "an ordered-set aggregate without its parts",
+        ));
+    };
+    let mut all = match collected {
+        Value::Array(all) => all.items()?,
+        _ => Vec::new(),
+    };
+    if name != "mode" && !name.starts_with("percentile") {
+        return hypothetical(name, &all, direct, directions.as_bytes());
+    }
+    all.retain(|value| !value.is_null());
+    all.sort_by(|a, b| {
+        total(
+            std::slice::from_ref(a),
+            std::slice::from_ref(b),
+            directions.as_bytes(),
+        )
+    });
+    let at = |fraction: &Value| percentile(&all, fraction, name == "percentile_cont");
+    match (direct, returns) {
+        ([], _) => {
+            let runs = all.chunk_by(|a, b| order(a, b).is_ok_and(Ordering::is_eq));
+            Ok(runs
+                .min_by_key(|run| !run.len())
+                .map_or(Value::Null, |run| run[0].clone()))
+        }
+        ([Value::Array(fractions)], DataType::Array(element)) if !all.is_empty() => {
+            each(fractions, *element, at)
+        }
+        (_, _) => at(&direct[0]),
+    }
+})
+.variadic()
+.sees_null();
+
+fn each(
+    fractions: &Array,
+    element: Element,
+    at: impl Fn(&Value) -> Result<Value>,
+) -> Result<Value> {
+    let values = fractions
+        .items()?
+        .iter()
+        .map(at)
+        .collect::<Result<Vec<_>>>()?;
+    Array::new(element, &values).map(Value::Array)
+}
+
+fn percentile(sorted: &[Value], fraction: &Value, interpolates: bool) -> Result<Value> {
+    let Value::Float8(fraction) = *fraction else {
+        return Ok(Value::Null);
+    };
+    if !(0.0..=1.0).contains(&fraction) {
+        let message = format!("percentile value {fraction} is not between 0 and 1");
+        return Err(Failure::new(SqlState::NumericOutOfRange, message));
+    }
+    if sorted.is_empty() {
+        return Ok(Value::Null);
+    }
+    if !interpolates {
+        let count = (fraction * sorted.len() as f64).ceil() as usize;
+        return Ok(sorted[count.max(1) - 1].clone());
+    }
+    let place = fraction * (sorted.len() - 1) as f64;
+    let share = place.fract();
+    Ok(
+        match (&sorted[place as usize], &sorted[place.ceil() as usize]) {
+            (Value::Float8(low), Value::Float8(high)) if share > 0.0 => {
+                Value::Float8(low + share * (high - low))
+            }
+            (Value::Interval(low), Value::Interval(high)) if share > 0.0 => Value::Interval(
+                combine(*low, scaled(combine(*high, *low, -1)?, |x| x * share)?, 1)?,
+            ),
+            (low, _) => low.clone(),
+        },
+    )
+}
+
+fn hypothetical(name: &str, rows: &[Value], further: &[Value], directions: &[u8]) -> Result<Value> {
+    let (mut before, mut equal) = (Vec::new(), 0);
+    for row in rows {
+        let Value::Record(row) = row else { continue };
+        let fields = (0..further.len())
+            .map(|at| row.get(at))
+            .collect::<Result<Vec<_>>>()?;
+        match compare(&fields, further, directions)? {
+            Ordering::Less => before.push(fields),
+            Ordering::Equal => equal += 1,
+            Ordering::Greater => {}
+        }
+    }
+    if name == "dense_rank" {
+        before.sort_by(|a, b| total(a, b, directions));
+        before.dedup_by(|a, b| total(a, b, directions).is_eq());
+    }
+    Ok(match name {
+        "percent_rank" => Value::Float8(before.len() as f64 / rows.len().max(1) as f64),
+        "cume_dist" => Value::Float8((before.len() + equal + 1) as f64 / (rows.len() + 1) as f64),
+        _ => Value::Int8(before.len() as i64 + 1),
+    })
+}

@@ -1,0 +1,246 @@
+//! Graph algorithms: the table of their names, options and columns.
+//!
+//! A call is bound in `bind/property_graph/algorithm.rs`. The executor reads the graph into [`Edges`], with the vertices
+//! numbered in the order of their keys, and runs the algorithm on the statement's thread. An algorithm visits vertices and
+//! neighbours in the order of these numbers, so its result does not depend on the order in which rows arrive (law P4).
+//!
+//! Algorithms run in a [`budget::scope`], which charges their memory and ends them when the statement is cancelled.
+
+mod adjacency;
+mod centrality;
+mod cohesion;
+mod community;
+mod components;
+mod paths;
+
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
+
+use adjacency::Direction;
+pub use adjacency::{Chunk, Edges};
+
+/// A vertex by its number.
+pub type Vertex = u32;
+pub const NO_VERTEX: Vertex = Vertex::MAX;
+
+#[derive(Debug)]
+pub struct Algorithm {
+    pub name: &'static str,
+    /// Its options besides `vertices` and `edges`. One that begins with `source` takes that as its second argument.
+    pub options: &'static [&'static str],
+    /// Its columns after `key`.
+    pub columns: &'static [(&'static str, ColumnKind)],
+    pub run: fn(&Edges, &Options) -> Result<Answer>,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum ColumnKind {
+    Vertex,
+    Integer,
+    Float,
+}
+
+const fn entry(
+    name: &'static str,
+    options: &'static [&'static str],
+    columns: &'static [(&'static str, ColumnKind)],
+    run: fn(&Edges, &Options) -> Result<Answer>,
+) -> Algorithm {
+    Algorithm {
+        name,
+        options,
+        columns,
+        run,
+    }
+}
+
+#[rustfmt::skip]
+static ALGORITHMS: &[Algorithm] = {
+    use ColumnKind::{Float, Integer, Vertex};
+    &[
+        entry("pagerank", &["direction", "weight", "source", "damping", "iterations", "tolerance"], &[("rank", Float)], centrality::pagerank),
+        entry("betweenness", &["direction", "weight", "normalized", "samples"], &[("centrality", Float)], centrality::betweenness),
+        entry("closeness", &["direction", "weight"], &[("centrality", Float)], centrality::closeness),
+        entry("degree", &[], &[("in_degree", Integer), ("out_degree", Integer), ("degree", Integer)], centrality::degree),
+        entry("bfs", &["source", "direction", "max_depth"], &[("depth", Integer), ("parent", Vertex)], paths::bfs),
+        entry("sssp", &["source", "direction", "weight"], &[("distance", Float), ("parent", Vertex)], paths::sssp),
+        entry("wcc", &[], &[("component", Vertex)], components::weak),
+        entry("scc", &[], &[("component", Vertex)], components::strong),
+        entry("label_propagation", &["iterations"], &[("community", Vertex)], community::label_propagation),
+        entry("louvain", &["weight", "resolution"], &[("community", Vertex)], community::louvain),
+        entry("triangles", &[], &[("triangles", Integer)], cohesion::triangles),
+        entry("lcc", &["direction"], &[("coefficient", Float)], cohesion::clustering),
+        entry("kcore", &[], &[("core", Integer)], cohesion::cores),
+    ]
+};
+
+impl Algorithm {
+    pub fn named(name: &str) -> Option<&'static Algorithm> {
+        ALGORITHMS.iter().find(|algorithm| algorithm.name == name)
+    }
+
+    pub fn needs_source(&self) -> bool {
+        self.options.first() == Some(&"source")
+    }
+}
+
+/// A bound call. The inputs of its operator are: one row with the values of `options`; the keys of the sources; the keys
+/// of each vertex table; and the source key, the destination key and the weight, if any, of each edge table.
+#[derive(Debug)]
+pub struct Call {
+    pub algorithm: &'static Algorithm,
+    /// The graph's name, for `EXPLAIN`.
+    pub graph: String,
+    pub options: Vec<String>,
+    /// The aliases of the vertex tables.
+    pub tables: Vec<String>,
+    /// For each edge table, the positions of its source and its destination among `tables`.
+    pub ends: Vec<[usize; 2]>,
+    /// The position of the table of the sources, if the call has any.
+    pub source_table: Option<usize>,
+    pub is_weighted: bool,
+    /// The type of all vertex keys. Integer keys of edges and sources may have another width.
+    pub key_type: DataType,
+}
+
+impl Call {
+    /// The position of the first vertex table among the inputs.
+    pub const FIRST_TABLE: usize = 2;
+
+    /// The names and types of the result. With several vertex tables, further columns name the table of each key.
+    pub fn columns(&self) -> Vec<(String, DataType)> {
+        let own = self.algorithm.columns.iter();
+        let mut all = vec![("key".to_owned(), self.key_type)];
+        all.extend(own.clone().map(|(name, kind)| {
+            let data_type = match kind {
+                ColumnKind::Vertex => self.key_type,
+                ColumnKind::Integer => DataType::Int8,
+                ColumnKind::Float => DataType::Float8,
+            };
+            ((*name).to_owned(), data_type)
+        }));
+        if self.tables.len() > 1 {
+            let keys = own.filter(|(_, kind)| *kind == ColumnKind::Vertex);
+            let keys = ["vertex"].into_iter().chain(keys.map(|(name, _)| *name));
+            all.extend(keys.map(|name| (format!("{name}_table"), DataType::Text(None))));
+        }
+        all
+    }
+}
+
+/// The options whose values are known only when the statement runs. Each algorithm has its defaults.
+#[derive(Default)]
+pub struct Options {
+    /// Ascending, without duplicates.
+    pub sources: Option<Vec<Vertex>>,
+    direction: Direction,
+    damping: Option<f64>,
+    tolerance: Option<f64>,
+    resolution: Option<f64>,
+    iterations: Option<u64>,
+    max_depth: Option<u64>,
+    samples: Option<u64>,
+    normalized: Option<bool>,
+}
+
+impl Options {
+    /// The type of such an option. `None` for other names.
+    pub fn type_of(name: &str) -> Option<DataType> {
+        Some(match name {
+            "direction" => DataType::Text(None),
+            "damping" | "tolerance" | "resolution" => DataType::Float8,
+            "iterations" | "max_depth" | "samples" => DataType::Int8,
+            "normalized" => DataType::Bool,
+            _ => return None,
+        })
+    }
+
+    /// Fails with 22023 for NULL and for a value out of range.
+    pub fn set(&mut self, name: &str, value: &Value) -> Result<()> {
+        let is_size = |n: &f64| (0.0..f64::INFINITY).contains(n);
+        match (name, value) {
+            ("direction", Value::Text(word)) if let Some(named) = Direction::named(word) => {
+                self.direction = named;
+            }
+            ("damping", Value::Float8(n)) if (0.0..=1.0).contains(n) => self.damping = Some(*n),
+            ("tolerance", Value::Float8(n)) if is_size(n) => self.tolerance = Some(*n),
+            ("resolution", Value::Float8(n)) if is_size(n) => self.resolution = Some(*n),
+            ("iterations", Value::Int8(n @ 0..)) => self.iterations = Some(n.unsigned_abs()),
+            ("max_depth", Value::Int8(n @ 0..)) => self.max_depth = Some(n.unsigned_abs()),
+            ("samples", Value::Int8(n @ 1..)) => self.samples = Some(n.unsigned_abs()),
+            ("normalized", Value::Bool(is_on)) => self.normalized = Some(*is_on),
+            _ => {
+                let hint = match name {
+                    "direction" => "Use 'out', 'in' or 'both'.",
+                    "damping" => "Use a number from 0 to 1.",
+                    "samples" => "Use a positive number.",
+                    "normalized" => "Use true or false.",
+                    _ => "Use a finite number that is not negative.",
+                };
+                let message = format!("invalid value for option \"{name}\"");
+                return Err(Failure::new(SqlState::InvalidParameterValue, message).with_hint(hint));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The rows of a result.
+pub struct Answer {
+    /// The vertices of the rows, then one for each of the algorithm's columns.
+    pub columns: Vec<Column>,
+}
+
+pub enum Column {
+    /// [`NO_VERTEX`] is NULL.
+    Vertices(Vec<Vertex>),
+    Integers(Vec<i64>),
+    Floats(Vec<f64>),
+}
+
+impl Column {
+    /// The number of its values.
+    pub fn rows(&self) -> usize {
+        match self {
+            Column::Vertices(values) => values.len(),
+            Column::Integers(values) => values.len(),
+            Column::Floats(values) => values.len(),
+        }
+    }
+}
+
+impl Answer {
+    fn of<const N: usize>(vertices: Vec<Vertex>, columns: [Column; N]) -> Answer {
+        let columns = [Column::Vertices(vertices)].into_iter().chain(columns);
+        Answer {
+            columns: columns.collect(),
+        }
+    }
+
+    /// One row for each vertex.
+    fn of_all<const N: usize>(columns: [Column; N]) -> Answer {
+        Answer::of(numbered(columns.first().map_or(0, Column::rows)), columns)
+    }
+}
+
+/// A vector whose memory is charged before it is allocated.
+pub fn filled<T: Clone>(len: usize, value: T) -> Vec<T> {
+    budget::reserve(len.saturating_mul(size_of::<T>()));
+    vec![value; len]
+}
+
+/// The vertices from 0 on.
+fn numbered(count: usize) -> Vec<Vertex> {
+    budget::reserve(count * size_of::<Vertex>());
+    (0..count as Vertex).collect()
+}
+
+/// Replaces the number of each vertex's group by the first vertex of that group.
+fn named_by_first(mut groups: Vec<Vertex>) -> Column {
+    let mut first = filled(groups.len(), NO_VERTEX);
+    for (vertex, group) in groups.iter_mut().enumerate() {
+        let first = &mut first[*group as usize];
+        *first = (*first).min(vertex as Vertex);
+        *group = *first;
+    }
+    Column::Vertices(groups)
+}

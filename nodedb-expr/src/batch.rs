@@ -1,0 +1,98 @@
+//! Values into arrays and back.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow::compute;
+use arrow::datatypes::{Schema, SchemaRef};
+use nodedb_types::arrow_map::{BatchBuilder, value_at};
+use nodedb_types::{DataType, Failure, Result, Value, budget};
+
+use crate::size::heap_bytes;
+
+/// One array of `data_type` from a value per row.
+pub fn array_of<'a>(
+    data_type: &DataType,
+    values: impl IntoIterator<Item = &'a Value>,
+) -> Result<ArrayRef> {
+    let mut builder = BatchBuilder::new(&[(String::new(), *data_type)]);
+    for value in values {
+        budget::reserve(heap_bytes(value));
+        builder.push_value(0, value)?;
+        builder.end_row();
+    }
+    Ok(builder.finish()?.column(0).clone())
+}
+
+/// The only cell of a one-row array.
+pub fn single(array: &dyn Array, data_type: &DataType) -> Result<Value> {
+    value_at(array, 0, data_type)
+}
+
+/// A batch without columns.
+pub fn rows_only(rows: usize) -> Result<RecordBatch> {
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options)
+        .map_err(|e| Failure::internal(format!("an empty batch: {e}")))
+}
+
+/// The schema of named, typed columns, all nullable.
+pub fn result_schema(columns: &[crate::catalog::ResultColumn]) -> SchemaRef {
+    let fields: Vec<_> = columns
+        .iter()
+        .map(|c| nodedb_types::arrow_map::field(&c.name, &c.data_type, true))
+        .collect();
+    Arc::new(Schema::new(fields))
+}
+
+/// A batch of arrays that a schema of [`result_schema`] describes.
+pub fn batch_of(schema: SchemaRef, arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    RecordBatch::try_new_with_options(schema, arrays, &options)
+        .map_err(|e| Failure::internal(format!("a result batch: {e}")))
+}
+
+/// An array with a value per row, or one value for all of them.
+#[derive(Clone, Debug)]
+pub struct Evaluated {
+    pub array: ArrayRef,
+    pub scalar: bool,
+}
+
+impl Evaluated {
+    pub fn per_row(array: ArrayRef) -> Evaluated {
+        Evaluated {
+            array,
+            scalar: false,
+        }
+    }
+
+    /// The position of row `row`'s value.
+    pub fn at(&self, row: usize) -> usize {
+        if self.scalar { 0 } else { row }
+    }
+
+    pub fn value(&self, row: usize, data_type: &DataType) -> Result<Value> {
+        let value = value_at(&self.array, self.at(row), data_type)?;
+        budget::scan(heap_bytes(&value));
+        Ok(value)
+    }
+
+    /// With a value for each of `rows` rows.
+    pub(crate) fn into_array(self, rows: usize) -> Result<ArrayRef> {
+        if !self.scalar {
+            return Ok(self.array);
+        }
+        if rows == 1 {
+            return Ok(self.array);
+        }
+        let bytes = self.array.to_data().get_slice_memory_size();
+        budget::reserve(bytes.map_err(arrow_failure)?.saturating_mul(rows));
+        let zeros = arrow::array::UInt32Array::from(vec![0; rows]);
+        compute::take(&self.array, &zeros, None).map_err(arrow_failure)
+    }
+}
+
+pub fn arrow_failure(error: arrow::error::ArrowError) -> Failure {
+    Failure::internal(format!("evaluating an expression: {error}"))
+}

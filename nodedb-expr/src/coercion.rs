@@ -1,0 +1,272 @@
+//! PostgreSQL's rules about which types go together: categories, implicit casts, the common type
+//! of a comparison and of the branches of CASE, UNION and VALUES.
+//!
+//! Numbers of known scale keep it (`numeric(p, s)` inside the engine), so that sums and products
+//! print the digits that PostgreSQL prints.
+
+use nodedb_types::datatype::table::bit::{BIT, VARBIT, is_bit_string};
+use nodedb_types::datatype::table::sparsevec::SPARSEVEC;
+use nodedb_types::datatype::{Cast, RowType};
+use nodedb_types::value::Element;
+use nodedb_types::{DataType, Failure, Result, SqlState};
+
+/// A type without length, precision, dimension or subtype.
+pub fn plain(data_type: DataType) -> DataType {
+    match data_type {
+        DataType::Numeric(_) => DataType::Numeric(None),
+        DataType::Text(_) | DataType::Char(_) => DataType::Text(None),
+        DataType::Vector(_) | DataType::Logical(_) => data_type.without_length(),
+        DataType::Geometry(_) => DataType::Geometry(None),
+        DataType::Geography(_) => DataType::Geography(None),
+        DataType::Array(element) => DataType::Array(match element {
+            Element::Numeric(_) => Element::Numeric(None),
+            Element::Text(_) | Element::Char(_) => Element::Text(None),
+            Element::Vector(_) | Element::Logical(_) => {
+                Element::of(DataType::from(element).without_length()).unwrap_or(element)
+            }
+            Element::Geometry(_) => Element::Geometry(None),
+            Element::Geography(_) => Element::Geography(None),
+            other => other,
+        }),
+        other => other.unrounded(),
+    }
+}
+
+pub fn is_number(data_type: DataType) -> bool {
+    number_rank(data_type).is_some()
+}
+
+pub fn is_integer(data_type: DataType) -> bool {
+    matches!(data_type, DataType::Int2 | DataType::Int4 | DataType::Int8)
+}
+
+/// Numbers in the order in which each converts implicitly to those behind it.
+fn number_rank(data_type: DataType) -> Option<u8> {
+    Some(match data_type {
+        DataType::Int2 => 0,
+        DataType::Int4 => 1,
+        DataType::Int8 => 2,
+        DataType::Numeric(_) => 3,
+        DataType::Float4 => 4,
+        DataType::Float8 => 5,
+        _ => return None,
+    })
+}
+
+fn time_rank(data_type: DataType) -> Option<u8> {
+    Some(match data_type {
+        DataType::Date => 0,
+        DataType::Timestamp => 1,
+        DataType::TimestampTz => 2,
+        _ => return None,
+    })
+}
+
+/// Whether a value of `from` becomes one of `to` without being asked to.
+pub fn casts_implicitly(from: DataType, to: DataType) -> bool {
+    let (from, to) = (plain(from), plain(to));
+    if from == to {
+        return true;
+    }
+    if let (Some(a), Some(b)) = (number_rank(from), number_rank(to)) {
+        return a <= b;
+    }
+    if let (Some(a), Some(b)) = (time_rank(from), time_rank(to)) {
+        return a <= b;
+    }
+    if let (DataType::Array(from), DataType::Array(to)) = (from, to) {
+        return casts_implicitly(from.into(), to.into());
+    }
+    if let (DataType::Record(from), DataType::Record(to)) = (from, to) {
+        // A table's row type has another version after ALTER TABLE.
+        return from.is_anonymous() || to.is_anonymous() || from.oid() == to.oid();
+    }
+    matches!((from, to), (DataType::Geometry(_), DataType::Geography(_)))
+        || Cast::find(from, to).is_some_and(|cast| cast.is_implicit)
+}
+
+/// Whether a cast of integers, numerics or texts keeps every value. It is cheap and cannot fail.
+pub(crate) fn is_lossless(from: DataType, to: DataType) -> bool {
+    use DataType::{Char, Int2, Int4, Int8, Text};
+    matches!(
+        (from, to),
+        (Int2, Int4) | (Int2 | Int4, Int8) | (Text(_) | Char(_), Text(None))
+    ) || is_widening(from, to)
+}
+
+/// PostgreSQL's category of a type.
+pub fn category(data_type: DataType) -> &'static str {
+    match data_type {
+        DataType::Array(_) => "A",
+        other => other.definition().category,
+    }
+}
+
+/// Whether an overload for this type wins over others of its category.
+pub fn is_preferred(data_type: DataType) -> bool {
+    !matches!(data_type, DataType::Array(_)) && data_type.definition().is_preferred
+}
+
+/// `record` for two row types, and `record[]` for two arrays of rows. It takes the values of both as they are.
+fn any_rows(left: DataType, right: DataType) -> Option<DataType> {
+    match (left, right) {
+        (DataType::Record(_), DataType::Record(_)) => Some(DataType::Record(RowType::ANY)),
+        (DataType::Array(Element::Record(_)), DataType::Array(Element::Record(_))) => {
+            Some(DataType::Array(Element::Record(RowType::ANY)))
+        }
+        _ => None,
+    }
+}
+
+/// The type in which values of two types are compared, if they can be.
+pub fn comparison_type(left: DataType, right: DataType) -> Option<DataType> {
+    if left == right {
+        return Some(left);
+    }
+    if let Some(any) = any_rows(left, right) {
+        return Some(any);
+    }
+    if let (Some(a), Some(b)) = (number_rank(left), number_rank(right)) {
+        return Some(if a.max(b) >= 4 {
+            DataType::Float8
+        } else if is_integer(left) && is_integer(right) {
+            if a > b { left } else { right }
+        } else {
+            exact_type(left, right)
+        });
+    }
+    if let (Some(a), Some(b)) = (time_rank(left), time_rank(right)) {
+        return Some(if a > b { left } else { right });
+    }
+    if is_bit_string(left) && is_bit_string(right) && plain(left) != plain(right) {
+        return Some(VARBIT);
+    }
+    (plain(left) == plain(right) || casts_implicitly(left, right))
+        .then(|| plain(right))
+        .or_else(|| casts_implicitly(right, left).then(|| plain(left)))
+}
+
+/// Precision and scale that hold every integer of a type, or a numeric's own.
+pub(crate) fn digits(data_type: DataType) -> Option<(u8, u8)> {
+    match data_type {
+        DataType::Int2 => Some((5, 0)),
+        DataType::Int4 => Some((10, 0)),
+        DataType::Int8 => Some((19, 0)),
+        DataType::Numeric(size) => size,
+        _ => None,
+    }
+}
+
+/// A numeric that holds every value of both exactly.
+pub fn exact_type(left: DataType, right: DataType) -> DataType {
+    match (digits(left), digits(right)) {
+        (Some((p1, s1)), Some((p2, s2))) => {
+            let scale = s1.max(s2);
+            let whole = (p1 - s1).max(p2 - s2);
+            if whole + scale <= 38 {
+                DataType::Numeric(Some((whole + scale, scale)))
+            } else {
+                DataType::Numeric(None)
+            }
+        }
+        _ => DataType::Numeric(None),
+    }
+}
+
+/// The common type of the branches of CASE, COALESCE, UNION, VALUES and the like; `None` stands
+/// for a literal of unknown type. All unknown gives text.
+pub fn common_type(
+    what: &str,
+    types: impl IntoIterator<Item = Option<DataType>>,
+) -> Result<DataType> {
+    let unifies = |from, to| category(from) == category(to) && casts_implicitly(from, to);
+    let mut common: Option<DataType> = None;
+    for data_type in types.into_iter().flatten() {
+        common = Some(match common {
+            None => data_type,
+            Some(have) if have == data_type => have,
+            Some(have) if plain(have) == plain(data_type) => plain(have),
+            Some(have)
+                if let Some(any) = any_rows(have, data_type)
+                    && unifies(data_type, have) =>
+            {
+                let mut named = [have, data_type].into_iter().filter(|of| !of.is_pseudo());
+                named.next().unwrap_or(any)
+            }
+            Some(have) if unifies(data_type, have) => plain(have),
+            Some(have) if unifies(have, data_type) => plain(data_type),
+            Some(have) => {
+                return Err(Failure::new(
+                    SqlState::DatatypeMismatch,
+                    format!(
+                        "{what} types {} and {} cannot be matched",
+                        have.plain_name(),
+                        data_type.plain_name()
+                    ),
+                ));
+            }
+        });
+    }
+    Ok(common.unwrap_or(DataType::Text(None)))
+}
+
+/// Whether `CAST(from AS to)` exists.
+pub fn casts_explicitly(from: DataType, to: DataType) -> bool {
+    let (from, to) = (plain(from), plain(to));
+    let text = DataType::Text(None);
+    if from == to || from == text || casts_on_assignment(from, to) {
+        return true;
+    }
+    if let (DataType::Array(from), DataType::Array(to)) = (from, to) {
+        return casts_explicitly(from.into(), to.into());
+    }
+    matches!(
+        (from, to),
+        (DataType::Bool, DataType::Int4)
+            | (DataType::Int4, DataType::Bool)
+            | (DataType::Int4 | DataType::Int8, BIT)
+            | (BIT, DataType::Int4 | DataType::Int8)
+            | (DataType::Geography(_), DataType::Geometry(_))
+            | (
+                DataType::Geography(_) | DataType::Geometry(_),
+                DataType::Bytea
+            )
+            | (
+                DataType::Bytea,
+                DataType::Geography(_) | DataType::Geometry(_)
+            )
+    ) || (from == DataType::Jsonb && (is_number(to) || to == DataType::Bool))
+}
+
+/// Whether an assignment to a column of type `to` converts `from`.
+pub fn casts_on_assignment(from: DataType, to: DataType) -> bool {
+    let (from, to) = (plain(from), plain(to));
+    if let (DataType::Array(from), DataType::Array(to)) = (from, to) {
+        return casts_on_assignment(from.into(), to.into());
+    }
+    match (from, to) {
+        (DataType::Array(element), _) if is_vector(to) => return is_number(element.into()),
+        (_, DataType::Array(Element::Float4)) if from.is_dense_vector() => return true,
+        _ => {}
+    }
+    casts_implicitly(from, to)
+        || (is_number(from) && is_number(to))
+        || (time_rank(from).is_some() && time_rank(to).is_some())
+        || to == DataType::Text(None)
+        || Cast::find(from, to).is_some()
+}
+
+/// Whether it is one of the three types.
+pub(crate) fn is_vector(data_type: DataType) -> bool {
+    data_type.is_dense_vector() || data_type.without_length() == SPARSEVEC
+}
+
+/// Whether every value of an integer or numeric type is one of the numeric type `to`.
+pub(crate) fn is_widening(from: DataType, to: DataType) -> bool {
+    match (digits(from), to) {
+        (Some((all, scale)), DataType::Numeric(Some((to_all, to_scale)))) => {
+            scale <= to_scale && all + to_scale <= to_all + scale
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,113 @@
+//! Collations: the orders of text other than by code point.
+//!
+//! A name stands for a locale of ICU, whose order follows the Unicode Collation Algorithm (UTS #10) with the tailorings
+//! of CLDR. All collations are deterministic: only equal strings are equal. So a collation changes no key, index, group
+//! or join. Where text is ordered, the binder replaces it by its *collation key* (`bind/collation.rs`): ICU's sort key, a
+//! zero byte, and the text. Such keys are never stored, so a new version of ICU cannot corrupt an index.
+
+use std::cell::RefCell;
+
+use icu_collator::{Collator, CollatorBorrowed};
+use icu_locale_core::Locale;
+use nodedb_types::datatype::table::citext::CITEXT;
+use nodedb_types::{DataType, Failure, Result, SqlState, budget};
+
+/// The name of the database's own collation, which is by code point.
+pub const DEFAULT: &str = "default";
+
+/// The collations that sort by code point, with their OIDs.
+pub const BY_CODE_POINT: [(i64, &str); 5] = [
+    (100, DEFAULT),
+    (950, "C"),
+    (951, "POSIX"),
+    (962, "ucs_basic"),
+    (963, "C.utf8"),
+];
+
+/// The OIDs of the other collations are computed from their names, and start here.
+const FIRST_LOCALE_OID: i64 = 1 << 29;
+
+pub fn is_by_code_point(name: &str) -> bool {
+    BY_CODE_POINT.iter().any(|(_, known)| *known == name)
+}
+
+pub fn oid(name: &str) -> i64 {
+    match BY_CODE_POINT.iter().find(|(_, known)| *known == name) {
+        Some((oid, _)) => *oid,
+        None => FIRST_LOCALE_OID + (xxhash_rust::xxh3::xxh3_64(name.as_bytes()) >> 37) as i64,
+    }
+}
+
+/// The locale of a name such as `de-DE-x-icu`, `de_DE` or `de_DE.utf8`.
+pub fn locale(name: &str) -> Option<Locale> {
+    if let Some(tag) = name.strip_suffix("-x-icu") {
+        return tag.parse().ok();
+    }
+    let (posix, encoding) = name.split_once('.').unwrap_or((name, "utf8"));
+    let (language, region) = posix.split_once('_')?;
+    let is_known = language.len() <= 3
+        && region.len() == 2
+        && region.bytes().all(|b| b.is_ascii_uppercase())
+        && matches!(encoding, "utf8" | "UTF-8");
+    [language, region]
+        .join("-")
+        .parse()
+        .ok()
+        .filter(|_| is_known)
+}
+
+pub fn is_collatable(of: DataType) -> bool {
+    matches!(of, DataType::Text(_) | DataType::Char(_) | CITEXT)
+}
+
+/// Checks the collation of a column or an expression of a type. Returns the name, unless it is that of the default.
+///
+/// Fails with 42704 for an unknown name, with 42804 for a type without collations, and with 0A000 for a locale on an
+/// array or a `citext`.
+pub fn checked_collation(
+    name: &sqlparser::ast::ObjectName,
+    of: DataType,
+) -> Result<Option<String>> {
+    let last = name.0.last().and_then(|part| part.as_ident());
+    let name = last
+        .map(nodedb_sql::name::fold)
+        .transpose()?
+        .unwrap_or_default();
+    if !is_by_code_point(&name) && locale(&name).is_none() {
+        let message = format!("collation \"{name}\" for encoding \"UTF8\" does not exist");
+        return Err(Failure::new(SqlState::UndefinedObject, message));
+    }
+    if !is_collatable(of.element_or_self()) {
+        let message = format!("collations are not supported by type {}", of.plain_name());
+        return Err(Failure::new(SqlState::DatatypeMismatch, message));
+    }
+    if !is_by_code_point(&name) && !matches!(of, DataType::Text(_) | DataType::Char(_)) {
+        return Err(Failure::unsupported(format!(
+            "collation \"{name}\" for type {}",
+            of.plain_name()
+        )));
+    }
+    Ok(Some(name).filter(|name| name != DEFAULT))
+}
+
+thread_local! {
+    /// The collator that the thread has used last, with its name.
+    static LAST: RefCell<Option<(String, CollatorBorrowed<'static>)>> = const { RefCell::new(None) };
+}
+
+pub(crate) fn key(text: &str, name: &str) -> Result<Vec<u8>> {
+    budget::spend(4 * text.len());
+    budget::reserve(8 * text.len());
+    let last = LAST.take().filter(|(known, _)| known == name);
+    let last = last.or_else(|| {
+        let collator = Collator::try_new(locale(name)?.into(), Default::default());
+        Some((name.to_owned(), collator.ok()?))
+    });
+    let last = last.ok_or_else(|| Failure::unsupported(format!("collation \"{name}\"")))?;
+    let mut key = Vec::with_capacity(3 * text.len() + 4);
+    let Ok(()) = last.1.write_sort_key_to(text, &mut key);
+    LAST.set(Some(last));
+    key.push(0);
+    key.extend(text.as_bytes());
+    Ok(key)
+}

@@ -1,0 +1,212 @@
+//! Evaluates expressions that call routines.
+//!
+//! A routine runs in the session, so its result is awaited. The operands of a node above a call are computed into
+//! columns, and [`eval`] then computes the node from these. `CASE`, `COALESCE`, `AND` and `OR` compute an operand only
+//! for the rows that reach it, so a routine runs exactly where SQL says.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, UInt32Array};
+use arrow::compute::{concat, filter_record_batch, take};
+use arrow::datatypes::{Field, Fields, Schema};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use nodedb_types::arrow_map::value_at;
+use nodedb_types::{Result, Value, budget};
+
+use super::eval::{self, true_only};
+use super::fold::may_be_long;
+use super::{ColumnId, Expr};
+use crate::batch::{array_of, arrow_failure, batch_of};
+use crate::routine::{Callee, Routines};
+use crate::size::{check_length, heap_bytes};
+
+/// Calls that are sent to the session at once.
+const CALLS_PER_REQUEST: usize = 64;
+
+/// The values of several expressions. If the order of their calls matters, each row is finished before the next.
+pub async fn evaluate_all(
+    expressions: &[Expr],
+    batch: &RecordBatch,
+    routines: &dyn Routines,
+) -> Result<Vec<ArrayRef>> {
+    let step = match is_ordered(expressions) {
+        true => 1,
+        false => batch.num_rows().max(1),
+    };
+    let mut columns = vec![Vec::new(); expressions.len()];
+    for first in (0..batch.num_rows().max(1)).step_by(step) {
+        let rows = batch.slice(first, step.min(batch.num_rows()));
+        for (e, parts) in expressions.iter().zip(&mut columns) {
+            parts.push(evaluate(e, &rows, routines).await?);
+        }
+    }
+    let whole = |parts: &Vec<ArrayRef>| match &parts[..] {
+        [one] => Ok(one.clone()),
+        _ => concat(&parts.iter().map(|part| &**part).collect::<Vec<_>>()).map_err(arrow_failure),
+    };
+    columns.iter().map(whole).collect()
+}
+
+/// Whether there are several calls, and one of them has effects.
+pub fn is_ordered<'e>(expressions: impl IntoIterator<Item = &'e Expr>) -> bool {
+    let (mut calls, mut has_effects) = (0, false);
+    for e in expressions {
+        e.visit(&mut |part| calls += usize::from(matches!(part, Expr::Routine { .. })));
+        calls += e.sequence_calls();
+        has_effects |= e.has_effects();
+    }
+    calls > 1 && has_effects
+}
+
+/// Whether the work between the calls is so little that a session's worker can do it.
+pub fn is_light(e: &Expr) -> bool {
+    const NODES_MAX: usize = 256;
+    let mut nodes = 0;
+    !e.any(|part| {
+        nodes += 1;
+        let is_long = |e: &Expr| may_be_long(&e.data_type());
+        let has_kernel = matches!(part, Expr::Call { .. } | Expr::Volatile { .. });
+        nodes > NODES_MAX || has_kernel && (is_long(part) || part.children().any(is_long))
+    })
+}
+
+/// The rows for which a condition is true. A term of it runs only for rows that have passed those before it.
+pub async fn filter(
+    condition: &Expr,
+    mut batch: RecordBatch,
+    routines: &dyn Routines,
+) -> Result<RecordBatch> {
+    let terms = match condition {
+        Expr::And(terms) => &terms[..],
+        one => std::slice::from_ref(one),
+    };
+    for term in terms {
+        let values = evaluate_all(std::slice::from_ref(term), &batch, routines).await?;
+        let mask = true_only(values[0].as_boolean());
+        batch = filter_record_batch(&batch, &mask).map_err(arrow_failure)?;
+    }
+    Ok(batch)
+}
+
+fn evaluate<'a>(
+    e: &'a Expr,
+    batch: &'a RecordBatch,
+    routines: &'a dyn Routines,
+) -> BoxFuture<'a, Result<ArrayRef>> {
+    let rows = batch.num_rows();
+    async move {
+        if rows == 0 || !e.calls_routine() {
+            return eval::evaluate(e, batch);
+        }
+        match e {
+            Expr::Routine { callee, arguments } => call(callee, arguments, batch, routines).await,
+            Expr::With(value, body) => {
+                let value = evaluate(value, batch, routines).await?;
+                let wider = unnamed([batch.columns(), &[value]].concat(), rows)?;
+                evaluate(body, &wider, routines).await
+            }
+            _ => {
+                let operands = unnamed(operands(e, batch, routines).await?, rows)?;
+                eval::evaluate(&over_operands(e), &operands)
+            }
+        }
+    }
+    .boxed()
+}
+
+/// The value of each operand of a node. It is NULL in the rows that do not reach that operand.
+async fn operands(e: &Expr, batch: &RecordBatch, routines: &dyn Routines) -> Result<Vec<ArrayRef>> {
+    let children: Vec<&Expr> = e.children().collect();
+    let mut open = vec![true; batch.num_rows()];
+    let mut values: Vec<ArrayRef> = Vec::with_capacity(children.len());
+    for (at, child) in children.iter().enumerate() {
+        let is_result = matches!(e, Expr::Case { .. }) && at % 2 == 1;
+        let reached = match values.last().filter(|_| is_result) {
+            Some(condition) => true_only(condition.as_boolean()),
+            None => BooleanArray::from(open.clone()),
+        };
+        let value = evaluate_where(&reached, child, batch, routines).await?;
+        for (row, is_open) in open.iter_mut().enumerate() {
+            let is = |wanted| value.is_valid(row) && value.as_boolean().value(row) == wanted;
+            *is_open &= !match e {
+                Expr::Case { .. } => is_result && reached.value(row),
+                Expr::Coalesce(..) => value.is_valid(row),
+                Expr::And(_) => is(false),
+                Expr::Or(_) => is(true),
+                _ => false,
+            };
+        }
+        values.push(value);
+    }
+    Ok(values)
+}
+
+async fn evaluate_where(
+    mask: &BooleanArray,
+    e: &Expr,
+    batch: &RecordBatch,
+    routines: &dyn Routines,
+) -> Result<ArrayRef> {
+    if mask.true_count() == mask.len() {
+        return evaluate(e, batch, routines).await;
+    }
+    let rows = filter_record_batch(batch, mask).map_err(arrow_failure)?;
+    let values = evaluate(e, &rows, routines).await?;
+    let mut positions = 0u32..;
+    let place = |is_reached| if is_reached { positions.next() } else { None };
+    let places: UInt32Array = mask.values().iter().map(place).collect();
+    take(&values, &places, None).map_err(arrow_failure)
+}
+
+/// The node with a column in place of each operand. Constants stay, because some kernels require them.
+fn over_operands(e: &Expr) -> Expr {
+    let mut positions = 0..;
+    let Ok(node) = e.clone().map_children::<Infallible>(&mut |child| {
+        let id = ColumnId(positions.next().unwrap_or_default());
+        Ok(match child {
+            Expr::Constant(..) => child,
+            other => Expr::column(id, other.data_type()),
+        })
+    });
+    node
+}
+
+fn unnamed(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+    let field = |column: &ArrayRef| Field::new("", column.data_type().clone(), true);
+    let fields: Fields = columns.iter().map(field).collect();
+    batch_of(Arc::new(Schema::new(fields)), columns, rows)
+}
+
+async fn call(
+    callee: &Arc<Callee>,
+    arguments: &[Expr],
+    batch: &RecordBatch,
+    routines: &dyn Routines,
+) -> Result<ArrayRef> {
+    let mut columns = Vec::with_capacity(arguments.len());
+    for argument in arguments {
+        columns.push(match argument {
+            Expr::Constant(..) => None,
+            other => Some(evaluate(other, batch, routines).await?),
+        });
+    }
+    let row = |row: usize| -> Result<Vec<Value>> {
+        let value = |(e, column): (&Expr, &Option<ArrayRef>)| match column {
+            Some(column) => value_at(column, row, &e.data_type()),
+            None => Ok(e.constant().cloned().unwrap_or(Value::Null)),
+        };
+        arguments.iter().zip(&columns).map(value).collect()
+    };
+    let (mut results, mut size) = (Vec::with_capacity(batch.num_rows()), 0);
+    for first in (0..batch.num_rows()).step_by(CALLS_PER_REQUEST) {
+        let rows = first..batch.num_rows().min(first + CALLS_PER_REQUEST);
+        let given = budget::scope(|| rows.map(row).collect())?;
+        let values = routines.call(callee, given).await?;
+        size += values.iter().map(heap_bytes).sum::<usize>();
+        check_length(size)?;
+        results.extend(values);
+    }
+    budget::scope(|| array_of(&callee.returns, &results))
+}

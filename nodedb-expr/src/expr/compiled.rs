@@ -1,0 +1,254 @@
+//! Expressions as the cores receive them.
+
+use std::cell::RefCell;
+use std::fmt;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch};
+use nodedb_bridge::expression::{BatchExpression, Bounds, Input};
+use nodedb_types::json::Path;
+use nodedb_types::{DataType, Failure, Result, Value};
+
+use super::list::LIST_MAX;
+use super::rel::Scan;
+use super::{ColumnId, Expr, eval};
+use crate::coercion::is_lossless;
+use crate::function::Kernel;
+use crate::function::compare::CompareOp;
+use crate::function::document::FIELD;
+
+/// An expression whose columns are positions in the batch.
+#[derive(Clone)]
+pub struct Compiled {
+    expr: Expr,
+    /// What the batch holds, in this order.
+    inputs: Vec<Input>,
+    /// As SQL, for EXPLAIN.
+    shown: String,
+    /// Only where it is true matters.
+    is_condition: bool,
+    is_light: bool,
+    bounds: Vec<Bounds>,
+}
+
+impl fmt::Debug for Compiled {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.shown)
+    }
+}
+
+impl Compiled {
+    /// An expression over the columns of a scan's collection.
+    pub fn new(expr: &Expr, scan: &Scan) -> Result<Compiled> {
+        let position = |id: ColumnId| scan.position(id);
+        let shown = expr.display(&|id| match position(id) {
+            Some(column) => scan.collection.columns[column].name.clone(),
+            None => format!("{id:?}"),
+        });
+        let is_foreign = |e: &Expr| matches!(e, Expr::Column { id, .. } if position(*id).is_none());
+        if expr.any(is_foreign) {
+            return Err(Failure::internal(format!("{shown} reads another relation")));
+        }
+        let inputs = RefCell::new(Vec::new());
+        let expr = expr.clone().replace(&as_dates).replace(&|e| {
+            let (input, mut inputs) = (input_of(e, scan)?, inputs.borrow_mut());
+            let known = inputs.iter().position(|known| *known == input);
+            let at = known.unwrap_or_else(|| {
+                inputs.push(input);
+                inputs.len() - 1
+            });
+            Some(Expr::column(ColumnId(at as u32), e.data_type()))
+        });
+        Ok(Compiled {
+            is_light: is_light(&expr),
+            expr,
+            inputs: inputs.into_inner(),
+            shown,
+            is_condition: false,
+            bounds: Vec::new(),
+        })
+    }
+
+    /// The same for a condition, for which unknown is as good as false.
+    pub fn condition(expr: &Expr, scan: &Scan) -> Result<Compiled> {
+        let compiled = Compiled::new(expr, scan)?;
+        let terms = match &compiled.expr {
+            Expr::And(terms) => &terms[..],
+            one => std::slice::from_ref(one),
+        };
+        let bounds = terms
+            .iter()
+            .filter_map(|term| bounds(term, &compiled.inputs));
+        Ok(Compiled {
+            bounds: bounds.collect(),
+            is_condition: true,
+            ..compiled
+        })
+    }
+}
+
+/// A column, or a field with a constant path. A core finds such a field in the stored row. Columnar storage is
+/// faster with whole columns.
+fn input_of(expr: &Expr, scan: &Scan) -> Option<Input> {
+    let column = |e: &Expr| match e {
+        Expr::Column { id, .. } => scan.position(*id),
+        _ => None,
+    };
+    let Expr::Call {
+        function,
+        arguments,
+        ..
+    } = expr
+    else {
+        return column(expr).map(Input::column);
+    };
+    if function.name != FIELD || scan.collection.engine.has_columns() {
+        return None;
+    }
+    let (document, steps) = arguments.split_first()?;
+    let steps = steps.iter().map(|step| match step.constant()? {
+        Value::Text(step) => Some(step.as_str()),
+        _ => None,
+    });
+    Some(Input {
+        column: column(document)?,
+        path: Some(Arc::new(
+            Path::new(steps.collect::<Option<Vec<_>>>()?).for_many(),
+        )),
+    })
+}
+
+/// Whether the expression only compares and calculates, with values that are quick to do that with.
+fn is_light(expr: &Expr) -> bool {
+    let is_quick = |data_type: DataType| {
+        use DataType::*;
+        let is_number = matches!(data_type, Int2 | Int4 | Int8 | Float4 | Float8);
+        is_number
+            || matches!(
+                data_type,
+                Bool | Date | Timestamp | TimestampTz | Text(_) | Char(_) | Numeric(Some(_))
+            )
+    };
+    !expr.any(|part| match part {
+        Expr::Column { data_type, .. } | Expr::Constant(_, data_type) => !is_quick(*data_type),
+        Expr::Compare(..) | Expr::And(_) | Expr::Or(_) | Expr::Not(_) | Expr::IsNull(_) => false,
+        Expr::InList(_, list) => list.len() > LIST_MAX,
+        Expr::Call {
+            function,
+            returns: DataType::Numeric(_),
+            ..
+        } => function.fast_path.is_none(),
+        Expr::Call { function, .. } => !matches!(function.kernel, Kernel::Array(_)),
+        Expr::Cast { operand, to, .. } if is_lossless(operand.data_type(), *to) => false,
+        Expr::Cast { operand, to, .. } => [operand.data_type(), *to].into_iter().any(|t| {
+            !is_quick(t)
+                || matches!(
+                    t,
+                    DataType::Text(_) | DataType::Char(_) | DataType::Numeric(_)
+                )
+        }),
+        _ => true,
+    })
+}
+
+/// A date that is compared with a midnight is compared with that day, without a cast for each row.
+fn as_dates(e: &Expr) -> Option<Expr> {
+    const DAY_US: i64 = 86_400_000_000;
+    let Expr::Compare(op, left, right) = e else {
+        return None;
+    };
+    let date = |side: &Expr| match side {
+        Expr::Cast {
+            operand,
+            to: DataType::Timestamp,
+            ..
+        } if operand.data_type() == DataType::Date => Some(operand.clone()),
+        Expr::Constant(Value::Timestamp(us), _) if us % DAY_US == 0 => {
+            let day = Value::Date((us / DAY_US) as i32);
+            Some(Box::new(Expr::Constant(day, DataType::Date)))
+        }
+        _ => None,
+    };
+    Some(Expr::Compare(*op, date(left)?, date(right)?))
+}
+
+/// What a comparison with a constant says of a column's values.
+fn bounds(term: &Expr, inputs: &[Input]) -> Option<Bounds> {
+    let Expr::Compare(op, left, right) = term else {
+        return None;
+    };
+    let (op, column, constant) = match (&**left, &**right) {
+        (column, Expr::Constant(constant, _)) => (*op, column, constant),
+        (Expr::Constant(constant, _), column) => (op.flipped(), column, constant),
+        _ => return None,
+    };
+    // A whole number is the same in a wider type.
+    let column = match column {
+        Expr::Cast { operand, to, .. } => match (operand.data_type(), to) {
+            (DataType::Int2, DataType::Int4 | DataType::Int8)
+            | (DataType::Int4, DataType::Int8) => operand,
+            _ => return None,
+        },
+        column => column,
+    };
+    let Expr::Column { id, .. } = column else {
+        return None;
+    };
+    let constant = match constant {
+        Value::Int2(n) => i64::from(*n),
+        Value::Int4(n) | Value::Date(n) => i64::from(*n),
+        Value::Int8(n) | Value::Timestamp(n) | Value::TimestampTz(n) => *n,
+        Value::Logical(value) => value.number()?,
+        _ => return None,
+    };
+    let (least, largest) = match op {
+        CompareOp::Eq => (constant, constant),
+        CompareOp::NotEq => return None,
+        CompareOp::Lt => (i64::MIN, constant.saturating_sub(1)),
+        CompareOp::LtEq => (i64::MIN, constant),
+        CompareOp::Gt => (constant.saturating_add(1), i64::MAX),
+        CompareOp::GtEq => (constant, i64::MAX),
+    };
+    Some(Bounds {
+        column: inputs[id.0 as usize].column,
+        least,
+        largest,
+    })
+}
+
+impl BatchExpression for Compiled {
+    fn inputs(&self) -> Vec<Input> {
+        self.inputs.clone()
+    }
+
+    fn output(&self) -> DataType {
+        self.expr.data_type()
+    }
+
+    fn is_light(&self) -> bool {
+        self.is_light
+    }
+
+    fn bounds(&self) -> &[Bounds] {
+        &self.bounds
+    }
+
+    fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef> {
+        match self.is_condition {
+            true => Ok(Arc::new(eval::holds(&self.expr, batch)?)),
+            false => eval::evaluate(&self.expr, batch),
+        }
+    }
+}
+
+/// Replaces column ids by positions in a batch.
+pub fn positioned(expr: Expr, position: &mut dyn FnMut(ColumnId) -> Option<usize>) -> Result<Expr> {
+    expr.transform(&mut |e| match e {
+        Expr::Column { id, data_type, .. } => {
+            let position = position(id)
+                .ok_or_else(|| Failure::internal(format!("{id:?} is not in the batch")))?;
+            Ok(Expr::column(ColumnId(position as u32), data_type))
+        }
+        other => Ok(other),
+    })
+}

@@ -1,0 +1,581 @@
+//! The one expression engine: typed expressions and how they are evaluated over Arrow batches.
+//!
+//! The binder makes [`Expr`]s whose every node has a PostgreSQL type and whose casts are explicit,
+//! so nothing below it guesses. [`eval`] evaluates them; the short path, the cores (through
+//! [`compiled`]), the writes and DataFusion (through `executor::opaque`) all use that evaluator, so
+//! an expression has one meaning everywhere.
+
+pub mod call;
+pub mod compiled;
+pub(crate) mod equivalence;
+pub mod eval;
+pub mod fold;
+pub mod list;
+pub mod partition;
+pub mod quantified;
+pub mod rel;
+pub mod scalar;
+pub mod simple;
+pub(crate) mod volatile;
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use nodedb_types::{DataType, RoleId, Value, budget};
+
+use self::rel::Subquery;
+use crate::catalog::lookup::SharedLookup;
+use crate::catalog::{Sequences, Sessions};
+use crate::function::Function;
+use crate::function::compare::CompareOp;
+use crate::routine::Callee;
+use list::ConstantSet;
+
+/// Names one column of one relation in a statement. In a compiled expression: a position in the
+/// batch that it is evaluated over.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ColumnId(pub u32);
+
+impl fmt::Debug for ColumnId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "c{}", self.0)
+    }
+}
+
+/// What a literal or parameter is before its context gives it a type.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Unknown {
+    Null,
+    /// With its position in the statement, 0 when that is not known.
+    Text(String, u32),
+    Parameter(usize),
+}
+
+/// What volatile calls depend on besides their arguments, one for the whole statement.
+pub struct State {
+    /// The number that the next call of `random()` draws from.
+    pub numbers: AtomicU64,
+    pub sessions: Arc<dyn Sessions>,
+    /// Who acts on them.
+    pub role: RoleId,
+    pub sequences: Option<Arc<dyn Sequences>>,
+}
+
+/// A typed expression. Operands of comparisons, branches of CASE and arguments of calls have been
+/// cast to what they are compared as, returned as or declared as.
+#[derive(Clone)]
+pub enum Expr {
+    Column {
+        id: ColumnId,
+        data_type: DataType,
+        /// Set when the column belongs to a query around the one that refers to it.
+        outer: bool,
+    },
+    Constant(Value, DataType),
+    Parameter(usize, DataType),
+    /// Only inside the binder: no type yet.
+    Unknown(Unknown),
+    Call {
+        function: &'static Function,
+        arguments: Vec<Expr>,
+        returns: DataType,
+    },
+    /// A volatile call, with the state it draws from (put in when a plan is instantiated).
+    Volatile {
+        function: &'static Function,
+        arguments: Vec<Expr>,
+        returns: DataType,
+        state: Option<Arc<State>>,
+    },
+    /// A call of a function of privileges, with the catalog that it looks things up in. Cores do not compute it.
+    Access {
+        function: &'static Function,
+        arguments: Vec<Expr>,
+        returns: DataType,
+        lookup: SharedLookup,
+    },
+    /// A call of a routine, which the session runs. Only [`call`] evaluates it.
+    Routine {
+        callee: Arc<Callee>,
+        arguments: Vec<Expr>,
+    },
+    Compare(CompareOp, Box<Expr>, Box<Expr>),
+    /// `IS NOT DISTINCT FROM`.
+    Same(Box<Expr>, Box<Expr>),
+    And(Vec<Expr>),
+    Or(Vec<Expr>),
+    Not(Box<Expr>),
+    IsNull(Box<Expr>),
+    /// `operand IN (list)`, of one type.
+    InList(Box<Expr>, Vec<Expr>),
+    /// [`Expr::InList`] of many constants, once they are known.
+    InSet(Box<Expr>, Arc<ConstantSet>),
+    /// `operand = ANY (array)`, of an array of the operand's type.
+    InArray(Box<Expr>, Box<Expr>),
+    Case {
+        branches: Vec<(Expr, Expr)>,
+        otherwise: Box<Expr>,
+        data_type: DataType,
+    },
+    Coalesce(Vec<Expr>, DataType),
+    Cast {
+        operand: Box<Expr>,
+        to: DataType,
+        /// Assignment refuses what would be cut off; an explicit cast cuts.
+        explicit: bool,
+    },
+    Subquery(Box<Subquery>),
+    /// Computes a value once, for a body that uses it several times.
+    With(Box<Expr>, Box<Expr>),
+    /// The value of the innermost [`Expr::With`] whose body this is in.
+    Shared(DataType),
+}
+
+/// The operands of an expression by `&` or `&mut`. Every statement walks over its expressions, so this allocates nothing.
+macro_rules! operands {
+    ($expr:expr, $($by:tt)+) => {{
+        budget::tick();
+        let (mut first, mut list, mut pairs, mut last) = (None, None, None, None);
+        match $expr {
+            Expr::Column { .. } | Expr::Constant(..) | Expr::Parameter(..) | Expr::Unknown(_) => {}
+            Expr::Shared(_) => {}
+            Expr::Call { arguments, .. }
+            | Expr::Volatile { arguments, .. }
+            | Expr::Routine { arguments, .. }
+            | Expr::Access { arguments, .. } => list = Some(arguments),
+            Expr::Compare(_, l, r) | Expr::Same(l, r) | Expr::InArray(l, r) | Expr::With(l, r) => {
+                (first, last) = (Some($($by)+ **l), Some($($by)+ **r));
+            }
+            Expr::And(terms) | Expr::Or(terms) | Expr::Coalesce(terms, _) => list = Some(terms),
+            Expr::Not(e) | Expr::IsNull(e) | Expr::InSet(e, _) | Expr::Cast { operand: e, .. } => {
+                first = Some($($by)+ **e);
+            }
+            Expr::InList(e, items) => (first, list) = (Some($($by)+ **e), Some(items)),
+            Expr::Case { branches, otherwise, .. } => {
+                (pairs, last) = (Some(branches), Some($($by)+ **otherwise));
+            }
+            Expr::Subquery(subquery) => first = ($($by)+ subquery.operand).into_iter().next(),
+        }
+        let pairs = pairs.into_iter().flatten().flat_map(|(condition, result)| [condition, result]);
+        first.into_iter().chain(list.into_iter().flatten()).chain(pairs).chain(last)
+    }};
+}
+
+impl Expr {
+    pub fn data_type(&self) -> DataType {
+        match self {
+            Expr::Column { data_type, .. }
+            | Expr::Constant(_, data_type)
+            | Expr::Parameter(_, data_type)
+            | Expr::Call {
+                returns: data_type, ..
+            }
+            | Expr::Volatile {
+                returns: data_type, ..
+            }
+            | Expr::Access {
+                returns: data_type, ..
+            }
+            | Expr::Case { data_type, .. }
+            | Expr::Coalesce(_, data_type)
+            | Expr::Shared(data_type)
+            | Expr::Cast { to: data_type, .. } => data_type.unrounded(),
+            Expr::Routine { callee, .. } => callee.returns,
+            Expr::Unknown(_) => DataType::Text(None),
+            Expr::Compare(..)
+            | Expr::Same(..)
+            | Expr::And(_)
+            | Expr::Or(_)
+            | Expr::Not(_)
+            | Expr::IsNull(_)
+            | Expr::InList(..)
+            | Expr::InSet(..)
+            | Expr::InArray(..) => DataType::Bool,
+            Expr::Subquery(subquery) => subquery.data_type(),
+            Expr::With(_, body) => body.data_type(),
+        }
+    }
+
+    pub fn is_unknown(&self) -> bool {
+        matches!(self, Expr::Unknown(_))
+    }
+
+    pub fn column(id: ColumnId, data_type: DataType) -> Expr {
+        Expr::Column {
+            id,
+            data_type: data_type.unrounded(),
+            outer: false,
+        }
+    }
+
+    pub fn bool(value: bool) -> Expr {
+        Expr::Constant(Value::Bool(value), DataType::Bool)
+    }
+
+    pub fn negate(self) -> Expr {
+        match self {
+            Expr::Not(inner) => *inner,
+            other => Expr::Not(Box::new(other)),
+        }
+    }
+
+    /// `AND` of the terms; true when there are none.
+    pub fn all(mut terms: Vec<Expr>) -> Expr {
+        match terms.len() {
+            0 => Expr::bool(true),
+            1 => terms.remove(0),
+            _ => Expr::And(terms),
+        }
+    }
+
+    /// The terms of a conjunction.
+    pub fn conjuncts(self) -> Vec<Expr> {
+        match self {
+            Expr::And(terms) => terms.into_iter().flat_map(Expr::conjuncts).collect(),
+            Expr::Constant(Value::Bool(true), _) => Vec::new(),
+            other => vec![other],
+        }
+    }
+
+    pub fn constant(&self) -> Option<&Value> {
+        match self {
+            Expr::Constant(value, _) => Some(value),
+            _ => None,
+        }
+    }
+
+    /// The expression below casts that keep every value.
+    pub fn without_widening(&self) -> &Expr {
+        match self {
+            Expr::Cast { operand, to, .. }
+                if crate::coercion::is_lossless(operand.data_type(), *to) =>
+            {
+                operand.without_widening()
+            }
+            other => other,
+        }
+    }
+
+    /// The column that this is, perhaps in a wider type.
+    pub fn as_column(&self) -> Option<ColumnId> {
+        match self.without_widening() {
+            Expr::Column { id, .. } => Some(*id),
+            _ => None,
+        }
+    }
+
+    /// The columns of an equality of two columns.
+    pub fn equated(&self) -> Option<(ColumnId, ColumnId)> {
+        match self {
+            Expr::Compare(CompareOp::Eq, l, r) => l.as_column().zip(r.as_column()),
+            _ => None,
+        }
+    }
+
+    /// Operands, in order; a subquery's own plan is not entered, its left operand is.
+    pub fn children(&self) -> impl Iterator<Item = &Expr> {
+        operands!(self, &)
+    }
+
+    fn children_mut(&mut self) -> impl Iterator<Item = &mut Expr> {
+        operands!(self, &mut)
+    }
+
+    /// Rewrites the operands.
+    pub fn map_children<E>(
+        mut self,
+        f: &mut dyn FnMut(Expr) -> Result<Expr, E>,
+    ) -> Result<Expr, E> {
+        for child in self.children_mut() {
+            let taken = std::mem::replace(child, Expr::bool(true));
+            *child = f(taken)?;
+        }
+        Ok(self)
+    }
+
+    /// Rewrites bottom up.
+    pub fn transform<E>(mut self, f: &mut dyn FnMut(Expr) -> Result<Expr, E>) -> Result<Expr, E> {
+        for child in self.children_mut() {
+            let taken = std::mem::replace(child, Expr::bool(true));
+            *child = taken.transform(f)?;
+        }
+        f(self)
+    }
+
+    /// Replaces the topmost parts for which `f` gives something.
+    pub fn replace(mut self, f: &dyn Fn(&Expr) -> Option<Expr>) -> Expr {
+        if let Some(other) = f(&self) {
+            budget::tick();
+            return other;
+        }
+        for child in self.children_mut() {
+            let taken = std::mem::replace(child, Expr::bool(true));
+            *child = taken.replace(f);
+        }
+        self
+    }
+
+    /// Visits every node, top down.
+    pub fn visit(&self, f: &mut dyn FnMut(&Expr)) {
+        f(self);
+        for child in self.children() {
+            child.visit(f);
+        }
+    }
+
+    pub fn any(&self, mut test: impl FnMut(&Expr) -> bool) -> bool {
+        let mut found = false;
+        self.visit(&mut |e| found |= test(e));
+        found
+    }
+
+    /// Columns it reads, each once, in the order of their first use.
+    pub fn columns(&self) -> Vec<(ColumnId, DataType)> {
+        let mut seen = Vec::new();
+        self.visit(&mut |e| {
+            if let Expr::Column { id, data_type, .. } = e
+                && !seen.iter().any(|(s, _)| s == id)
+            {
+                budget::spend(seen.len() / 4);
+                seen.push((*id, *data_type));
+            }
+        });
+        seen
+    }
+
+    /// How many functions of sequences it calls.
+    pub fn sequence_calls(&self) -> usize {
+        let mut calls = 0;
+        self.visit(&mut |e| {
+            let is_call =
+                matches!(e, Expr::Volatile { function, .. } if function.is_of_sequences());
+            calls += usize::from(is_call);
+        });
+        calls
+    }
+
+    pub fn has_subquery(&self) -> bool {
+        self.any(|e| matches!(e, Expr::Subquery(_)))
+    }
+
+    /// Whether it may fail, or do something, for some value of its columns.
+    pub fn may_fail(&self) -> bool {
+        self.any(|e| {
+            !matches!(
+                e,
+                Expr::Column { .. }
+                    | Expr::Constant(..)
+                    | Expr::Compare(..)
+                    | Expr::Same(..)
+                    | Expr::And(_)
+                    | Expr::Or(_)
+                    | Expr::Not(_)
+                    | Expr::IsNull(_)
+                    | Expr::InList(..)
+                    | Expr::InSet(..)
+            )
+        })
+    }
+
+    /// Whether evaluating it tells nothing about a row: it cannot fail and has no effect.
+    pub fn is_leakproof(&self) -> bool {
+        let bare = |e: &Expr| e.as_column().map(|_| e.without_widening().clone());
+        !self.clone().replace(&bare).may_fail()
+    }
+
+    /// No column, parameter, subquery or volatile call in it.
+    pub fn is_constant(&self) -> bool {
+        !self.any(|e| {
+            matches!(
+                e,
+                Expr::Column { .. }
+                    | Expr::Parameter(..)
+                    | Expr::Unknown(_)
+                    | Expr::Volatile { .. }
+                    | Expr::Routine { .. }
+                    | Expr::Subquery(_)
+                    | Expr::Shared(_)
+            )
+        })
+    }
+}
+
+/// Prints SQL, close to what was written.
+impl fmt::Debug for Expr {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.show(f, &|id| format!("{id:?}"))
+    }
+}
+
+impl Expr {
+    /// As SQL text, with columns named by `name`.
+    pub fn display(&self, name: &dyn Fn(ColumnId) -> String) -> String {
+        struct Shown<'a>(&'a Expr, &'a dyn Fn(ColumnId) -> String);
+        impl fmt::Display for Shown<'_> {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                self.0.show(f, self.1)
+            }
+        }
+        Shown(self, name).to_string()
+    }
+
+    fn show(&self, f: &mut fmt::Formatter<'_>, name: &dyn Fn(ColumnId) -> String) -> fmt::Result {
+        budget::tick();
+        let list = |f: &mut fmt::Formatter<'_>, items: &[Expr], between: &str| {
+            for (i, item) in items.iter().enumerate() {
+                if i > 0 {
+                    f.write_str(between)?;
+                }
+                item.show(f, name)?;
+            }
+            Ok(())
+        };
+        match self {
+            Expr::Column { id, .. } => f.write_str(&name(*id)),
+            Expr::Constant(value, data_type) => show_constant(f, value, data_type),
+            Expr::Parameter(i, _) | Expr::Unknown(Unknown::Parameter(i)) => {
+                write!(f, "${}", i + 1)
+            }
+            Expr::Unknown(Unknown::Null) => f.write_str("NULL"),
+            Expr::Unknown(Unknown::Text(text, _)) => write!(f, "'{}'", text.replace('\'', "''")),
+            Expr::Call {
+                function,
+                arguments,
+                ..
+            } => {
+                if function.is_operator() {
+                    f.write_str("(")?;
+                    if let [operand] = &arguments[..] {
+                        f.write_str(function.name)?;
+                        operand.show(f, name)?;
+                    } else {
+                        list(f, arguments, &format!(" {} ", function.name))?;
+                    }
+                } else {
+                    write!(f, "{}(", function.name)?;
+                    list(f, arguments, ", ")?;
+                }
+                f.write_str(")")
+            }
+            Expr::Volatile {
+                function,
+                arguments,
+                ..
+            }
+            | Expr::Access {
+                function,
+                arguments,
+                ..
+            } => {
+                write!(f, "{}(", function.name)?;
+                list(f, arguments, ", ")?;
+                f.write_str(")")
+            }
+            Expr::Routine { callee, arguments } => {
+                write!(f, "{}(", callee.routine.name.wanted())?;
+                list(f, arguments, ", ")?;
+                f.write_str(")")
+            }
+            Expr::Compare(op, l, r) => {
+                f.write_str("(")?;
+                l.show(f, name)?;
+                write!(f, " {} ", op.symbol())?;
+                r.show(f, name)?;
+                f.write_str(")")
+            }
+            Expr::Same(l, r) => {
+                f.write_str("(")?;
+                l.show(f, name)?;
+                f.write_str(" IS NOT DISTINCT FROM ")?;
+                r.show(f, name)?;
+                f.write_str(")")
+            }
+            Expr::And(terms) | Expr::Or(terms) => {
+                f.write_str("(")?;
+                let word = if matches!(self, Expr::And(_)) {
+                    " AND "
+                } else {
+                    " OR "
+                };
+                list(f, terms, word)?;
+                f.write_str(")")
+            }
+            Expr::Not(e) => {
+                f.write_str("(NOT ")?;
+                e.show(f, name)?;
+                f.write_str(")")
+            }
+            Expr::IsNull(e) => {
+                f.write_str("(")?;
+                e.show(f, name)?;
+                f.write_str(" IS NULL)")
+            }
+            Expr::InList(e, items) => {
+                f.write_str("(")?;
+                e.show(f, name)?;
+                f.write_str(" IN (")?;
+                list(f, items, ", ")?;
+                f.write_str("))")
+            }
+            Expr::InSet(e, set) => {
+                f.write_str("(")?;
+                e.show(f, name)?;
+                write!(f, " IN ({set:?}))")
+            }
+            Expr::InArray(operand, array) => {
+                f.write_str("(")?;
+                operand.show(f, name)?;
+                f.write_str(" = ANY (")?;
+                array.show(f, name)?;
+                f.write_str("))")
+            }
+            Expr::Case {
+                branches,
+                otherwise,
+                ..
+            } => {
+                f.write_str("CASE")?;
+                for (condition, result) in branches {
+                    f.write_str(" WHEN ")?;
+                    condition.show(f, name)?;
+                    f.write_str(" THEN ")?;
+                    result.show(f, name)?;
+                }
+                f.write_str(" ELSE ")?;
+                otherwise.show(f, name)?;
+                f.write_str(" END")
+            }
+            Expr::Coalesce(items, _) => {
+                f.write_str("COALESCE(")?;
+                list(f, items, ", ")?;
+                f.write_str(")")
+            }
+            Expr::Cast { operand, to, .. } => {
+                operand.show(f, name)?;
+                write!(f, "::{}", to.name())
+            }
+            Expr::Subquery(s) => write!(f, "{s:?}"),
+            Expr::With(value, body) => {
+                f.write_str("(")?;
+                body.show(f, name)?;
+                f.write_str(" WITH VALUE = ")?;
+                value.show(f, name)?;
+                f.write_str(")")
+            }
+            Expr::Shared(_) => f.write_str("VALUE"),
+        }
+    }
+}
+
+fn show_constant(f: &mut fmt::Formatter<'_>, value: &Value, data_type: &DataType) -> fmt::Result {
+    if value.is_null() {
+        return write!(f, "NULL::{}", data_type.name());
+    }
+    let mut text = String::new();
+    nodedb_types::text::format(value, &mut text);
+    match data_type {
+        DataType::Int2 | DataType::Int4 | DataType::Int8 | DataType::Bool => f.write_str(&text),
+        _ => write!(f, "'{}'::{}", text.replace('\'', "''"), data_type.name()),
+    }
+}

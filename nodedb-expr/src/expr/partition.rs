@@ -1,0 +1,352 @@
+//! Partitioned tables: their trees as statements bind them, and how the parts of a table and its partitions correspond.
+//!
+//! A partitioned table is a collection without rows, and each partition is a table of its own. A scan of it has its
+//! [`Partitions`], which [`nodedb_planner::access::partitions`] puts in its place once the parameters are known. Columns correspond by
+//! name. So do checks and triggers; indexes and foreign keys correspond by their definitions.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use nodedb_types::arrow_map::value_at;
+use nodedb_types::partition::{self, Bound, KeyRange, Strategy};
+use nodedb_types::schema::Reference;
+use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState, Value, budget, text};
+
+use super::rel::Scan;
+use crate::batch::arrow_failure;
+use crate::expr::{ColumnId, Expr, eval};
+
+/// The tree below a partitioned table.
+#[derive(Debug)]
+pub struct Partitions {
+    pub root: Level,
+    pub leaves: Vec<Leaf>,
+    /// The column of the scan that has the OID of a row's partition.
+    pub oid: ColumnId,
+}
+
+/// A partition that has rows.
+#[derive(Debug)]
+pub struct Leaf {
+    pub scan: Scan,
+    /// For each column of the root, its position here. `None` for a hidden one.
+    pub positions: Vec<Option<usize>>,
+    /// For each index of the root's scan, the one that corresponds to it.
+    pub indexes: Vec<Option<Arc<Index>>>,
+}
+
+/// One partitioned table of a tree.
+#[derive(Debug)]
+pub struct Level {
+    pub table: Arc<Collection>,
+    /// Over the columns of the root's scan.
+    pub key: Vec<Expr>,
+    pub children: Vec<Child>,
+    /// The keys of range and list partitions in ascending order, each with its child.
+    ranges: Vec<(KeyRange, usize)>,
+    /// The modulus, the remainder and the child of each hash partition.
+    hashes: Vec<(u32, u32, usize)>,
+    default: Option<usize>,
+}
+
+#[derive(Debug)]
+pub enum Child {
+    /// A position in [`Partitions::leaves`].
+    Leaf(usize),
+    Level(Level),
+}
+
+impl Level {
+    pub fn new(table: Arc<Collection>, key: Vec<Expr>) -> Level {
+        Level {
+            table,
+            key,
+            children: Vec::new(),
+            ranges: Vec::new(),
+            hashes: Vec::new(),
+            default: None,
+        }
+    }
+
+    pub fn add(&mut self, bound: &Bound<Vec<u8>>, child: Child) {
+        let at = self.children.len();
+        self.children.push(child);
+        match bound {
+            Bound::Default => self.default = Some(at),
+            Bound::Hash { modulus, remainder } => self.hashes.push((*modulus, *remainder, at)),
+            _ => self
+                .ranges
+                .extend(bound.ranges().into_iter().map(|range| (range, at))),
+        }
+    }
+
+    /// To be called after the last [`Level::add`].
+    pub fn sorted(mut self) -> Level {
+        self.ranges.sort();
+        self
+    }
+
+    pub fn strategy(&self) -> Strategy {
+        self.table
+            .properties
+            .partitioning
+            .as_ref()
+            .map_or(Strategy::Range, |own| own.strategy)
+    }
+
+    /// The child that takes a row with these values of the key.
+    pub fn child_for(&self, values: &[Value]) -> Result<Option<usize>> {
+        // Every other modulus is a factor of the largest.
+        if let Some(largest) = self.hashes.iter().map(|own| own.0).max() {
+            let remainder = partition::remainder(largest, values)?;
+            return Ok(self
+                .hashes
+                .iter()
+                .find(|own| remainder % own.0 == own.1)
+                .map(|own| own.2));
+        }
+        let key = partition::key(0, values)?;
+        let found = self
+            .ranges
+            .get(self.ranges.partition_point(|(range, _)| range.1 <= key));
+        Ok(found
+            .filter(|(range, _)| range.0 <= key)
+            .map(|(_, child)| *child)
+            .or(self.default))
+    }
+
+    /// Marks the children that can have keys of a range.
+    pub fn mark(&self, (from, to): &KeyRange, marks: &mut [bool]) {
+        let first = self.ranges.partition_point(|(range, _)| range.1 <= *from);
+        let (mut covered, mut has_gap) = (from, false);
+        for (range, child) in self.ranges[first..]
+            .iter()
+            .take_while(|(range, _)| range.0 < *to)
+        {
+            has_gap |= range.0 > *covered;
+            (covered, marks[*child]) = (&range.1, true);
+        }
+        // With several columns, a NULL in a later one sends any row to the default partition.
+        if let Some(default) = self
+            .default
+            .filter(|_| has_gap || covered < to || self.key.len() > 1)
+        {
+            marks[default] = true;
+        }
+    }
+
+    /// Sets the leaf for each of `rows`, which are positions in `batch`. `position`: of a column in the batch. Fails with
+    /// 23514 for a row that no partition takes.
+    pub fn route(
+        &self,
+        batch: &RecordBatch,
+        position: &dyn Fn(ColumnId) -> Option<usize>,
+        rows: &[u32],
+        leaves: &mut [usize],
+    ) -> Result<()> {
+        let own = take(batch, rows)?;
+        let column = |e: &Expr| {
+            eval::evaluate(
+                &crate::expr::compiled::positioned(e.clone(), &mut |id| position(id))?,
+                &own,
+            )
+        };
+        let columns = self.key.iter().map(column).collect::<Result<Vec<_>>>()?;
+        let mut of_children = vec![Vec::new(); self.children.len()];
+        for (at, row) in budget::ticking(rows.iter().enumerate()) {
+            let values = columns
+                .iter()
+                .zip(&self.key)
+                .map(|(column, e)| value_at(column, at, &e.data_type()));
+            let values = values.collect::<Result<Vec<_>>>()?;
+            of_children[self
+                .child_for(&values)?
+                .ok_or_else(|| self.no_partition(&values))?]
+            .push(*row);
+        }
+        for (child, rows) in self
+            .children
+            .iter()
+            .zip(of_children)
+            .filter(|(_, rows)| !rows.is_empty())
+        {
+            match child {
+                Child::Leaf(leaf) => rows.iter().for_each(|row| leaves[*row as usize] = *leaf),
+                Child::Level(level) => level.route(batch, position, &rows, leaves)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn no_partition(&self, values: &[Value]) -> Failure {
+        let table = &self.table;
+        let shown = |value: &Value| {
+            if value.is_null() {
+                "null".to_owned()
+            } else {
+                formatted(value)
+            }
+        };
+        let (names, values) = (
+            table.names_of(table.partition_key()),
+            values.iter().map(shown).collect::<Vec<_>>(),
+        );
+        let object = nodedb_types::failure::Object {
+            table: Some(table.name.clone()),
+            column: None,
+            constraint: None,
+        };
+        Failure::new(
+            SqlState::CheckViolation,
+            format!("no partition of relation \"{}\" found for row", table.name),
+        )
+        .with_detail(format!(
+            "Partition key of the failing row contains ({names}) = ({}).",
+            values.join(", ")
+        ))
+        .with_object(object)
+    }
+}
+
+/// These rows of a batch, in this order.
+pub fn take(batch: &RecordBatch, rows: &[u32]) -> Result<RecordBatch> {
+    let rows = arrow::array::UInt32Array::from(rows.to_vec());
+    arrow::compute::take_record_batch(batch, &rows).map_err(arrow_failure)
+}
+
+pub fn formatted(value: &Value) -> String {
+    let mut shown = String::new();
+    text::format(value, &mut shown);
+    shown
+}
+
+/// The types of a partitioned table's key.
+pub fn key_types(table: &Collection) -> Vec<DataType> {
+    table
+        .partition_key()
+        .iter()
+        .map(|at| table.columns[*at].data_type)
+        .collect()
+}
+
+/// The position in `partition` of each column of `parent`; `None` for a hidden one. Fails with 42804 unless both have the
+/// same columns.
+pub fn positions(parent: &Collection, partition: &Collection) -> Result<Vec<Option<usize>>> {
+    let (name, mismatch) = (&partition.name, |message| {
+        Failure::new(SqlState::DatatypeMismatch, message)
+    });
+    if let Some((_, other)) = partition
+        .shown()
+        .find(|(_, column)| parent.column(&column.name).is_none())
+    {
+        return Err(mismatch(format!(
+            "table \"{name}\" contains column \"{}\" not found in parent \"{}\"",
+            other.name, parent.name
+        ))
+        .with_detail("The new partition may contain only the columns present in parent."));
+    }
+    let mut all = vec![None; parent.columns.len()];
+    for (at, column) in parent.shown() {
+        let own = partition.column(&column.name);
+        let own = own.ok_or_else(|| {
+            mismatch(format!("child table is missing column \"{}\"", column.name))
+        })?;
+        let kind = |of: &nodedb_types::Column| {
+            (
+                of.data_type,
+                of.domain,
+                of.shown_as,
+                of.collation.clone(),
+                of.is_generated,
+            )
+        };
+        if kind(&partition.columns[own]) != kind(column) {
+            return Err(mismatch(format!(
+                "child table \"{name}\" has different type for column \"{}\"",
+                column.name
+            )));
+        }
+        all[at] = Some(own);
+    }
+    Ok(all)
+}
+
+fn names<'a>(table: &'a Collection, columns: &[usize]) -> Vec<&'a str> {
+    columns.iter().map(|at| &*table.columns[*at].name).collect()
+}
+
+/// Whether a partition has the primary key of its parent.
+pub fn has_same_key(parent: &Collection, partition: &Collection) -> bool {
+    parent.has_primary_key() && names(parent, &parent.key) == names(partition, &partition.key)
+}
+
+/// The foreign key of a partition that corresponds to one of its parent.
+pub fn same_reference<'a>(
+    parent: &Collection,
+    key: &Reference,
+    partition: &'a Collection,
+) -> Option<&'a Reference> {
+    let rules = |of: &Reference| {
+        (
+            of.to,
+            of.on_delete,
+            of.on_update,
+            of.timing,
+            of.is_match_full,
+            of.is_valid,
+        )
+    };
+    let same = partition.references.iter().filter(|own| {
+        rules(own) == rules(key)
+            && own.to_columns == key.to_columns
+            && names(partition, &own.columns) == names(parent, &key.columns)
+            && names(partition, &own.set_columns) == names(parent, &key.set_columns)
+    });
+    same.min_by_key(|own| own.name != key.name)
+}
+
+/// The position of the foreign key of `parent` that one of its partition corresponds to.
+pub fn parent_reference(
+    parent: &Collection,
+    partition: &Collection,
+    own: &Reference,
+) -> Option<usize> {
+    parent
+        .references
+        .iter()
+        .position(|key| same_reference(parent, key, partition) == Some(own))
+}
+
+/// For each of a table's indexes, that of a partition which corresponds to it. Each is used once, older ones first.
+pub fn same_indexes(
+    (parent, indexes): (&Collection, &[Arc<Index>]),
+    (partition, mut own): (&Collection, Vec<Arc<Index>>),
+) -> Vec<Option<Arc<Index>>> {
+    let is_same = |wanted: &Index, index: &Index| {
+        let exclusion = |of: &Index| {
+            of.properties
+                .exclusion
+                .as_ref()
+                .map(|own| (own.operators.clone(), own.timing))
+        };
+        let unique = |of: &Index| of.unique.map(|unique| unique.nulls_are_equal);
+        (&wanted.method, &wanted.orders, &wanted.operator_class)
+            == (&index.method, &index.orders, &index.operator_class)
+            && (&wanted.options, &wanted.condition) == (&index.options, &index.condition)
+            && (unique(wanted), exclusion(wanted)) == (unique(index), exclusion(index))
+            && names(parent, &wanted.columns) == names(partition, &index.columns)
+            && names(parent, &wanted.included) == names(partition, &index.included)
+            && (index.is_constraint() || !wanted.is_constraint())
+    };
+    own.sort_by_key(|index| index.id.0);
+    let mut order: Vec<usize> = (0..indexes.len()).collect();
+    order.sort_by_key(|at| (!indexes[*at].is_constraint(), indexes[*at].id.0));
+    let mut all = vec![None; indexes.len()];
+    for at in order {
+        all[at] = own
+            .iter()
+            .position(|index| is_same(&indexes[at], index))
+            .map(|found| own.remove(found));
+    }
+    all
+}

@@ -1,0 +1,876 @@
+//! The bound form of a query: a tree of relational operators over typed expressions.
+//!
+//! Every column of every relation in a statement has its own [`ColumnId`], so a reference needs no
+//! qualifier and stays right wherever an operator moves. The short path is matched on this tree
+//! ([`nodedb_planner::access`]). Everything else goes through the planner ([`nodedb_planner::relational`]), whose passes
+//! rewrite this tree, and becomes physical operators ([`nodedb_executor::run`]).
+//!
+//! [`Rel::Mark`], [`Rel::Shared`] and the join kinds from [`JoinKind::Semi`] on are made by the
+//! planner only. With `Shared` the tree is a graph: the parts that several operators read lie beside
+//! it ([`nodedb_planner::relational::Graph`]).
+
+pub mod hints;
+mod query;
+pub mod recursion;
+pub mod walk;
+
+use std::fmt;
+use std::sync::Arc;
+
+use nodedb_bridge::op::text::TextFunction;
+use nodedb_types::{Collection, DataType, Index, Result, Value, budget};
+
+use crate::catalog::VirtualTable;
+use crate::expr::Expr;
+use crate::function::compare::CompareOp;
+use crate::function::set::SetFunction;
+use crate::routine::Callee;
+use hints::ScanHints;
+
+pub use crate::aggregate::AggregateKind;
+pub use crate::expr::ColumnId;
+pub use query::{Query, row_count};
+
+/// A relational operator.
+#[derive(Clone, Debug)]
+pub enum Rel {
+    Scan(Scan),
+    Virtual {
+        table: VirtualRef,
+        /// One per column of the table.
+        columns: Vec<ColumnId>,
+    },
+    Values {
+        columns: Vec<(ColumnId, DataType)>,
+        rows: Vec<Vec<Expr>>,
+    },
+    Filter {
+        input: Box<Rel>,
+        predicate: Expr,
+    },
+    Project {
+        input: Box<Rel>,
+        expressions: Vec<(ColumnId, Expr)>,
+    },
+    Join {
+        kind: JoinKind,
+        left: Box<Rel>,
+        right: Box<Rel>,
+        on: Expr,
+    },
+    /// The rows of `left` with one more column: SQL's `EXISTS`, `IN` or `ANY` over the rows of `right`
+    /// for which `on` is true. It is the OR of the comparisons over these rows, three-valued.
+    Mark {
+        left: Box<Rel>,
+        right: Box<Rel>,
+        column: ColumnId,
+        on: Expr,
+        /// Comparisons of a left value with a right one, joined by AND; none for `EXISTS`.
+        compare: Vec<(CompareOp, Expr, Expr)>,
+    },
+    /// The rows of a part that several operators read.
+    Shared {
+        part: usize,
+        /// One per column of the part, in its order.
+        columns: Vec<(ColumnId, DataType)>,
+    },
+    Aggregate {
+        input: Box<Rel>,
+        keys: Vec<(ColumnId, Expr)>,
+        /// Positions of keys per grouping set; `None` for plain GROUP BY.
+        sets: Option<Vec<Vec<usize>>>,
+        /// The column that tells which set a row is of, where `GROUPING()` asks.
+        aggregates: Vec<(ColumnId, AggregateCall)>,
+    },
+    Window {
+        input: Box<Rel>,
+        calls: Vec<(ColumnId, WindowCall)>,
+    },
+    Sort {
+        input: Box<Rel>,
+        keys: Vec<SortKey>,
+    },
+    Limit {
+        input: Box<Rel>,
+        limit: Option<Expr>,
+        offset: Option<Expr>,
+    },
+    Distinct {
+        input: Box<Rel>,
+        /// `DISTINCT ON`: these decide; else all columns.
+        on: Option<Vec<Expr>>,
+        /// Order within equal rows, for `DISTINCT ON`.
+        order: Vec<SortKey>,
+    },
+    SetOperation {
+        kind: SetKind,
+        all: bool,
+        left: Box<Rel>,
+        right: Box<Rel>,
+        columns: Vec<(ColumnId, DataType)>,
+    },
+    /// `WITH RECURSIVE`: the rows of `start`, then of `step` over those of the round before.
+    Recursive {
+        name: String,
+        columns: Vec<(ColumnId, DataType)>,
+        start: Box<Rel>,
+        step: Box<Rel>,
+        all: bool,
+    },
+    /// Inside a recursive step: the rows of the round before.
+    Working {
+        name: String,
+        columns: Vec<(ColumnId, DataType)>,
+    },
+    /// The paths of a quantified edge pattern.
+    Walk(Box<walk::Walk>),
+    /// Every row of the input once for each value of its functions that give rows; where one gives
+    /// fewer values than another it is NULL.
+    Expand {
+        input: Box<Rel>,
+        calls: Vec<(ColumnId, SetCall)>,
+    },
+    /// A graph algorithm. It reads all rows of its inputs, which the call describes.
+    Algorithm {
+        call: Arc<crate::algorithm::Call>,
+        inputs: Vec<Rel>,
+        columns: Vec<(ColumnId, DataType)>,
+    },
+    /// `generate_series(start, stop, step)`.
+    Series {
+        column: ColumnId,
+        data_type: DataType,
+        arguments: Vec<Expr>,
+    },
+}
+
+/// A read of one collection.
+#[derive(Clone, Debug)]
+pub struct Scan {
+    /// No other scan of a plan's tree has it.
+    pub id: u32,
+    /// What the statement calls it.
+    pub name: String,
+    pub collection: Arc<Collection>,
+    /// Public indexes.
+    pub indexes: Arc<[Arc<Index>]>,
+    /// One per column of the collection.
+    pub columns: Vec<ColumnId>,
+    /// Surrogate, version, shard and key of the row.
+    pub identity: [ColumnId; 4],
+    /// What an index must tell about a row.
+    pub extras: Vec<Extra>,
+    /// Hidden columns and the expressions that they hold, for which there are indexes.
+    pub computed: Vec<(ColumnId, Expr)>,
+    /// Number of shards and seed of the key hash, once a plan is made for an execution.
+    pub shards: Option<(u16, u64)>,
+    /// What row policies say, where that needs the row alone. It is a condition above the scan as well.
+    pub allowed: Option<Expr>,
+    /// Row policies need more than the row.
+    pub is_fenced: bool,
+    pub hints: ScanHints,
+    /// Set where a statement reads a partitioned table.
+    pub partitions: Option<Arc<super::partition::Partitions>>,
+}
+
+/// A value that only an index can give: that of `text_match`, `bm25_score` and the like.
+#[derive(Clone, Debug)]
+pub struct Extra {
+    pub column: ColumnId,
+    pub index: Arc<Index>,
+    pub function: &'static TextFunction,
+    /// The call's other argument.
+    pub query: Expr,
+    /// Of one column, not of the relation.
+    pub on_column: Option<usize>,
+}
+
+impl Extra {
+    pub fn is_score(&self) -> bool {
+        self.function.is_score
+    }
+
+    pub fn is_equivalent(&self, other: &Extra) -> bool {
+        self.function == other.function
+            && self.index.id == other.index.id
+            && self.query.is_equivalent(&other.query)
+    }
+}
+
+impl Scan {
+    /// Position of a column in the collection.
+    pub fn position(&self, id: ColumnId) -> Option<usize> {
+        self.columns.iter().position(|c| *c == id)
+    }
+
+    /// The columns that identify a row: [`Scan::identity`], and for a partitioned table the OID of the row's partition.
+    pub fn row_identity(&self) -> impl Iterator<Item = (ColumnId, DataType)> + use<> {
+        let types = [
+            DataType::Int8,
+            DataType::Int8,
+            DataType::Int4,
+            DataType::Bytea,
+        ];
+        let partition = self
+            .partitions
+            .as_ref()
+            .map(|tree| (tree.oid, DataType::Int8));
+        self.identity.into_iter().zip(types).chain(partition)
+    }
+
+    /// All that may be asked of it: the collection's columns, the row's identity, and what indexes
+    /// tell.
+    pub fn visible(&self) -> Vec<(ColumnId, DataType)> {
+        let own = self.columns.iter().zip(&self.collection.columns);
+        let own = own.map(|(id, c)| (*id, c.data_type.unrounded()));
+        let identity = self.row_identity();
+        let extras = self.extras.iter().map(|extra| {
+            let data_type = match extra.is_score() {
+                true => DataType::Float8,
+                false => DataType::Bool,
+            };
+            (extra.column, data_type)
+        });
+        own.chain(identity).chain(extras).collect()
+    }
+
+    /// The keys as bytes, if a condition says that the row's key is one of them.
+    pub fn key_set<'e>(&self, condition: &'e Expr) -> Option<&'e [Value]> {
+        match condition {
+            Expr::InSet(key, set) if key.as_column() == Some(self.identity[3]) => {
+                Some(set.values())
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the indexes are asked for nothing but truths that are whole terms of a condition.
+    /// Scores, and truths inside other expressions, are columns that only the executor can test.
+    pub fn is_plain(&self, condition: &Expr) -> bool {
+        let extra = |id: ColumnId| self.extras.iter().find(|extra| extra.column == id);
+        match condition {
+            Expr::Column { id, .. } => extra(*id).is_none_or(|extra| !extra.is_score()),
+            Expr::And(terms) | Expr::Or(terms) => terms.iter().all(|term| self.is_plain(term)),
+            Expr::Not(inner) | Expr::IsNull(inner) => self.is_plain(inner),
+            other => other.columns().iter().all(|(id, _)| extra(*id).is_none()),
+        }
+    }
+}
+
+#[derive(Clone)]
+pub struct VirtualRef {
+    pub name: String,
+    pub table: Arc<dyn VirtualTable>,
+}
+
+impl fmt::Debug for VirtualRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JoinKind {
+    Inner,
+    Left,
+    Right,
+    Full,
+    /// Rows of the left side that have a match. Gives the left side's columns only.
+    Semi,
+    /// Rows of the left side that have no match. Gives the left side's columns only.
+    Anti,
+    /// As `Left`, but a left row with more than one match fails the statement (21000).
+    Single,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SetKind {
+    Union,
+    Intersect,
+    Except,
+}
+
+#[derive(Clone, Debug)]
+pub struct SortKey {
+    pub expr: Expr,
+    pub descending: bool,
+    pub nulls_first: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct AggregateCall {
+    pub kind: AggregateKind,
+    pub arguments: Vec<Expr>,
+    pub distinct: bool,
+    pub filter: Option<Expr>,
+    pub order: Vec<SortKey>,
+    pub returns: DataType,
+}
+
+impl AggregateCall {
+    /// Its arguments, filter and sort keys.
+    pub fn expressions(&self) -> impl Iterator<Item = &Expr> {
+        let order = self.order.iter().map(|key| &key.expr);
+        self.arguments.iter().chain(&self.filter).chain(order)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WindowKind {
+    RowNumber,
+    Rank,
+    DenseRank,
+    PercentRank,
+    CumeDist,
+    Ntile,
+    Lag,
+    Lead,
+    FirstValue,
+    LastValue,
+    NthValue,
+    Aggregate(AggregateKind),
+    /// `rrf` and `facet`. The binder replaces them, so no plan has one.
+    Fusion,
+    Facet,
+}
+
+#[derive(Clone, Debug)]
+pub struct WindowCall {
+    pub kind: WindowKind,
+    pub arguments: Vec<Expr>,
+    pub filter: Option<Expr>,
+    pub partition: Vec<Expr>,
+    pub order: Vec<SortKey>,
+    pub frame: Option<Frame>,
+    pub returns: DataType,
+}
+
+impl WindowCall {
+    /// All its expressions.
+    pub fn expressions(&self) -> impl Iterator<Item = &Expr> {
+        let frame = self.frame.iter().flat_map(|frame| {
+            let offsets = [frame.start.offset(), frame.end.offset()];
+            offsets.into_iter().flatten()
+        });
+        self.arguments
+            .iter()
+            .chain(&self.filter)
+            .chain(&self.partition)
+            .chain(self.order.iter().map(|key| &key.expr))
+            .chain(frame)
+    }
+
+    pub fn expressions_mut(&mut self) -> impl Iterator<Item = &mut Expr> {
+        let frame = self.frame.iter_mut().flat_map(|frame| {
+            let offsets = [frame.start.offset_mut(), frame.end.offset_mut()];
+            offsets.into_iter().flatten()
+        });
+        self.arguments
+            .iter_mut()
+            .chain(&mut self.filter)
+            .chain(&mut self.partition)
+            .chain(self.order.iter_mut().map(|key| &mut key.expr))
+            .chain(frame)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Frame {
+    pub units: FrameUnits,
+    pub start: FrameBound,
+    pub end: FrameBound,
+    pub exclude: Exclude,
+}
+
+/// The rows that are excluded from the frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exclude {
+    NoOthers,
+    CurrentRow,
+    /// The current row and its peers.
+    Group,
+    /// The peers of the current row, but not the row itself.
+    Ties,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FrameUnits {
+    Rows,
+    Range,
+    Groups,
+}
+
+/// An offset refers to no column of the input, so it is the same for all rows of a partition.
+#[derive(Clone, Debug)]
+pub enum FrameBound {
+    /// `None`: unbounded.
+    Preceding(Option<Expr>),
+    CurrentRow,
+    Following(Option<Expr>),
+}
+
+impl FrameBound {
+    pub fn offset(&self) -> Option<&Expr> {
+        match self {
+            FrameBound::Preceding(offset) | FrameBound::Following(offset) => offset.as_ref(),
+            FrameBound::CurrentRow => None,
+        }
+    }
+
+    fn offset_mut(&mut self) -> Option<&mut Expr> {
+        match self {
+            FrameBound::Preceding(offset) | FrameBound::Following(offset) => offset.as_mut(),
+            FrameBound::CurrentRow => None,
+        }
+    }
+}
+
+/// A call of a function that gives a row per value.
+#[derive(Clone, Debug)]
+pub struct SetCall {
+    pub kind: SetCallKind,
+    pub arguments: Vec<Expr>,
+    pub returns: DataType,
+}
+
+impl SetCall {
+    pub fn ordinality() -> SetCall {
+        SetCall {
+            kind: SetCallKind::Ordinality,
+            arguments: Vec::new(),
+            returns: DataType::Int8,
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub enum SetCallKind {
+    /// `generate_series(start, stop, step)`.
+    Series,
+    Function(&'static SetFunction),
+    /// The session runs it. One that returns no set gives one row.
+    Routine(Arc<Callee>),
+    /// Numbers the rows that the other calls give for one input row.
+    Ordinality,
+}
+
+/// A query used as a value.
+#[derive(Clone)]
+pub struct Subquery {
+    pub kind: SubqueryKind,
+    pub rel: Rel,
+    /// Its output columns.
+    pub columns: Vec<(ColumnId, DataType)>,
+    /// The left side of IN and ANY.
+    pub operand: Option<Expr>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SubqueryKind {
+    Scalar,
+    Exists,
+    /// `operand IN (subquery)`.
+    In,
+    /// `operand op ANY (subquery)`.
+    Any(CompareOp),
+    /// `operand op ALL (subquery)`.
+    All(CompareOp),
+}
+
+impl Subquery {
+    pub fn data_type(&self) -> DataType {
+        match (self.kind, self.columns.first()) {
+            (SubqueryKind::Scalar, Some((_, data_type))) => *data_type,
+            _ => DataType::Bool,
+        }
+    }
+}
+
+impl fmt::Debug for Subquery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(operand) = &self.operand {
+            write!(f, "{operand:?} ")?;
+        }
+        write!(f, "{:?} (subquery {:?})", self.kind, self.rel)
+    }
+}
+
+impl Rel {
+    /// Inputs, left to right.
+    pub fn inputs(&self) -> Vec<&Rel> {
+        budget::tick();
+        match self {
+            Rel::Scan(_)
+            | Rel::Virtual { .. }
+            | Rel::Values { .. }
+            | Rel::Working { .. }
+            | Rel::Shared { .. }
+            | Rel::Series { .. } => Vec::new(),
+            Rel::Filter { input, .. }
+            | Rel::Project { input, .. }
+            | Rel::Aggregate { input, .. }
+            | Rel::Window { input, .. }
+            | Rel::Expand { input, .. }
+            | Rel::Sort { input, .. }
+            | Rel::Limit { input, .. }
+            | Rel::Distinct { input, .. } => vec![input],
+            Rel::Join { left, right, .. }
+            | Rel::Mark { left, right, .. }
+            | Rel::SetOperation { left, right, .. } => {
+                vec![left, right]
+            }
+            Rel::Recursive { start, step, .. } => vec![start, step],
+            Rel::Algorithm { inputs, .. } => inputs.iter().collect(),
+            Rel::Walk(walk) => walk.inputs(),
+        }
+    }
+
+    pub fn inputs_mut(&mut self) -> Vec<&mut Rel> {
+        budget::tick();
+        match self {
+            Rel::Scan(_)
+            | Rel::Virtual { .. }
+            | Rel::Values { .. }
+            | Rel::Working { .. }
+            | Rel::Shared { .. }
+            | Rel::Series { .. } => Vec::new(),
+            Rel::Filter { input, .. }
+            | Rel::Project { input, .. }
+            | Rel::Aggregate { input, .. }
+            | Rel::Window { input, .. }
+            | Rel::Expand { input, .. }
+            | Rel::Sort { input, .. }
+            | Rel::Limit { input, .. }
+            | Rel::Distinct { input, .. } => vec![input],
+            Rel::Join { left, right, .. }
+            | Rel::Mark { left, right, .. }
+            | Rel::SetOperation { left, right, .. } => {
+                vec![left, right]
+            }
+            Rel::Recursive { start, step, .. } => vec![start, step],
+            Rel::Algorithm { inputs, .. } => inputs.iter_mut().collect(),
+            Rel::Walk(walk) => walk.inputs_mut(),
+        }
+    }
+
+    /// Expressions of this operator, not those of its inputs.
+    pub fn expressions(&self) -> Vec<&Expr> {
+        fn keys(order: &[SortKey]) -> impl Iterator<Item = &Expr> {
+            order.iter().map(|k| &k.expr)
+        }
+        match self {
+            Rel::Scan(scan) => scan.extras.iter().map(|e| &e.query).collect(),
+            Rel::Virtual { .. }
+            | Rel::Algorithm { .. }
+            | Rel::Working { .. }
+            | Rel::Shared { .. }
+            | Rel::SetOperation { .. }
+            | Rel::Recursive { .. } => Vec::new(),
+            Rel::Values { rows, .. } => rows.iter().flatten().collect(),
+            Rel::Walk(walk) => std::iter::once(&walk.min).chain(&walk.max).collect(),
+            Rel::Filter { predicate, .. } => vec![predicate],
+            Rel::Project { expressions, .. } => expressions.iter().map(|(_, e)| e).collect(),
+            Rel::Join { on, .. } => vec![on],
+            Rel::Mark { on, compare, .. } => std::iter::once(on)
+                .chain(compare.iter().flat_map(|(_, l, r)| [l, r]))
+                .collect(),
+            Rel::Aggregate {
+                keys: groups,
+                aggregates,
+                ..
+            } => groups
+                .iter()
+                .map(|(_, e)| e)
+                .chain(aggregates.iter().flat_map(|(_, a)| a.expressions()))
+                .collect(),
+            Rel::Window { calls, .. } => calls.iter().flat_map(|(_, w)| w.expressions()).collect(),
+            Rel::Expand { calls, .. } => calls.iter().flat_map(|(_, c)| &c.arguments).collect(),
+            Rel::Sort { keys: order, .. } => keys(order).collect(),
+            Rel::Limit { limit, offset, .. } => limit.iter().chain(offset).collect(),
+            Rel::Distinct { on, order, .. } => on.iter().flatten().chain(keys(order)).collect(),
+            Rel::Series { arguments, .. } => arguments.iter().collect(),
+        }
+    }
+
+    pub fn expressions_mut(&mut self) -> Vec<&mut Expr> {
+        fn keys(order: &mut [SortKey]) -> impl Iterator<Item = &mut Expr> {
+            order.iter_mut().map(|k| &mut k.expr)
+        }
+        match self {
+            Rel::Algorithm { .. } => Vec::new(),
+            Rel::Scan(scan) => scan.extras.iter_mut().map(|e| &mut e.query).collect(),
+            Rel::Virtual { .. } | Rel::Working { .. } | Rel::Shared { .. } => Vec::new(),
+            Rel::SetOperation { .. } | Rel::Recursive { .. } => Vec::new(),
+            Rel::Values { rows, .. } => rows.iter_mut().flatten().collect(),
+            Rel::Walk(walk) => [&mut walk.min].into_iter().chain(&mut walk.max).collect(),
+            Rel::Filter { predicate, .. } => vec![predicate],
+            Rel::Project { expressions, .. } => expressions.iter_mut().map(|(_, e)| e).collect(),
+            Rel::Join { on, .. } => vec![on],
+            Rel::Mark { on, compare, .. } => std::iter::once(on)
+                .chain(compare.iter_mut().flat_map(|(_, l, r)| [l, r]))
+                .collect(),
+            Rel::Aggregate {
+                keys: groups,
+                aggregates,
+                ..
+            } => groups
+                .iter_mut()
+                .map(|(_, e)| e)
+                .chain(aggregates.iter_mut().flat_map(|(_, a)| {
+                    a.arguments
+                        .iter_mut()
+                        .chain(&mut a.filter)
+                        .chain(keys(&mut a.order))
+                }))
+                .collect(),
+            Rel::Window { calls, .. } => calls
+                .iter_mut()
+                .flat_map(|(_, w)| w.expressions_mut())
+                .collect(),
+            Rel::Expand { calls, .. } => calls
+                .iter_mut()
+                .flat_map(|(_, c)| &mut c.arguments)
+                .collect(),
+            Rel::Sort { keys: order, .. } => keys(order).collect(),
+            Rel::Limit { limit, offset, .. } => limit.iter_mut().chain(offset).collect(),
+            Rel::Distinct { on, order, .. } => on.iter_mut().flatten().chain(keys(order)).collect(),
+            Rel::Series { arguments, .. } => arguments.iter_mut().collect(),
+        }
+    }
+
+    /// Rewrites every expression of the tree, those of subqueries included.
+    pub fn map_expressions<E>(
+        &mut self,
+        f: &mut dyn FnMut(Expr) -> Result<Expr, E>,
+    ) -> Result<(), E> {
+        for input in self.inputs_mut() {
+            input.map_expressions(f)?;
+        }
+        for slot in self.expressions_mut() {
+            let taken = std::mem::replace(slot, Expr::bool(true));
+            *slot = taken.transform(&mut |e| match e {
+                Expr::Subquery(mut subquery) => {
+                    subquery.rel.map_expressions(f)?;
+                    Ok(Expr::Subquery(subquery))
+                }
+                other => f(other),
+            })?;
+        }
+        Ok(())
+    }
+
+    /// The columns that it gives.
+    pub fn columns(&self) -> Vec<(ColumnId, DataType)> {
+        budget::tick();
+        match self {
+            Rel::Scan(scan) => {
+                let own = scan.columns.iter().zip(&scan.collection.columns);
+                own.map(|(id, c)| (*id, c.data_type.unrounded())).collect()
+            }
+            Rel::Virtual { table, columns } => {
+                let types = table.table.columns();
+                let named = columns.iter().zip(types);
+                named.map(|(id, c)| (*id, c.data_type)).collect()
+            }
+            Rel::Values { columns, .. }
+            | Rel::Algorithm { columns, .. }
+            | Rel::SetOperation { columns, .. }
+            | Rel::Recursive { columns, .. }
+            | Rel::Shared { columns, .. }
+            | Rel::Working { columns, .. } => columns.clone(),
+            Rel::Walk(walk) => walk.columns(),
+            Rel::Filter { input, .. }
+            | Rel::Sort { input, .. }
+            | Rel::Limit { input, .. }
+            | Rel::Distinct { input, .. } => input.columns(),
+            Rel::Project { expressions, .. } => expressions
+                .iter()
+                .map(|(id, e)| (*id, e.data_type()))
+                .collect(),
+            Rel::Join {
+                kind: JoinKind::Semi | JoinKind::Anti,
+                left,
+                ..
+            } => left.columns(),
+            Rel::Mark { left, column, .. } => {
+                let mut all = left.columns();
+                all.push((*column, DataType::Bool));
+                all
+            }
+            Rel::Join { left, right, .. } => {
+                let mut all = left.columns();
+                all.extend(right.columns());
+                all
+            }
+            Rel::Aggregate {
+                keys, aggregates, ..
+            } => keys
+                .iter()
+                .map(|(id, e)| (*id, e.data_type()))
+                .chain(aggregates.iter().map(|(id, a)| (*id, a.returns)))
+                .collect(),
+            Rel::Window { input, calls } => {
+                let mut all = input.columns();
+                all.extend(calls.iter().map(|(id, w)| (*id, w.returns)));
+                all
+            }
+            Rel::Expand { input, calls } => {
+                let mut all = input.columns();
+                all.extend(calls.iter().map(|(id, c)| (*id, c.returns)));
+                all
+            }
+            Rel::Series {
+                column, data_type, ..
+            } => vec![(*column, *data_type)],
+        }
+    }
+
+    /// Columns of queries around this one that it refers to.
+    pub fn outer_columns(&self) -> Vec<(ColumnId, DataType)> {
+        let mut copy = self.clone();
+        let mut found = Vec::new();
+        let Ok(()) = copy.map_expressions::<std::convert::Infallible>(&mut |e| {
+            if let Expr::Column {
+                id,
+                data_type,
+                outer: true,
+            } = &e
+            {
+                found.push((*id, *data_type));
+            }
+            Ok(e)
+        });
+        let mut own = Vec::new();
+        copy.own_columns(&mut own);
+        found.retain(|(id, _)| !own.contains(id));
+        found
+    }
+
+    /// Columns that any part of the tree makes, those of subqueries included.
+    fn own_columns(&mut self, own: &mut Vec<ColumnId>) {
+        own.extend(self.columns().into_iter().map(|(id, _)| id));
+        if let Rel::Scan(scan) = self {
+            own.extend(scan.identity);
+            own.extend(scan.extras.iter().map(|e| e.column));
+        }
+        for input in self.inputs_mut() {
+            input.own_columns(own);
+        }
+        for slot in self.expressions_mut() {
+            if slot.has_subquery() {
+                let taken = std::mem::replace(slot, Expr::bool(true));
+                let Ok(done) = taken.transform::<std::convert::Infallible>(&mut |e| {
+                    Ok(match e {
+                        Expr::Subquery(mut subquery) => {
+                            subquery.rel.own_columns(own);
+                            Expr::Subquery(subquery)
+                        }
+                        other => other,
+                    })
+                });
+                *slot = done;
+            }
+        }
+    }
+
+    /// The same rows behind a security barrier: only leakproof conditions are moved below it.
+    pub fn barrier(self) -> Rel {
+        Rel::Limit {
+            input: Box::new(self),
+            limit: None,
+            offset: Some(Expr::Constant(Value::Int8(0), DataType::Int8)),
+        }
+    }
+
+    /// Whether it is a [`Rel::barrier`], which is the same as `OFFSET 0`.
+    pub fn is_barrier(&self) -> bool {
+        matches!(self, Rel::Limit { limit: None, offset: Some(offset), .. }
+            if offset.constant() == Some(&Value::Int8(0)))
+    }
+
+    fn is_empty(&self) -> bool {
+        matches!(self, Rel::Values { rows, .. } if rows.is_empty())
+    }
+
+    /// Replaces what never has a row by no rows, and drops the operators above it.
+    pub fn prune(&mut self) {
+        for input in self.inputs_mut() {
+            input.prune();
+        }
+        for slot in self.expressions_mut() {
+            if slot.has_subquery() {
+                let taken = std::mem::replace(slot, Expr::bool(true));
+                let Ok(done) = taken.transform::<std::convert::Infallible>(&mut |e| {
+                    Ok(match e {
+                        Expr::Subquery(mut subquery) => {
+                            subquery.rel.prune();
+                            Expr::Subquery(subquery)
+                        }
+                        other => other,
+                    })
+                });
+                *slot = done;
+            }
+        }
+        let empty = match self {
+            Rel::Virtual { table, .. } => table.table.is_always_empty(),
+            Rel::Filter { input, .. }
+            | Rel::Project { input, .. }
+            | Rel::Sort { input, .. }
+            | Rel::Limit { input, .. }
+            | Rel::Distinct { input, .. } => input.is_empty(),
+            Rel::Join {
+                kind, left, right, ..
+            } => match kind {
+                JoinKind::Inner | JoinKind::Semi => left.is_empty() || right.is_empty(),
+                JoinKind::Left | JoinKind::Anti | JoinKind::Single => left.is_empty(),
+                JoinKind::Right => right.is_empty(),
+                JoinKind::Full => left.is_empty() && right.is_empty(),
+            },
+            Rel::SetOperation { left, right, .. } => left.is_empty() && right.is_empty(),
+            _ => false,
+        };
+        if empty {
+            *self = Rel::Values {
+                columns: self.columns(),
+                rows: Vec::new(),
+            };
+        }
+    }
+
+    /// Visits every scan, those inside subqueries included.
+    pub fn scans_mut(&mut self, f: &mut dyn FnMut(&mut Scan)) {
+        self.leaves_mut(&mut |leaf| {
+            if let Rel::Scan(scan) = leaf {
+                f(scan);
+            }
+        });
+    }
+
+    /// Visits everything that has no input, also inside subqueries.
+    pub fn leaves_mut(&mut self, f: &mut dyn FnMut(&mut Rel)) {
+        match self.inputs().is_empty() {
+            true => f(self),
+            false => {
+                let inputs = self.inputs_mut().into_iter();
+                inputs.for_each(|input| input.leaves_mut(f));
+            }
+        }
+        for slot in self.expressions_mut() {
+            let mut subqueries = |e: Expr| -> Result<Expr, std::convert::Infallible> {
+                Ok(match e {
+                    Expr::Subquery(mut subquery) => {
+                        subquery.rel.leaves_mut(f);
+                        Expr::Subquery(subquery)
+                    }
+                    other => other,
+                })
+            };
+            if slot.has_subquery() {
+                let taken = std::mem::replace(slot, Expr::bool(true));
+                let Ok(done) = taken.transform(&mut subqueries);
+                *slot = done;
+            }
+        }
+    }
+}

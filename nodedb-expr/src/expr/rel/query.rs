@@ -1,0 +1,65 @@
+//! A whole query with its result columns, and the counts of its `LIMIT` and `OFFSET`.
+
+use nodedb_types::{DataType, Failure, Result, Value};
+
+use super::Rel;
+use crate::catalog::{ColumnSource, ResultColumn};
+use crate::expr::{ColumnId, Expr};
+use crate::oid::table_oid;
+
+/// A query and the columns it shows.
+#[derive(Clone, Debug)]
+pub struct Query {
+    pub rel: Rel,
+    pub columns: Vec<(ColumnId, ResultColumn)>,
+}
+
+/// A row count from LIMIT or OFFSET.
+pub fn row_count(e: &Expr, what: &str) -> Result<Option<u64>> {
+    match e.constant() {
+        Some(Value::Null) => Ok(None),
+        Some(Value::Int8(n)) => u64::try_from(*n).map(Some).map_err(|_| {
+            Failure::new(
+                match what {
+                    "OFFSET" => nodedb_types::SqlState::InvalidRowOffset,
+                    _ => nodedb_types::SqlState::InvalidRowCount,
+                },
+                format!("{what} must not be negative"),
+            )
+        }),
+        _ => {
+            // Something that could not be folded because it is large or fails.
+            let batch = crate::batch::rows_only(1)?;
+            let count = crate::expr::eval::evaluate(e, &batch)?;
+            match crate::batch::single(&count, &e.data_type())? {
+                count @ (Value::Null | Value::Int8(_)) if e.is_constant() => {
+                    row_count(&Expr::Constant(count, DataType::Int8), what)
+                }
+                _ => Err(Failure::internal(format!("{what} is no constant"))),
+            }
+        }
+    }
+}
+
+impl Rel {
+    /// The column of a table that one of its columns is, unchanged.
+    pub fn source_of(&self, id: ColumnId) -> Option<ColumnSource> {
+        match self {
+            Rel::Scan(scan) => Some(ColumnSource {
+                number: scan.position(id)? as u16 + 1,
+                table: table_oid(&scan.collection) as u32,
+            }),
+            Rel::Project { input, expressions } => input.source_of(
+                expressions
+                    .iter()
+                    .find(|(own, _)| *own == id)?
+                    .1
+                    .as_column()?,
+            ),
+            _ => self
+                .inputs()
+                .into_iter()
+                .find_map(|input| input.source_of(id)),
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Finds the parts of a query that read the working table of a recursion.
+
+use super::Rel;
+use crate::expr::Expr;
+
+/// Whether a part reads the rows of a recursion that is not its own, and so has a value only
+/// within it.
+pub fn is_in_recursion(rel: &mut Rel, own: &mut Vec<String>) -> bool {
+    match rel {
+        Rel::Working { name, .. } => !own.contains(name),
+        Rel::Recursive {
+            name, start, step, ..
+        } => {
+            own.push(name.clone());
+            let found = is_in_recursion(start, own) || is_in_recursion(step, own);
+            own.pop();
+            found
+        }
+        other => {
+            let mut found = false;
+            for slot in other.expressions_mut() {
+                slot.visit(&mut |part| {
+                    if let Expr::Subquery(s) = part {
+                        found |= is_in_recursion(&mut s.rel.clone(), own);
+                    }
+                });
+            }
+            let mut inputs = other.inputs_mut().into_iter();
+            found || inputs.any(|input| is_in_recursion(input, own))
+        }
+    }
+}

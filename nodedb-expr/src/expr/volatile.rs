@@ -1,0 +1,107 @@
+//! Volatile calls: finding them in expressions and queries.
+//!
+//! A volatile call may return another value each time, so it must not be copied or shared. Some also have
+//! an effect (`nextval`, `setval`, advisory locks), so they must not be dropped or run for extra rows.
+
+use nodedb_types::{Failure, Result};
+
+use super::Expr;
+use super::rel::{Rel, SetCallKind};
+use crate::routine::{Callee, not_callable};
+
+/// Which calls are looked for.
+#[derive(Clone, Copy, PartialEq)]
+enum Sought {
+    Volatile,
+    Effects,
+    Routines,
+    Notifications,
+}
+
+impl Sought {
+    /// A volatile routine may have any effect.
+    fn includes(self, callee: &Callee) -> bool {
+        match self {
+            Sought::Volatile | Sought::Effects => callee.routine.is_volatile(),
+            Sought::Routines => true,
+            Sought::Notifications => false,
+        }
+    }
+}
+
+impl Expr {
+    /// Whether it calls a volatile function, also in a subquery.
+    pub fn is_volatile(&self) -> bool {
+        self.calls(Sought::Volatile)
+    }
+
+    /// Whether it calls a function with an effect, also in a subquery.
+    pub fn has_effects(&self) -> bool {
+        self.calls(Sought::Effects)
+    }
+
+    /// Whether it calls a routine that was not inlined, also in a subquery.
+    pub fn calls_routine(&self) -> bool {
+        self.calls(Sought::Routines)
+    }
+
+    /// Fails with 0A000 if it calls a routine. `place`: where it stands, such as "in a policy".
+    pub fn refuse_calls(&self, place: &str) -> Result<()> {
+        match self {
+            Expr::Routine { callee, .. } => Err(not_callable(callee, place)),
+            other => other
+                .children()
+                .try_for_each(|child| child.refuse_calls(place)),
+        }
+    }
+
+    /// Refuses a `CASE` or `COALESCE` with a subquery that has effects in a branch. Subqueries are
+    /// evaluated whether or not a row reaches them.
+    pub fn check_branches(self) -> Result<Expr> {
+        let has_one = |e: &Expr| e.any(|e| matches!(e, Expr::Subquery(_)) && e.has_effects());
+        if self.children().skip(1).any(has_one) {
+            let what = "a subquery with side effects in a branch of CASE or COALESCE";
+            let hint = "Call the function without a subquery.";
+            return Err(Failure::unsupported(what).with_hint(hint));
+        }
+        Ok(self)
+    }
+
+    fn calls(&self, sought: Sought) -> bool {
+        let is_sought = match self {
+            Expr::Volatile { function, .. } => match sought {
+                Sought::Volatile => true,
+                Sought::Effects => function.has_effects(),
+                Sought::Notifications => function.notifies(),
+                Sought::Routines => false,
+            },
+            Expr::Routine { callee, .. } => sought.includes(callee),
+            Expr::Subquery(subquery) => subquery.rel.calls(sought),
+            _ => false,
+        };
+        is_sought || self.children().any(|child| child.calls(sought))
+    }
+}
+
+impl Rel {
+    /// Whether two evaluations of it may differ within a statement.
+    pub fn is_volatile(&self) -> bool {
+        self.calls(Sought::Volatile)
+    }
+
+    pub fn calls_routine(&self) -> bool {
+        self.calls(Sought::Routines)
+    }
+
+    /// Whether it calls `pg_notify`.
+    pub fn notifies(&self) -> bool {
+        self.calls(Sought::Notifications)
+    }
+
+    fn calls(&self, sought: Sought) -> bool {
+        let is_sought = |kind: &SetCallKind| matches!(kind, SetCallKind::Routine(callee) if sought.includes(callee));
+        matches!(self, Rel::Expand { calls, .. } if calls.iter().any(|(_, call)| is_sought(&call.kind)))
+            || self.expressions().iter().any(|e| e.calls(sought))
+            || self.inputs().iter().any(|input| input.calls(sought))
+    }
+}

@@ -1,0 +1,103 @@
+//! Functions that PostgreSQL, PostGIS, pgvector and pgcrypto have and this server does not: a call of one is
+//! refused as unsupported (0A000) and not as unknown (42883), so that a user does not look for a
+//! typing mistake.
+
+/// Ascending.
+static ABSENT: &[&str] = &[
+    "array_to_halfvec",
+    "array_to_sparsevec",
+    "array_to_vector",
+    "box",
+    "circle",
+    "crypt",
+    "decrypt",
+    "decrypt_iv",
+    "dmetaphone",
+    "dmetaphone_alt",
+    "encrypt",
+    "encrypt_iv",
+    "gen_salt",
+    "h3_cells_to_multi_polygon_geometry",
+    "h3_compact_cells",
+    "h3_grid_path_cells",
+    "h3_polygon_to_cells",
+    "inet_client_addr",
+    "inet_client_port",
+    "inet_server_addr",
+    "inet_server_port",
+    "pg_column_size",
+    "pg_current_snapshot",
+    "pg_current_wal_lsn",
+    "pg_current_xact_id",
+    "pg_export_snapshot",
+    "pg_get_keywords",
+    "pg_lsn",
+    "pg_reload_conf",
+    "pg_size_bytes",
+    "setseed",
+    "st_addpoint",
+    "st_affine",
+    "st_asgml",
+    "st_askml",
+    "st_asmvt",
+    "st_asmvtgeom",
+    "st_assvg",
+    "st_astwkb",
+    "st_clusterdbscan",
+    "st_clusterkmeans",
+    "st_concavehull",
+    "st_dumppoints",
+    "st_dumprings",
+    "st_force2d",
+    "st_frechetdistance",
+    "st_hausdorffdistance",
+    "st_isring",
+    "st_issimple",
+    "st_linemerge",
+    "st_linesubstring",
+    "st_m",
+    "st_makevalid",
+    "st_maxdistance",
+    "st_node",
+    "st_offsetcurve",
+    "st_pointonsurface",
+    "st_polygonize",
+    "st_reduceprecision",
+    "st_removerepeatedpoints",
+    "st_segmentize",
+    "st_simplifypreservetopology",
+    "st_simplifyvw",
+    "st_snap",
+    "st_snaptogrid",
+    "st_split",
+    "st_subdivide",
+    "st_voronoipolygons",
+    "st_z",
+    "to_ascii",
+    "vector_accum",
+    "vector_avg",
+    "vector_combine",
+    "xmlagg",
+    "xpath",
+];
+
+/// Families of functions, by the beginnings of their names.
+static FAMILIES: &[&str] = &["lo_", "pg_stat_get_", "pgp_", "xml"];
+
+/// Whether the function exists elsewhere.
+pub fn is_absent(name: &str) -> bool {
+    ABSENT.binary_search(&name).is_ok() || FAMILIES.iter().any(|f| name.starts_with(f))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_list_is_sorted_and_names_nothing_that_is_there() {
+        assert!(ABSENT.is_sorted());
+        for name in super::super::names() {
+            assert!(!is_absent(name), "{name} is there");
+        }
+    }
+}

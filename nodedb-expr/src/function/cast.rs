@@ -1,0 +1,114 @@
+//! Casts between types, one value at a time, as PostgreSQL does them.
+
+use nodedb_types::datatype::table::bit::{BIT, Bits, VARBIT, is_bit_string};
+use nodedb_types::geo::Geometry;
+use nodedb_types::numeric::Numeric;
+use nodedb_types::vector::elements;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+
+use crate::coercion::{is_vector, plain};
+use crate::function::{bit, vector};
+
+/// Converts a value to `to`. An explicit cast cuts text and bits to length, where an assignment fails;
+/// otherwise the two agree.
+pub fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value> {
+    if explicit && let DataType::Text(Some(limit)) = to {
+        let Value::Text(mut text) = value.coerce(&DataType::Text(None))? else {
+            return Ok(Value::Null);
+        };
+        if let Some((end, _)) = text.char_indices().nth(*limit as usize) {
+            text.truncate(end);
+        }
+        return Ok(Value::Text(text));
+    }
+    if let DataType::Rounded(..) | DataType::WideNumeric(..) = to {
+        return cast(value, &to.unrounded(), explicit)?.coerce(to);
+    }
+    if explicit && let DataType::Char(length @ 1..) = to {
+        let cut = cast(value, &DataType::Text(Some(*length)), true)?;
+        return cut.coerce(to);
+    }
+    match (value, to) {
+        (Value::Null, _) => Ok(Value::Null),
+        (value @ Value::Text(_), DataType::Text(_) | DataType::Char(_)) => value.coerce(to),
+        (Value::Text(text), to) if explicit && is_bit_string(*to) => {
+            bit::cast_to(&nodedb_types::text::parse(&text, &VARBIT)?, *to)
+        }
+        (Value::Text(text), to) => nodedb_types::text::parse(&text, to),
+        (value, to) if explicit && is_bit_string(*to) => bit::cast_to(&value, *to),
+        (Value::Logical(bits), DataType::Int4 | DataType::Int8) if bits.data_type() == BIT => {
+            bit::cast_to_integer(Bits(bits.datum().bytes()), *to)
+        }
+        (Value::Array(array), DataType::Array(element)) if array.element() != *element => {
+            let to = DataType::from(*element);
+            array
+                .map(*element, |item| cast(item, &to, explicit))
+                .map(Value::Array)
+        }
+        (Value::Record(row), DataType::Record(to)) => {
+            let converted = row.converted(*to, |field, to| cast(field, to, explicit));
+            converted.map(Value::Record)
+        }
+        (Value::Array(array), to) if is_vector(*to) => vector::cast_from_array(&array, to),
+        (value, DataType::Array(_))
+            if value
+                .data_type_hint()
+                .is_some_and(DataType::is_dense_vector) =>
+        {
+            vector::cast_to_array(&elements(&value)?)?.coerce(to)
+        }
+        (Value::Bool(b), DataType::Int4) => Ok(Value::Int4(i32::from(b))),
+        (Value::Int4(i), DataType::Bool) => Ok(Value::Bool(i != 0)),
+        // Text of a bool is a word here, unlike in its output form.
+        (Value::Bool(b), DataType::Text(_) | DataType::Char(_)) => {
+            Value::Text(if b { "true" } else { "false" }.to_owned()).coerce(to)
+        }
+        (Value::Geography(bytes), DataType::Geometry(_)) => Value::Geometry(bytes).coerce(to),
+        (Value::Geometry(bytes) | Value::Geography(bytes), DataType::Bytea) => {
+            Ok(Value::Bytea(bytes))
+        }
+        (Value::Bytea(bytes), DataType::Geometry(_)) => {
+            Value::Geometry(Geometry::from_ewkb(&bytes)?.to_ewkb()).coerce(to)
+        }
+        (Value::Bytea(bytes), DataType::Geography(kind)) => {
+            let shape = Geometry::from_ewkb(&bytes)?.into_geography()?;
+            shape.check_kind(*kind)?;
+            Ok(Value::Geography(shape.to_ewkb()))
+        }
+        (Value::Jsonb(text), to)
+            if !matches!(
+                to,
+                DataType::Text(_) | DataType::Char(_) | DataType::Jsonb | DataType::Logical(_)
+            ) =>
+        {
+            json_scalar(&text, to)
+        }
+        (value, to) => value.coerce(to),
+    }
+}
+
+/// `'5'::jsonb::int`: the JSON number or bool itself, nothing else.
+fn json_scalar(text: &str, to: &DataType) -> Result<Value> {
+    let kind = match text.as_bytes().first() {
+        Some(b'{') => "object",
+        Some(b'[') => "array",
+        Some(b'"') => "string",
+        Some(b'n') => "null",
+        Some(b't' | b'f') => {
+            if plain(*to) == DataType::Bool {
+                return Ok(Value::Bool(text == "true"));
+            }
+            "boolean"
+        }
+        _ => {
+            if plain(*to) != DataType::Bool {
+                return Value::Numeric(Numeric::parse(text)?).coerce(to);
+            }
+            "numeric"
+        }
+    };
+    Err(Failure::new(
+        SqlState::InvalidParameterValue,
+        format!("cannot cast jsonb {kind} to type {}", to.plain_name()),
+    ))
+}

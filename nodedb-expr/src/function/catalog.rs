@@ -1,0 +1,355 @@
+//! Functions that read the catalog: definitions, comments, and the names behind OIDs.
+
+use nodedb_types::access::{Access, ObjectKind};
+use nodedb_types::acl::AclItem;
+use nodedb_types::datatype::table::bit::BIT;
+use nodedb_types::value::{Array, Element};
+use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
+
+use super::registry::{LOOKUP, NAME, OIDS, OIDS_TYPE, missing};
+use super::{
+    Argument, BOOL, Function, INT4, INT8, Kernel, Returns, TEXT, TEXT_TYPE, TEXTS, arguments,
+    wrong_arguments,
+};
+use crate::catalog::Registry;
+use crate::catalog::lookup::{CatalogLookup, Definition};
+
+/// The function behind `pg_partition_ancestors`.
+pub const PARTITION_ANCESTORS: &str = "partition_ancestors";
+
+type Look = fn(&[Value], &dyn CatalogLookup) -> Result<Value>;
+
+const fn lookup(
+    name: &'static str,
+    arguments: &'static [Argument],
+    returns: DataType,
+    kernel: Look,
+    summary: &'static str,
+) -> Function {
+    Function::new(
+        name,
+        arguments,
+        Returns::Is(returns),
+        Kernel::Access(kernel),
+        summary,
+    )
+}
+
+const fn defined(name: &'static str, arguments: &'static [Argument], kernel: Look) -> Function {
+    lookup(
+        name,
+        arguments,
+        TEXT_TYPE,
+        kernel,
+        "the definition of an object, or a part of it",
+    )
+}
+
+const fn commented(name: &'static str, arguments: &'static [Argument]) -> Function {
+    lookup(
+        name,
+        arguments,
+        TEXT_TYPE,
+        comment,
+        "the comment of an object",
+    )
+}
+
+const fn visible(name: &'static str, kernel: Look) -> Function {
+    lookup(
+        name,
+        &[INT8],
+        DataType::Bool,
+        kernel,
+        "whether an object is found without its schema",
+    )
+}
+
+pub(super) static FUNCTIONS: &[Function] = &[
+    defined("pg_get_indexdef", &[INT8], |v, l| {
+        definition(Definition::Index, v, l)
+    }),
+    defined("pg_get_indexdef", &[INT8, INT4, BOOL], |v, l| match v {
+        [_, Value::Int4(number @ 1..), _] => {
+            definition(Definition::IndexColumn(*number as usize), v, l)
+        }
+        _ => definition(Definition::Index, v, l),
+    }),
+    defined("pg_get_constraintdef", &[INT8], |v, l| {
+        definition(Definition::Constraint, v, l)
+    }),
+    defined("pg_get_constraintdef", &[INT8, BOOL], |v, l| {
+        definition(Definition::Constraint, v, l)
+    }),
+    defined("pg_get_triggerdef", &[INT8], |v, l| {
+        definition(Definition::Trigger, v, l)
+    }),
+    defined("pg_get_triggerdef", &[INT8, BOOL], |v, l| {
+        definition(Definition::Trigger, v, l)
+    }),
+    defined("pg_get_viewdef", &[INT8], view),
+    defined("pg_get_viewdef", &[INT8, BOOL], view),
+    defined("pg_get_viewdef", &[INT8, INT4], view),
+    defined("pg_get_viewdef", &[TEXT], view),
+    defined("pg_get_viewdef", &[TEXT, BOOL], view),
+    defined("pg_get_ruledef", &[INT8], |v, l| {
+        definition(Definition::Rule, v, l)
+    }),
+    defined("pg_get_ruledef", &[INT8, BOOL], |v, l| {
+        definition(Definition::Rule, v, l)
+    }),
+    defined("pg_get_functiondef", &[INT8], |v, l| {
+        definition(Definition::Routine, v, l)
+    }),
+    defined("pg_get_function_arguments", &[INT8], |v, l| {
+        definition(Definition::Arguments, v, l)
+    }),
+    defined("pg_get_function_identity_arguments", &[INT8], |v, l| {
+        definition(Definition::IdentityArguments, v, l)
+    }),
+    defined("pg_get_function_result", &[INT8], |v, l| {
+        definition(Definition::Result, v, l)
+    }),
+    defined("pg_get_function_sqlbody", &[INT8], |v, l| {
+        definition(Definition::Body, v, l)
+    }),
+    defined("pg_get_partkeydef", &[INT8], |v, l| {
+        definition(Definition::PartitionKey, v, l)
+    }),
+    defined("pg_get_partition_constraintdef", &[INT8], |v, l| {
+        definition(Definition::PartitionConstraint, v, l)
+    }),
+    lookup(
+        PARTITION_ANCESTORS,
+        &[INT8],
+        OIDS_TYPE,
+        |v, l| arguments!(v, Value::Int8(oid) => Ok(l.ancestors(*oid).into())),
+        "the OIDs of a partition and of the tables above it",
+    ),
+    lookup(
+        "pg_partition_root",
+        &[INT8],
+        DataType::Int8,
+        |v, l| arguments!(v, Value::Int8(oid) => Ok(l.ancestors(*oid).last().copied().into())),
+        "the OID of the table at the top of a tree of partitions",
+    ),
+    commented("obj_description", &[INT8]),
+    commented("obj_description", &[INT8, TEXT]),
+    commented("shobj_description", &[INT8, TEXT]),
+    commented("col_description", &[INT8, INT8]),
+    visible("pg_table_is_visible", |v, l| {
+        is_visible(Registry::Relation, v, l)
+    }),
+    visible("pg_type_is_visible", |v, l| {
+        is_visible(Registry::Type, v, l)
+    }),
+    visible("pg_function_is_visible", |v, l| {
+        is_visible(Registry::Signature, v, l)
+    }),
+    lookup(
+        "format_type",
+        &[INT8, INT8],
+        TEXT_TYPE,
+        format_type,
+        "a type's name",
+    )
+    .sees_null(),
+    lookup(
+        "pg_get_userbyid",
+        &[INT8],
+        TEXT_TYPE,
+        |v, l| arguments!(v, Value::Int8(oid) => Ok(l.role_name(*oid).unwrap_or_else(|| format!("unknown (OID={oid})")).into())),
+        "name of a role",
+    ),
+    lookup(
+        "acldefault",
+        &[TEXT, INT8],
+        super::array::TEXTS,
+        default_acl,
+        "the privileges of a new object of a kind and an owner",
+    ),
+    lookup(
+        LOOKUP,
+        &[TEXT, TEXT, BOOL],
+        DataType::Int8,
+        |v, l| arguments!(v, Value::Text(kind), Value::Text(name), Value::Bool(must_exist) => Ok(l.oid_of(registry(kind)?, name, *must_exist)?.into())),
+        "the OID of an object by its name",
+    ),
+    lookup(
+        NAME,
+        &[TEXT, INT8],
+        TEXT_TYPE,
+        |v, l| arguments!(v, Value::Text(kind), Value::Int8(oid) => Ok(l.name_of(registry(kind)?, *oid).into())),
+        "the name of an object by its OID",
+    ),
+    lookup(
+        LOOKUP,
+        &[TEXT, TEXTS, BOOL],
+        OIDS_TYPE,
+        |v, l| {
+            each(
+                v,
+                Element::Int8,
+                |kind, name| arguments!(name, Value::Text(name) => Ok(l.oid_of(kind, name, true)?.into())),
+            )
+        },
+        "the OIDs of objects by their names",
+    ),
+    lookup(
+        NAME,
+        &[TEXT, OIDS],
+        super::array::TEXTS,
+        |v, l| {
+            each(
+                v,
+                Element::Text(None),
+                |kind, oid| arguments!(oid, Value::Int8(oid) => Ok(l.name_of(kind, *oid).into())),
+            )
+        },
+        "the names of objects by their OIDs",
+    ),
+    lookup(
+        "pg_my_temp_schema",
+        &[],
+        DataType::Int8,
+        |_, l| Ok(l.temporary_schema().into()),
+        "the OID of the session's temporary schema, or 0",
+    ),
+    // The catalog of a session does not have those of others.
+    super::row(
+        "pg_is_other_temp_schema",
+        &[INT8],
+        DataType::Bool,
+        |_| Ok(false.into()),
+        "whether a schema is the temporary one of another session",
+    ),
+];
+
+fn registry(kind: &str) -> Result<Registry> {
+    Registry::named(kind).ok_or_else(|| missing(Registry::Type, kind))
+}
+
+/// The arguments are the OID, and at the end whether the text is for people.
+fn definition(what: Definition, values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    let [Value::Int8(oid), more @ ..] = values else {
+        return Err(wrong_arguments(values));
+    };
+    Ok(lookup
+        .definition(what, *oid, more.last() == Some(&Value::Bool(true)))
+        .into())
+}
+
+fn view(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    match values {
+        [Value::Text(name), ..] => definition(
+            Definition::View,
+            &[lookup.oid_of(Registry::Relation, name, true)?.into()],
+            lookup,
+        ),
+        _ => definition(Definition::View, values, lookup),
+    }
+}
+
+fn comment(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    Ok(match values {
+        [Value::Int8(oid)] => lookup.comment(*oid, None, 0),
+        [Value::Int8(oid), Value::Text(class)] => lookup.comment(*oid, Some(class), 0),
+        [Value::Int8(oid), Value::Int8(column)] => {
+            lookup.comment(*oid, Some("pg_class"), i32::try_from(*column).unwrap_or(-1))
+        }
+        _ => return Err(wrong_arguments(values)),
+    }
+    .into())
+}
+
+fn is_visible(registry: Registry, values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    arguments!(values, Value::Int8(oid) => Ok(lookup.is_visible(registry, *oid).into()))
+}
+
+fn format_type(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    Ok(match values {
+        // `character` would be read as `character(1)`.
+        [Value::Int8(oid), Value::Int8(-1)] if *oid == i64::from(DataType::BPCHAR.oid()) => {
+            DataType::BPCHAR.name().into()
+        }
+        // `bit` would be read as `bit(1)`, so it has quotes unless the modifier is not given.
+        [Value::Int8(oid), Value::Null] if *oid == i64::from(BIT.oid()) => {
+            Value::Text(BIT.plain_name().into())
+        }
+        [Value::Int8(oid), Value::Int8(modifier)] => {
+            lookup.format_type(*oid, *modifier as i32).into()
+        }
+        [Value::Int8(oid), _] => lookup.format_type(*oid, -1).into(),
+        _ => Value::Null,
+    })
+}
+
+fn default_acl(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    let [Value::Text(letter), Value::Int8(owner)] = values else {
+        return Err(wrong_arguments(values));
+    };
+    let name = |role: RoleId| match role {
+        RoleId::PUBLIC => String::new(),
+        role => lookup
+            .role_name(role.0.into())
+            .unwrap_or_else(|| role.0.to_string()),
+    };
+    let owner = RoleId(*owner as u32);
+    let kind = match &**letter {
+        "r" => ObjectKind::Table,
+        "s" => ObjectKind::Sequence,
+        "n" => ObjectKind::Schema,
+        "f" => ObjectKind::Routine,
+        "d" => ObjectKind::Database,
+        "c" => return Ok(Vec::<String>::new().into()),
+        // Every role may use every type and language. There are no objects of the other kinds.
+        "T" | "l" | "F" | "S" | "L" | "t" | "p" => {
+            return Ok(vec![
+                format!("=U/{}", name(owner)),
+                format!("{0}=U/{0}", name(owner)),
+            ]
+            .into());
+        }
+        _ => {
+            return Err(Failure::new(
+                SqlState::InvalidParameterValue,
+                format!("unrecognized object type abbreviation: {letter}"),
+            ));
+        }
+    };
+    let item = |grant: nodedb_types::access::Grant| {
+        AclItem {
+            to: name(grant.to),
+            by: name(grant.by),
+            what: grant.what,
+            passable: grant.passable,
+        }
+        .to_string()
+    };
+    Ok(Access::of(owner)
+        .whole(kind)
+        .into_iter()
+        .map(item)
+        .collect::<Vec<String>>()
+        .into())
+}
+
+/// Maps the elements of an array that are not NULL. The arguments are the kind of the objects and the array.
+fn each(
+    values: &[Value],
+    to: Element,
+    map: impl Fn(Registry, &[Value]) -> Result<Value>,
+) -> Result<Value> {
+    let [Value::Text(kind), Value::Array(all), ..] = values else {
+        return Err(wrong_arguments(values));
+    };
+    let kind = registry(kind)?;
+    let mapped = all.items()?.into_iter().map(|item| {
+        if item.is_null() {
+            Ok(item)
+        } else {
+            map(kind, &[item])
+        }
+    });
+    Array::new(to, &mapped.collect::<Result<Vec<_>>>()?).map(Value::Array)
+}

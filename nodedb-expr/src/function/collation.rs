@@ -1,0 +1,27 @@
+//! The internal functions behind `COLLATE`.
+
+use nodedb_types::Value;
+
+use super::record::internal;
+use super::{Argument, Function, arguments};
+use crate::collation::key;
+
+/// `text COLLATE name`. It returns the text.
+pub static COLLATE: Function = internal("collate", &[Argument::Any; 2], |values, _| {
+    Ok(values[0].clone())
+});
+
+/// The collation key of a text under the collation with a name.
+pub static KEY: Function = internal(
+    "collation_key",
+    &[Argument::Any; 2],
+    |values, _| arguments!(values, Value::Text(text), Value::Text(name) => key(text, name).map(Value::Bytea)),
+);
+
+/// The text of a collation key.
+pub static TEXT_OF_KEY: Function = internal("collated_text", &[Argument::Any], |values, _| {
+    arguments!(values, Value::Bytea(key) => {
+        let text = key.rsplit(|byte| *byte == 0).next().unwrap_or_default();
+        Ok(Value::Text(String::from_utf8_lossy(text).into_owned()))
+    })
+});

@@ -1,0 +1,343 @@
+//! Comparisons, by PostgreSQL's order of each type.
+//!
+//! Floats: NaN equals itself and is the largest, -0 equals 0. Text compares by code point, jsonb
+//! by its own order ([`json::order`]).
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use arrow::array::types::{
+    ArrowPrimitiveType, Decimal128Type, Float32Type, Float64Type, IntervalMonthDayNanoType,
+};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BinaryBuilder, BooleanArray, BooleanBuilder, Datum, Scalar,
+};
+use arrow::compute::kernels::cmp;
+use arrow::datatypes::{DataType as Arrow, IntervalUnit};
+use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numeric_at, value_at};
+use nodedb_types::datatype::Comparison;
+use nodedb_types::datetime::Interval;
+use nodedb_types::value::{one_nan_f32, one_nan_f64};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, json, key};
+
+use crate::batch::{Evaluated, arrow_failure};
+
+/// `l op r` for operands of one type; `rows` results.
+pub fn compare(
+    op: CompareOp,
+    l: &Evaluated,
+    r: &Evaluated,
+    data_type: &DataType,
+    rows: usize,
+) -> Result<BooleanArray> {
+    match data_type {
+        DataType::Jsonb => documents(op, l, r, rows),
+        DataType::Interval
+        | DataType::Vector(_)
+        | DataType::Geometry(_)
+        | DataType::Geography(_)
+        | DataType::Array(_)
+        | DataType::Record(_) => by_value(op, l, r, data_type, rows),
+        DataType::Float4 | DataType::Float8 => {
+            by_arrow(op, &canonical_operand(l), &canonical_operand(r), rows)
+        }
+        DataType::Numeric(None) => numerics(op, l, r, rows),
+        _ if data_type.has_normal_form() => by_value(op, l, r, data_type, rows),
+        _ => by_arrow(op, l, r, rows),
+    }
+}
+
+fn by_arrow(op: CompareOp, l: &Evaluated, r: &Evaluated, rows: usize) -> Result<BooleanArray> {
+    let f = match op {
+        CompareOp::Eq => cmp::eq,
+        CompareOp::NotEq => cmp::neq,
+        CompareOp::Lt => cmp::lt,
+        CompareOp::LtEq => cmp::lt_eq,
+        CompareOp::Gt => cmp::gt,
+        CompareOp::GtEq => cmp::gt_eq,
+    };
+    // Two scalars compare as arrays of one row; else a scalar is told apart.
+    let scalar = |e: &Evaluated| (e.scalar && rows != 1).then(|| Scalar::new(e.array.clone()));
+    let (ls, rs) = (scalar(l), scalar(r));
+    let left: &dyn Datum = ls.as_ref().map_or(&l.array, |s| s);
+    let right: &dyn Datum = rs.as_ref().map_or(&r.array, |s| s);
+    f(left, right).map_err(arrow_failure)
+}
+
+/// Floats as Arrow compares and hashes them like SQL: -0 as 0, every NaN as the one that is above
+/// infinity. Arrays of other types come back as they are.
+pub fn canonical(array: &ArrayRef) -> ArrayRef {
+    match array.data_type() {
+        Arrow::Float64 => Arc::new(
+            array
+                .as_primitive::<Float64Type>()
+                .unary::<_, Float64Type>(|v| one_nan_f64(v) + 0.0),
+        ),
+        Arrow::Float32 => Arc::new(
+            array
+                .as_primitive::<Float32Type>()
+                .unary::<_, Float32Type>(|v| one_nan_f32(v) + 0.0),
+        ),
+        _ => array.clone(),
+    }
+}
+
+/// Values whose order in Arrow is SQL's: floats as [`canonical`], intervals as their lengths in
+/// microseconds, open numerics as their keys.
+pub fn sortable(array: &ArrayRef) -> ArrayRef {
+    match array.data_type() {
+        Arrow::Interval(IntervalUnit::MonthDayNano) => {
+            let spans = array
+                .as_primitive::<IntervalMonthDayNanoType>()
+                .unary::<_, Decimal128Type>(|v| {
+                    let interval = Interval {
+                        months: v.months,
+                        days: v.days,
+                        micros: v.nanoseconds / 1000,
+                    };
+                    interval.span()
+                });
+            Arc::new(spans)
+        }
+        data_type if *data_type == OPEN_NUMERIC => keys(array, &DataType::Numeric(None)),
+        _ => canonical(array),
+    }
+}
+
+/// The form in which equal values have equal bits and the order is SQL's.
+pub fn key_form(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
+    match is_compared_by_key(data_type) {
+        true => keys(array, data_type),
+        false => sortable(array),
+    }
+}
+
+/// Whether the [`key_form`] of a type is the bytes of [`key::sortable`].
+pub fn is_compared_by_key(data_type: &DataType) -> bool {
+    use DataType::{Array, Jsonb, Numeric, Record};
+    matches!(data_type, Array(_) | Record(_) | Jsonb | Numeric(None)) || data_type.has_normal_form()
+}
+
+fn keys(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
+    let mut keys = BinaryBuilder::with_capacity(array.len(), 0);
+    for row in 0..array.len() {
+        // Bytes that are no value cannot come from a builder of ours.
+        match value_at(array, row, data_type).and_then(|value| key::sortable(&value)) {
+            Ok(key) if array.is_valid(row) => keys.append_value(key),
+            _ => keys.append_null(),
+        }
+    }
+    Arc::new(keys.finish())
+}
+
+/// The type of [`sortable`] values.
+pub fn sortable_type(arrow: &Arrow) -> Arrow {
+    match arrow {
+        Arrow::Interval(IntervalUnit::MonthDayNano) => Decimal128Type::DATA_TYPE,
+        open if *open == OPEN_NUMERIC => Arrow::Binary,
+        other => other.clone(),
+    }
+}
+
+/// The same values with every NaN positive, which is a copy only if there is a NaN.
+pub(crate) fn with_one_nan(array: ArrayRef) -> ArrayRef {
+    match array.data_type() {
+        Arrow::Float64 => {
+            let floats = array.as_primitive::<Float64Type>();
+            match floats.values().iter().any(|v| v.is_nan()) {
+                true => Arc::new(floats.unary::<_, Float64Type>(one_nan_f64)),
+                false => array,
+            }
+        }
+        Arrow::Float32 => {
+            let floats = array.as_primitive::<Float32Type>();
+            match floats.values().iter().any(|v| v.is_nan()) {
+                true => Arc::new(floats.unary::<_, Float32Type>(one_nan_f32)),
+                false => array,
+            }
+        }
+        _ => array,
+    }
+}
+
+fn numerics(op: CompareOp, l: &Evaluated, r: &Evaluated, rows: usize) -> Result<BooleanArray> {
+    let mut results = BooleanBuilder::with_capacity(rows);
+    for row in 0..rows {
+        let (a, b) = (l.at(row), r.at(row));
+        results.append_option(match l.array.is_valid(a) && r.array.is_valid(b) {
+            true => {
+                Some(op.holds(open_numeric_at(&l.array, a)?.cmp(&open_numeric_at(&r.array, b)?)))
+            }
+            false => None,
+        });
+    }
+    Ok(results.finish())
+}
+
+fn canonical_operand(e: &Evaluated) -> Evaluated {
+    Evaluated {
+        array: canonical(&e.array),
+        scalar: e.scalar,
+    }
+}
+
+fn documents(op: CompareOp, l: &Evaluated, r: &Evaluated, rows: usize) -> Result<BooleanArray> {
+    let (left, right) = (l.array.as_string::<i32>(), r.array.as_string::<i32>());
+    let mut results = BooleanBuilder::with_capacity(rows);
+    for row in 0..rows {
+        let (a, b) = (l.at(row), r.at(row));
+        results.append_option(match left.is_valid(a) && right.is_valid(b) {
+            true => Some(op.holds(json::order::compare(left.value(a), right.value(b))?)),
+            false => None,
+        });
+    }
+    Ok(results.finish())
+}
+
+fn by_value(
+    op: CompareOp,
+    l: &Evaluated,
+    r: &Evaluated,
+    data_type: &DataType,
+    rows: usize,
+) -> Result<BooleanArray> {
+    let mut results = Vec::with_capacity(rows);
+    for row in 0..rows {
+        let (a, b) = (l.value(row, data_type)?, r.value(row, data_type)?);
+        results.push(if a.is_null() || b.is_null() {
+            None
+        } else {
+            Some(op.holds(order(&a, &b)?))
+        });
+    }
+    Ok(results.into())
+}
+
+/// The order of two values of one type, neither NULL.
+pub fn order(a: &Value, b: &Value) -> Result<Ordering> {
+    budget::tick();
+    Ok(match (a, b) {
+        (Value::Bool(a), Value::Bool(b)) => a.cmp(b),
+        (Value::Int2(a), Value::Int2(b)) => a.cmp(b),
+        (Value::Int4(a), Value::Int4(b)) => a.cmp(b),
+        (Value::Int8(a), Value::Int8(b)) => a.cmp(b),
+        (Value::Float4(a), Value::Float4(b)) => floats(f64::from(*a), f64::from(*b)),
+        (Value::Float8(a), Value::Float8(b)) => floats(*a, *b),
+        (Value::Numeric(a), Value::Numeric(b)) => a.cmp(b),
+        (Value::Text(a), Value::Text(b)) => a.cmp(b),
+        (Value::Jsonb(a), Value::Jsonb(b)) => json::order::compare(a, b)?,
+        (Value::Bytea(a), Value::Bytea(b))
+        | (Value::Geometry(a), Value::Geometry(b))
+        | (Value::Geography(a), Value::Geography(b)) => a.cmp(b),
+        (Value::Uuid(a), Value::Uuid(b)) => a.cmp(b),
+        (Value::Date(a), Value::Date(b)) => a.cmp(b),
+        (Value::Timestamp(a), Value::Timestamp(b))
+        | (Value::TimestampTz(a), Value::TimestampTz(b)) => a.cmp(b),
+        (Value::Interval(a), Value::Interval(b)) => a.span().cmp(&b.span()),
+        (Value::Vector(a), Value::Vector(b)) => nodedb_types::vector::compare(a, b),
+        (Value::Array(a), Value::Array(b)) => super::array::compared(a, b)?,
+        (Value::Record(a), Value::Record(b)) => super::record::compared(a, b)?,
+        (Value::Logical(a), Value::Logical(b)) if a.data_type() == b.data_type() => {
+            match a.normal_form() {
+                Some(normal) => Some(normal).cmp(&b.normal_form()),
+                None => a.datum().cmp(&b.datum()),
+            }
+        }
+        _ => {
+            return Err(Failure::internal(
+                "values of different types were compared".to_owned(),
+            ));
+        }
+    })
+}
+
+fn floats(a: f64, b: f64) -> Ordering {
+    a.partial_cmp(&b)
+        .unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))
+}
+
+/// Whether rows may be sorted by the type.
+pub fn is_ordered(data_type: DataType) -> bool {
+    data_type.comparison() == Comparison::Order
+}
+
+/// Whether the type has the operator `=`.
+pub fn has_equality(data_type: DataType) -> bool {
+    data_type.comparison() != Comparison::None
+}
+
+/// Fails with 42883 if one of the types cannot be grouped or deduplicated.
+pub fn require_equality(types: impl IntoIterator<Item = DataType>) -> Result<()> {
+    let mut types = types.into_iter();
+    types.try_for_each(|of| require_comparison(of, "an equality operator"))
+}
+
+/// Fails with 42883 if the type has no comparison operators. `what` names the one that is needed.
+pub fn require_comparison(data_type: DataType, what: &str) -> Result<()> {
+    if has_equality(data_type) {
+        return Ok(());
+    }
+    let name = data_type.plain_name();
+    let message = format!("could not identify {what} for type {name}");
+    Err(Failure::new(SqlState::UndefinedFunction, message))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum CompareOp {
+    Eq,
+    NotEq,
+    Lt,
+    LtEq,
+    Gt,
+    GtEq,
+}
+
+impl CompareOp {
+    pub fn symbol(self) -> &'static str {
+        match self {
+            CompareOp::Eq => "=",
+            CompareOp::NotEq => "<>",
+            CompareOp::Lt => "<",
+            CompareOp::LtEq => "<=",
+            CompareOp::Gt => ">",
+            CompareOp::GtEq => ">=",
+        }
+    }
+
+    /// The operator with its operands exchanged.
+    pub fn flipped(self) -> CompareOp {
+        match self {
+            CompareOp::Lt => CompareOp::Gt,
+            CompareOp::LtEq => CompareOp::GtEq,
+            CompareOp::Gt => CompareOp::Lt,
+            CompareOp::GtEq => CompareOp::LtEq,
+            same => same,
+        }
+    }
+
+    pub fn holds(self, order: std::cmp::Ordering) -> bool {
+        match self {
+            CompareOp::Eq => order.is_eq(),
+            CompareOp::NotEq => order.is_ne(),
+            CompareOp::Lt => order.is_lt(),
+            CompareOp::LtEq => order.is_le(),
+            CompareOp::Gt => order.is_gt(),
+            CompareOp::GtEq => order.is_ge(),
+        }
+    }
+}
+
+/// Whether [`of`] changes nothing.
+pub fn is_its_key(data_type: DataType) -> bool {
+    let has_form = data_type == DataType::Interval || is_compared_by_key(&data_type);
+    !has_form && !has_canonical(data_type)
+}
+
+pub fn is_float(data_type: DataType) -> bool {
+    matches!(data_type, DataType::Float4 | DataType::Float8)
+}
+
+/// Whether equal values of a type may differ in bits that [`canonical`] makes the same.
+pub fn has_canonical(data_type: DataType) -> bool {
+    is_float(data_type) || data_type == DataType::Numeric(None)
+}

@@ -1,0 +1,88 @@
+//! Functions behind `FOR SYSTEM_TIME AS OF` and `diff`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use nodedb_types::history::{PENDING_COMMIT, PENDING_US};
+use nodedb_types::json::Json;
+use nodedb_types::value::{Array, Element};
+use nodedb_types::{CommitTs, DataType, Failure, Result, SqlState, Value, text};
+
+use super::{Argument, Function, INT8, row, wrong_arguments};
+
+pub const KEPT_MOMENT: &str = "ndb_kept_moment";
+pub const CHANGED_FIELDS: &str = "ndb_changed_fields";
+const JSONB: Argument = Argument::Is(DataType::Jsonb);
+const TIME: Argument = Argument::Is(DataType::TimestampTz);
+
+/// The first value, unless it is before the second. Fails with 72000 then.
+fn kept(values: &[Value]) -> Result<Value> {
+    let (at_us, horizon) = match values {
+        [Value::TimestampTz(at), Value::TimestampTz(horizon)] => (*at, *horizon),
+        [Value::Int8(commit), Value::TimestampTz(horizon)] => {
+            (CommitTs((*commit).max(0) as u64).unix_us(), *horizon)
+        }
+        other => return Err(wrong_arguments(other)),
+    };
+    if at_us >= horizon {
+        // Later ones would be after the end of current versions, or show versions that are not committed.
+        return Ok(match values[0] {
+            Value::Int8(commit) => Value::Int8(commit.min(PENDING_COMMIT - 1)),
+            _ => Value::TimestampTz(at_us.min(PENDING_US - 1)),
+        });
+    }
+    let mut detail = "The table's history begins at ".to_owned();
+    text::format(&values[1], &mut detail);
+    Err(Failure::new(
+        SqlState::SnapshotTooOld,
+        "the history of that moment is not kept",
+    )
+    .with_detail(detail + "."))
+}
+
+fn changed_fields(values: &[Value]) -> Result<Value> {
+    let [Value::Jsonb(old), Value::Jsonb(new)] = values else {
+        return Err(wrong_arguments(values));
+    };
+    let members = |object| match Json::parse(object)? {
+        Json::Object(members) => Ok(BTreeMap::from_iter(members)),
+        _ => Err(Failure::new(
+            SqlState::InvalidParameterValue,
+            format!("{CHANGED_FIELDS} needs two objects"),
+        )),
+    };
+    let (old, new) = (members(old)?, members(new)?);
+    let names: BTreeSet<&String> = old
+        .keys()
+        .chain(new.keys())
+        .filter(|name| old.get(*name) != new.get(*name))
+        .collect();
+    let names: Vec<Value> = names
+        .into_iter()
+        .map(|name| Value::Text(name.clone()))
+        .collect();
+    Ok(Value::Array(Array::new(Element::Text(None), &names)?))
+}
+
+pub(super) static FUNCTIONS: &[Function] = &[
+    row(
+        CHANGED_FIELDS,
+        &[JSONB, JSONB],
+        DataType::Array(Element::Text(None)),
+        changed_fields,
+        "the names of the members in which two objects differ, for `diff`",
+    ),
+    row(
+        KEPT_MOMENT,
+        &[TIME, TIME],
+        DataType::TimestampTz,
+        kept,
+        "the time of `AS OF`, checked against the start of a history",
+    ),
+    row(
+        KEPT_MOMENT,
+        &[INT8, TIME],
+        DataType::Int8,
+        kept,
+        "the same for a commit",
+    ),
+];

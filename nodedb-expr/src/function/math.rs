@@ -1,0 +1,548 @@
+//! Numbers: rounding, powers, logarithms, trigonometry, random numbers.
+
+use nodedb_types::numeric::{Numeric, overflow};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
+use num_bigint::BigInt;
+
+use super::arithmetic::{out_of_range, sized, underflow};
+use super::{
+    FLOAT4, FLOAT8, Function, INT2, INT4, INT8, Kernel, NUMERIC, NUMERIC_TYPE, Returns, arguments,
+    row,
+};
+use crate::coercion::digits;
+
+fn no_power(message: &str) -> Failure {
+    Failure::new(SqlState::InvalidPowerArgument, message)
+}
+
+/// A float result that is finite when its operands are.
+pub(super) fn finite(value: f64) -> Result<Value> {
+    if value.is_infinite() {
+        return Err(Failure::new(
+            SqlState::NumericOutOfRange,
+            "value out of range: overflow",
+        ));
+    }
+    Ok(Value::Float8(value))
+}
+
+/// A function of one float.
+macro_rules! float {
+    ($name:literal, $f:expr, $summary:literal) => {
+        row($name, &[FLOAT8], DataType::Float8, |v| arguments!(v, Value::Float8(x) => {
+            let f: fn(f64) -> f64 = $f;
+            if x.is_infinite() { Ok(Value::Float8(f(*x))) } else { finite(f(*x)) }
+        }), $summary)
+    };
+}
+
+pub(super) use float;
+
+fn same_numeric(types: &[DataType]) -> DataType {
+    types.first().copied().unwrap_or(NUMERIC_TYPE)
+}
+
+fn whole_numeric(types: &[DataType]) -> DataType {
+    rounded_type(same_numeric(types), 0)
+}
+
+/// The type of a numeric that is rounded to a scale. Rounding may add a digit before the point.
+pub fn rounded_type(of: DataType, scale: u8) -> DataType {
+    digits(of).map_or(NUMERIC_TYPE, |(all, own)| sized(all - own + 1, scale))
+}
+
+fn floor(n: &Numeric) -> Result<Numeric> {
+    match n.truncate(0)? {
+        cut if cut > *n => cut.checked_sub(&Numeric::from_i64(1)),
+        cut => Ok(cut),
+    }
+}
+
+fn ceiling(n: &Numeric) -> Result<Numeric> {
+    Ok(floor(&n.negated())?.negated())
+}
+
+/// Its digits behind the point; NULL if it is not finite.
+fn scale(n: &Numeric) -> Result<Value> {
+    Ok(n.is_finite().then(|| n.scale()).into())
+}
+
+/// 2201F for a power that is no real number.
+pub(super) fn check_power(base: f64, exponent: f64, is_whole: bool) -> Result<()> {
+    if base == 0.0 && exponent < 0.0 {
+        return Err(no_power("zero raised to a negative power is undefined"));
+    }
+    if base < 0.0 && !is_whole {
+        return Err(no_power(
+            "a negative number raised to a non-integer power yields a complex result",
+        ));
+    }
+    Ok(())
+}
+
+/// The result of finite operands, which can be neither infinite nor zero.
+fn finite_nonzero(value: f64) -> Result<Value> {
+    if value == 0.0 {
+        return Err(underflow());
+    }
+    finite(value)
+}
+
+fn power(x: f64, y: f64) -> Result<Value> {
+    check_power(x, y, y.is_nan() || y.floor() == y)?;
+    match x != 0.0 && x.is_finite() && y.is_finite() {
+        true => finite_nonzero(x.powf(y)),
+        false => Ok(Value::Float8(x.powf(y))),
+    }
+}
+
+fn exponential(x: f64) -> Result<Value> {
+    match x.is_finite() {
+        true => finite_nonzero(x.exp()),
+        false => Ok(Value::Float8(x.exp())),
+    }
+}
+
+/// 2201E for a number that has no logarithm.
+pub(super) fn check_logarithm(x: f64) -> Result<()> {
+    if x == 0.0 {
+        return Err(Failure::new(
+            SqlState::InvalidLogarithmArgument,
+            "cannot take logarithm of zero",
+        ));
+    }
+    if x < 0.0 {
+        return Err(Failure::new(
+            SqlState::InvalidLogarithmArgument,
+            "cannot take logarithm of a negative number",
+        ));
+    }
+    Ok(())
+}
+
+fn logarithm(x: f64, f: fn(f64) -> f64) -> Result<Value> {
+    check_logarithm(x).map(|()| Value::Float8(f(x)))
+}
+
+fn square_root(x: f64) -> Result<Value> {
+    if x < 0.0 {
+        return Err(no_power("cannot take square root of a negative number"));
+    }
+    Ok(Value::Float8(x.sqrt()))
+}
+
+/// Euclid's algorithm; the result may not fit the type when an operand is the least number of it.
+fn gcd(a: i128, b: i128) -> i128 {
+    let (mut a, mut b) = (a.abs(), b.abs());
+    while b != 0 {
+        (a, b) = (b, a % b);
+    }
+    a
+}
+
+fn lcm(a: i128, b: i128) -> Option<i128> {
+    match (a, b) {
+        (0, _) | (_, 0) => Some(0),
+        _ => (a / gcd(a, b)).checked_mul(b).map(i128::abs),
+    }
+}
+
+fn as_int4(n: Option<i128>) -> Result<Value> {
+    let n = n.and_then(|n| i32::try_from(n).ok());
+    n.map(Value::Int4).ok_or_else(|| out_of_range("integer"))
+}
+
+fn as_int8(n: Option<i128>) -> Result<Value> {
+    let n = n.and_then(|n| i64::try_from(n).ok());
+    n.map(Value::Int8).ok_or_else(|| out_of_range("bigint"))
+}
+
+fn big_gcd(mut a: BigInt, mut b: BigInt) -> BigInt {
+    while b != BigInt::ZERO {
+        budget::scan(a.bits() as usize / 4);
+        (a, b) = (b.clone(), a % b);
+    }
+    a
+}
+
+fn big_lcm(a: BigInt, b: BigInt) -> BigInt {
+    match a == BigInt::ZERO {
+        true => a,
+        false => &a / big_gcd(a.clone(), b.clone()) * b,
+    }
+}
+
+/// Of two numerics: in units of the finer scale. NaN unless both are finite.
+fn of_numerics(a: &Numeric, b: &Numeric, f: fn(BigInt, BigInt) -> BigInt) -> Result<Value> {
+    if !a.is_finite() || !b.is_finite() {
+        return Ok(Numeric::NAN.into());
+    }
+    let (a, b, scale) = a.aligned_big(b);
+    Ok(Numeric::from_big(&f(a, b), scale)?.abs().into())
+}
+
+/// The largest number whose factorial is a numeric.
+const FACTORIAL_MAX: i64 = 32_177;
+
+fn factorial(n: i64) -> Result<Value> {
+    if n < 0 {
+        return Err(Failure::new(
+            SqlState::NumericOutOfRange,
+            "factorial of a negative number is undefined",
+        ));
+    }
+    if n > FACTORIAL_MAX {
+        return Err(overflow());
+    }
+    let mut product = BigInt::from(1);
+    for factor in 2..=n {
+        budget::scan(product.bits() as usize / 8);
+        product *= factor;
+    }
+    Numeric::from_big(&product, 0).map(Value::Numeric)
+}
+
+/// SplitMix64: a well mixed number from a counter (Steele, Lea, Flood 2014).
+pub(super) fn mixed(counter: u64) -> u64 {
+    let mut z = counter
+        .wrapping_mul(0x9E37_79B9_7F4A_7C15)
+        .wrapping_add(0x9E37_79B9_7F4A_7C15);
+    z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+    z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+    z ^ (z >> 31)
+}
+
+const F8: DataType = DataType::Float8;
+
+pub(super) static FUNCTIONS: &[Function] = &[
+    row(
+        "abs",
+        &[INT2],
+        DataType::Int2,
+        |v| arguments!(v, Value::Int2(x) => x.checked_abs().map(Value::Int2).ok_or_else(|| out_of_range("smallint"))),
+        "absolute value",
+    ),
+    row(
+        "abs",
+        &[INT4],
+        DataType::Int4,
+        |v| arguments!(v, Value::Int4(x) => x.checked_abs().map(Value::Int4).ok_or_else(|| out_of_range("integer"))),
+        "absolute value",
+    ),
+    row(
+        "abs",
+        &[INT8],
+        DataType::Int8,
+        |v| arguments!(v, Value::Int8(x) => x.checked_abs().map(Value::Int8).ok_or_else(|| out_of_range("bigint"))),
+        "absolute value",
+    ),
+    Function::new(
+        "abs",
+        &[NUMERIC],
+        Returns::Of(same_numeric),
+        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => Ok(x.abs().into()))),
+        "absolute value",
+    ),
+    row(
+        "abs",
+        &[FLOAT4],
+        DataType::Float4,
+        |v| arguments!(v, Value::Float4(x) => Ok(Value::Float4(x.abs()))),
+        "absolute value",
+    ),
+    float!("abs", f64::abs, "absolute value"),
+    Function::new(
+        "round",
+        &[NUMERIC],
+        Returns::Of(whole_numeric),
+        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => x.round(0).map(Value::Numeric))),
+        "nearest whole number, halves away from zero",
+    ),
+    row(
+        "round",
+        &[NUMERIC, INT4],
+        NUMERIC_TYPE,
+        |v| arguments!(v, Value::Numeric(x), Value::Int4(s) => x.round(*s).map(Value::Numeric)),
+        "rounded to so many digits behind the point",
+    ),
+    float!(
+        "round",
+        f64::round_ties_even,
+        "nearest whole number, halves to even"
+    ),
+    Function::new(
+        "trunc",
+        &[NUMERIC],
+        Returns::Of(whole_numeric),
+        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => x.truncate(0).map(Value::Numeric))),
+        "towards zero",
+    ),
+    row(
+        "trunc",
+        &[NUMERIC, INT4],
+        NUMERIC_TYPE,
+        |v| arguments!(v, Value::Numeric(x), Value::Int4(s) => x.truncate(*s).map(Value::Numeric)),
+        "cut to so many digits behind the point",
+    ),
+    float!("trunc", f64::trunc, "towards zero"),
+    Function::new(
+        "floor",
+        &[NUMERIC],
+        Returns::Of(whole_numeric),
+        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => floor(x).map(Value::Numeric))),
+        "nearest whole number not above",
+    ),
+    float!("floor", f64::floor, "nearest whole number not above"),
+    Function::new(
+        "ceil",
+        &[NUMERIC],
+        Returns::Of(whole_numeric),
+        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => ceiling(x).map(Value::Numeric))),
+        "nearest whole number not below",
+    ),
+    float!("ceil", f64::ceil, "nearest whole number not below"),
+    Function::new(
+        "ceiling",
+        &[NUMERIC],
+        Returns::Of(whole_numeric),
+        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => ceiling(x).map(Value::Numeric))),
+        "nearest whole number not below",
+    ),
+    float!("ceiling", f64::ceil, "nearest whole number not below"),
+    float!(
+        "sign",
+        |x| if x == 0.0 || x.is_nan() {
+            0.0
+        } else {
+            x.signum()
+        },
+        "-1, 0 or 1"
+    ),
+    row(
+        "sqrt",
+        &[FLOAT8],
+        F8,
+        |v| arguments!(v, Value::Float8(x) => square_root(*x)),
+        "square root",
+    ),
+    float!("cbrt", f64::cbrt, "cube root"),
+    row(
+        "exp",
+        &[FLOAT8],
+        F8,
+        |v| arguments!(v, Value::Float8(x) => exponential(*x)),
+        "e to a power",
+    ),
+    row(
+        "ln",
+        &[FLOAT8],
+        F8,
+        |v| arguments!(v, Value::Float8(x) => logarithm(*x, f64::ln)),
+        "natural logarithm",
+    ),
+    row(
+        "log",
+        &[FLOAT8],
+        F8,
+        |v| arguments!(v, Value::Float8(x) => logarithm(*x, f64::log10)),
+        "logarithm to base 10",
+    ),
+    row(
+        "log10",
+        &[FLOAT8],
+        F8,
+        |v| arguments!(v, Value::Float8(x) => logarithm(*x, f64::log10)),
+        "logarithm to base 10",
+    ),
+    row(
+        "^",
+        &[FLOAT8, FLOAT8],
+        F8,
+        |v| arguments!(v, Value::Float8(x), Value::Float8(y) => power(*x, *y)),
+        "power",
+    ),
+    row(
+        "power",
+        &[FLOAT8, FLOAT8],
+        F8,
+        |v| arguments!(v, Value::Float8(x), Value::Float8(y) => power(*x, *y)),
+        "power",
+    ),
+    row(
+        "pow",
+        &[FLOAT8, FLOAT8],
+        F8,
+        |v| arguments!(v, Value::Float8(x), Value::Float8(y) => power(*x, *y)),
+        "power",
+    ),
+    row(
+        "div",
+        &[NUMERIC, NUMERIC],
+        NUMERIC_TYPE,
+        |v| arguments!(v, Value::Numeric(x), Value::Numeric(y) => x.whole_quotient(y).map(Value::Numeric)),
+        "whole part of a quotient",
+    ),
+    row(
+        "gcd",
+        &[INT4, INT4],
+        DataType::Int4,
+        |v| arguments!(v, Value::Int4(x), Value::Int4(y) => as_int4(Some(gcd((*x).into(), (*y).into())))),
+        "greatest common divisor",
+    ),
+    row(
+        "gcd",
+        &[INT8, INT8],
+        DataType::Int8,
+        |v| arguments!(v, Value::Int8(x), Value::Int8(y) => as_int8(Some(gcd((*x).into(), (*y).into())))),
+        "greatest common divisor",
+    ),
+    row(
+        "gcd",
+        &[NUMERIC, NUMERIC],
+        NUMERIC_TYPE,
+        |v| arguments!(v, Value::Numeric(x), Value::Numeric(y) => of_numerics(x, y, big_gcd)),
+        "greatest common divisor",
+    ),
+    row(
+        "lcm",
+        &[INT4, INT4],
+        DataType::Int4,
+        |v| arguments!(v, Value::Int4(x), Value::Int4(y) => as_int4(lcm((*x).into(), (*y).into()))),
+        "least common multiple",
+    ),
+    row(
+        "lcm",
+        &[INT8, INT8],
+        DataType::Int8,
+        |v| arguments!(v, Value::Int8(x), Value::Int8(y) => as_int8(lcm((*x).into(), (*y).into()))),
+        "least common multiple",
+    ),
+    row(
+        "lcm",
+        &[NUMERIC, NUMERIC],
+        NUMERIC_TYPE,
+        |v| arguments!(v, Value::Numeric(x), Value::Numeric(y) => of_numerics(x, y, big_lcm)),
+        "least common multiple",
+    ),
+    row(
+        "factorial",
+        &[INT8],
+        NUMERIC_TYPE,
+        |v| arguments!(v, Value::Int8(n) => factorial(*n)),
+        "product of the numbers up to this one",
+    ),
+    Function::new(
+        "sign",
+        &[NUMERIC],
+        Returns::Of(whole_numeric),
+        Kernel::Row(
+            |v| arguments!(v, Value::Numeric(x) => Ok(if x.is_nan() { x.clone() } else { Numeric::from_i64(x.cmp(&Numeric::ZERO) as i64) }.into())),
+        ),
+        "-1, 0 or 1",
+    ),
+    row(
+        "scale",
+        &[NUMERIC],
+        DataType::Int4,
+        |v| arguments!(v, Value::Numeric(x) => scale(x)),
+        "digits behind the point",
+    ),
+    row(
+        "min_scale",
+        &[NUMERIC],
+        DataType::Int4,
+        |v| arguments!(v, Value::Numeric(x) => scale(&x.normalized())),
+        "digits behind the point that are needed",
+    ),
+    row(
+        "trim_scale",
+        &[NUMERIC],
+        NUMERIC_TYPE,
+        |v| arguments!(v, Value::Numeric(x) => Ok(Value::Numeric(x.normalized()))),
+        "without zeros at the end",
+    ),
+    row(
+        "pi",
+        &[],
+        F8,
+        |_| Ok(Value::Float8(std::f64::consts::PI)),
+        "π",
+    ),
+    row(
+        "width_bucket",
+        &[FLOAT8, FLOAT8, FLOAT8, INT4],
+        DataType::Int4,
+        |v| arguments!(v, Value::Float8(x), Value::Float8(low), Value::Float8(high), Value::Int4(n) => float_bucket(*x, *low, *high, *n)),
+        "number of the equal bucket",
+    ),
+    row(
+        "width_bucket",
+        &[NUMERIC, NUMERIC, NUMERIC, INT4],
+        DataType::Int4,
+        |v| arguments!(v, Value::Numeric(x), Value::Numeric(low), Value::Numeric(high), Value::Int4(n) => exact_bucket(x, low, high, *n)),
+        "number of the equal bucket",
+    ),
+    Function::new(
+        "random",
+        &[],
+        Returns::Is(F8),
+        Kernel::Volatile(|n| Value::Float8((mixed(n) >> 11) as f64 / (1u64 << 53) as f64)),
+        "a number in [0, 1)",
+    ),
+];
+
+fn no_bucket(message: &str) -> Failure {
+    Failure::new(SqlState::InvalidWidthBucketArgument, message)
+}
+
+fn check_bounds(has_nan: bool, has_infinite_bound: bool) -> Result<()> {
+    match (has_nan, has_infinite_bound) {
+        (true, _) => Err(no_bucket(
+            "operand, lower bound, and upper bound cannot be NaN",
+        )),
+        (_, true) => Err(no_bucket("lower and upper bounds must be finite")),
+        _ => Ok(()),
+    }
+}
+
+fn float_bucket(x: f64, low: f64, high: f64, count: i32) -> Result<Value> {
+    check_bounds(
+        x.is_nan() || low.is_nan() || high.is_nan(),
+        low.is_infinite() || high.is_infinite(),
+    )?;
+    let place = f64::from(count) * (x - low) / (high - low);
+    bucket([x, low, high], count, || Ok(place as i32))
+}
+
+fn exact_bucket(x: &Numeric, low: &Numeric, high: &Numeric, count: i32) -> Result<Value> {
+    check_bounds(
+        x.is_nan() || low.is_nan() || high.is_nan(),
+        low.is_infinite() || high.is_infinite(),
+    )?;
+    bucket([x, low, high], count, || {
+        let (part, all, _) = x.checked_sub(low)?.aligned_big(&high.checked_sub(low)?);
+        Ok(i32::try_from(part * count / all).unwrap_or(count))
+    })
+}
+
+/// `place`: the bucket, from 0, of an operand between the bounds.
+fn bucket<T: PartialOrd>(
+    [x, low, high]: [T; 3],
+    count: i32,
+    place: impl Fn() -> Result<i32>,
+) -> Result<Value> {
+    if count <= 0 {
+        return Err(no_bucket("count must be greater than zero"));
+    }
+    if low == high {
+        return Err(no_bucket("lower bound cannot equal upper bound"));
+    }
+    // Bounds may fall as well as rise.
+    let is_before = if low < high { x < low } else { x > low };
+    let is_behind = if low < high { x >= high } else { x <= high };
+    as_int4(Some(match (is_before, is_behind) {
+        (true, _) => 0,
+        (_, true) => i128::from(count) + 1,
+        _ => i128::from(place()?.min(count - 1)) + 1,
+    }))
+}

@@ -1,0 +1,417 @@
+//! Every function and operator of the SQL surface: a line each in the table of its file.
+//!
+//! A line gives name, argument types, result, kernel and summary. The binder picks among lines of
+//! one name as PostgreSQL picks among overloads ([`resolve`]); the reference documentation is
+//! generated from the same table ([`reference`]). Operators are functions named by their symbol.
+//! What needs the binder (aggregates, windows, `text_match`, catalog lookups) is resolved there.
+
+pub mod absent;
+mod advisory;
+pub(crate) mod arithmetic;
+pub mod array;
+pub(crate) mod bit;
+mod bytes;
+pub mod cast;
+pub mod catalog;
+mod citext;
+pub mod collation;
+pub mod compare;
+mod convert;
+mod crypto;
+pub mod datetime;
+pub(crate) mod decimal;
+pub mod document;
+pub mod extreme;
+mod fuzzy;
+mod hash;
+pub mod highlight;
+pub mod history;
+mod interval;
+mod json;
+mod json_edit;
+pub mod json_part;
+pub mod json_text;
+mod jsonpath;
+pub mod math;
+mod monitoring;
+mod network;
+mod normal;
+pub mod notification;
+mod null;
+mod number_template;
+mod patch;
+pub mod path;
+mod pattern;
+pub mod populate;
+mod posix;
+pub mod power;
+mod privilege;
+mod quote;
+pub mod range;
+pub mod record;
+mod regexp;
+pub mod registry;
+pub mod resolve;
+
+pub mod search;
+mod sequence;
+pub mod set;
+mod sketch;
+mod spatial;
+mod string;
+pub mod subscript;
+mod system;
+mod template;
+pub mod text_search;
+pub mod tile;
+mod time;
+pub mod time_bucket;
+mod trigonometry;
+pub mod trigram;
+pub mod user_type;
+mod uuid;
+pub mod vector;
+pub mod zone;
+
+pub use json::{jsonb_of, key_of};
+pub use zone::add_in;
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use arrow::array::ArrayRef;
+use nodedb_types::{DataType, Failure, Result, RoleId, Value};
+
+use crate::batch::Evaluated;
+use crate::catalog::environment::Environment;
+use crate::catalog::lookup::CatalogLookup;
+use crate::catalog::{AdvisoryLocks, Notifications, Sequences, Sessions};
+use crate::volatility::Volatility;
+use json_edit::equality_key;
+
+/// What an argument must be.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Argument {
+    /// Of this type, or implicitly cast to it.
+    Is(DataType),
+    /// Of any type.
+    Any,
+    /// All such arguments share their common type.
+    Same,
+    /// An array, whose elements have the common type of all elements of the call.
+    Array,
+    /// An element: see [`Argument::Array`].
+    Element,
+    /// A range. All ranges, multiranges and bounds of a call have one subtype.
+    Range,
+    Multirange,
+    /// A value of the subtype: see [`Argument::Range`].
+    Bound,
+}
+
+/// The type of a result.
+#[derive(Clone, Copy)]
+pub enum Returns {
+    Is(DataType),
+    /// That of the [`Argument::Same`] arguments.
+    Same,
+    /// Computed from the argument types.
+    Of(fn(&[DataType]) -> DataType),
+}
+
+type ArrayKernel = fn(&[Evaluated], usize, &DataType) -> Result<ArrayRef>;
+
+/// Computes the usual cases of a row kernel over whole arrays. `None` leaves the batch to the row kernel, which
+/// also reports all failures.
+type FastPath = fn(&[Evaluated], &DataType) -> Option<ArrayRef>;
+
+/// How it is computed.
+#[derive(Clone, Copy)]
+pub enum Kernel {
+    Row(fn(&[Value]) -> Result<Value>),
+    /// Told the type of its result.
+    Typed(fn(&[Value], &DataType) -> Result<Value>),
+    Array(ArrayKernel),
+    Stable(fn(&[Value], &Environment) -> Result<Value>),
+    /// From a number that is different for every row.
+    Volatile(fn(u64) -> Value),
+    /// Called anew for each row, without an effect: it reads the clock or draws random bytes.
+    PerRow(fn(&[Value], &dyn Sessions) -> Result<Value>),
+    /// Acts on other sessions.
+    Session(fn(&[Value], RoleId, &dyn Sessions) -> Result<Value>),
+    /// Acts on sequences: rows one by one, and calls of a row from left to right.
+    Sequence(fn(&[Value], &dyn Sequences) -> Result<Value>),
+    /// Acts on the session's advisory locks, in the same order.
+    Lock(fn(&[Value], &dyn AdvisoryLocks) -> Result<Value>),
+    /// Queues a notification, in the same order.
+    Notify(fn(&[Value], &dyn Notifications) -> Result<Value>),
+    /// Reads the catalog.
+    Access(fn(&[Value], &dyn CatalogLookup) -> Result<Value>),
+}
+
+/// A function or operator.
+pub struct Function {
+    pub name: &'static str,
+    pub arguments: &'static [Argument],
+    /// The last argument may be repeated.
+    pub variadic: bool,
+    pub returns: Returns,
+    pub volatility: Volatility,
+    /// NULL when an argument is NULL.
+    pub strict: bool,
+    pub summary: &'static str,
+    pub kernel: Kernel,
+    pub(crate) fast_path: Option<FastPath>,
+}
+
+impl Function {
+    pub const fn new(
+        name: &'static str,
+        arguments: &'static [Argument],
+        returns: Returns,
+        kernel: Kernel,
+        summary: &'static str,
+    ) -> Function {
+        Function {
+            name,
+            arguments,
+            variadic: false,
+            returns,
+            volatility: match kernel {
+                Kernel::Row(_) | Kernel::Typed(_) | Kernel::Array(_) => Volatility::Immutable,
+                Kernel::Stable(_) | Kernel::Access(_) => Volatility::Stable,
+                Kernel::Volatile(_)
+                | Kernel::PerRow(_)
+                | Kernel::Session(_)
+                | Kernel::Sequence(_)
+                | Kernel::Notify(_)
+                | Kernel::Lock(_) => Volatility::Volatile,
+            },
+            strict: true,
+            summary,
+            kernel,
+            fast_path: None,
+        }
+    }
+
+    const fn with_fast_path(mut self, fast_path: FastPath) -> Function {
+        self.fast_path = Some(fast_path);
+        self
+    }
+
+    pub const fn variadic(mut self) -> Function {
+        self.variadic = true;
+        self
+    }
+
+    /// Sees NULL arguments.
+    pub const fn sees_null(mut self) -> Function {
+        self.strict = false;
+        self
+    }
+
+    /// Acts on sequences, advisory locks or notifications.
+    pub fn is_of_sequences(&self) -> bool {
+        matches!(self.kernel, Kernel::Sequence(_)) || self.takes_locks() || self.notifies()
+    }
+
+    /// Whether a call changes something beyond the statement's result.
+    pub fn has_effects(&self) -> bool {
+        match self.kernel {
+            Kernel::Sequence(_) => matches!(self.name, "nextval" | "setval"),
+            Kernel::Lock(_) | Kernel::Notify(_) | Kernel::Session(_) => true,
+            _ => false,
+        }
+    }
+
+    pub fn takes_locks(&self) -> bool {
+        matches!(self.kernel, Kernel::Lock(_))
+    }
+
+    pub fn notifies(&self) -> bool {
+        matches!(self.kernel, Kernel::Notify(_))
+    }
+
+    /// Named by a symbol.
+    pub fn is_operator(&self) -> bool {
+        !self
+            .name
+            .starts_with(|c: char| c.is_alphabetic() || c == '_')
+    }
+}
+
+const fn row(
+    name: &'static str,
+    arguments: &'static [Argument],
+    returns: DataType,
+    kernel: fn(&[Value]) -> Result<Value>,
+    summary: &'static str,
+) -> Function {
+    Function::new(
+        name,
+        arguments,
+        Returns::Is(returns),
+        Kernel::Row(kernel),
+        summary,
+    )
+}
+
+const fn array(
+    name: &'static str,
+    arguments: &'static [Argument],
+    returns: DataType,
+    kernel: ArrayKernel,
+    summary: &'static str,
+) -> Function {
+    Function::new(
+        name,
+        arguments,
+        Returns::Is(returns),
+        Kernel::Array(kernel),
+        summary,
+    )
+}
+
+const fn stable(
+    name: &'static str,
+    arguments: &'static [Argument],
+    returns: DataType,
+    kernel: fn(&[Value], &Environment) -> Result<Value>,
+    summary: &'static str,
+) -> Function {
+    Function::new(
+        name,
+        arguments,
+        Returns::Is(returns),
+        Kernel::Stable(kernel),
+        summary,
+    )
+}
+
+const BOOL: Argument = Argument::Is(DataType::Bool);
+const INT2: Argument = Argument::Is(DataType::Int2);
+const INT4: Argument = Argument::Is(DataType::Int4);
+const INT8: Argument = Argument::Is(DataType::Int8);
+const FLOAT4: Argument = Argument::Is(DataType::Float4);
+const FLOAT8: Argument = Argument::Is(DataType::Float8);
+const NUMERIC: Argument = Argument::Is(DataType::Numeric(None));
+const TEXT: Argument = Argument::Is(DataType::Text(None));
+const BYTEA: Argument = Argument::Is(DataType::Bytea);
+const DATE: Argument = Argument::Is(DataType::Date);
+const TIMESTAMP: Argument = Argument::Is(DataType::Timestamp);
+const TIMESTAMPTZ: Argument = Argument::Is(DataType::TimestampTz);
+const INTERVAL: Argument = Argument::Is(DataType::Interval);
+const JSONB: Argument = Argument::Is(DataType::Jsonb);
+const VECTOR: Argument = Argument::Is(DataType::Vector(None));
+const GEOMETRY: Argument = Argument::Is(DataType::Geometry(None));
+const GEOGRAPHY: Argument = Argument::Is(DataType::Geography(None));
+/// An array of text, such as a path into a document.
+const TEXTS: Argument = Argument::Is(array::TEXTS);
+const TEXT_TYPE: DataType = DataType::Text(None);
+const NUMERIC_TYPE: DataType = DataType::Numeric(None);
+
+/// Reads the arguments of a row kernel by type; the resolver has made sure of the types.
+macro_rules! arguments {
+    ($values:expr, $($pattern:pat),+ => $body:expr) => {
+        match $values {
+            [$($pattern),+] => $body,
+            other => Err($crate::function::wrong_arguments(other)),
+        }
+    };
+}
+pub(crate) use arguments;
+
+pub(crate) fn wrong_arguments(values: &[Value]) -> Failure {
+    Failure::internal(format!(
+        "a function met arguments of other types: {values:?}"
+    ))
+}
+
+static TABLES: &[&[Function]] = &[
+    arithmetic::FUNCTIONS,
+    math::FUNCTIONS,
+    power::FUNCTIONS,
+    trigonometry::FUNCTIONS,
+    string::FUNCTIONS,
+    quote::FUNCTIONS,
+    hash::FUNCTIONS,
+    crypto::FUNCTIONS,
+    uuid::FUNCTIONS,
+    bytes::FUNCTIONS,
+    normal::FUNCTIONS,
+    pattern::FUNCTIONS,
+    regexp::FUNCTIONS,
+    datetime::FUNCTIONS,
+    time::FUNCTIONS,
+    template::FUNCTIONS,
+    number_template::FUNCTIONS,
+    interval::FUNCTIONS,
+    zone::FUNCTIONS,
+    time_bucket::FUNCTIONS,
+    sketch::FUNCTIONS,
+    json::FUNCTIONS,
+    json_text::FUNCTIONS,
+    document::FUNCTIONS,
+    patch::FUNCTIONS,
+    json_edit::FUNCTIONS,
+    jsonpath::FUNCTIONS,
+    text_search::FUNCTIONS,
+    trigram::FUNCTIONS,
+    fuzzy::FUNCTIONS,
+    convert::FUNCTIONS,
+    number_template::input::FUNCTIONS,
+    null::FUNCTIONS,
+    monitoring::FUNCTIONS,
+    notification::FUNCTIONS,
+    bit::FUNCTIONS,
+    network::FUNCTIONS,
+    citext::FUNCTIONS,
+    range::FUNCTIONS,
+    range::CONSTRUCTORS,
+    range::RELATIONS,
+    vector::VECTOR_DISTANCES,
+    vector::HALFVEC_DISTANCES,
+    vector::SPARSEVEC_DISTANCES,
+    vector::FUNCTIONS,
+    spatial::convert::FUNCTIONS,
+    spatial::access::FUNCTIONS,
+    spatial::relation::FUNCTIONS,
+    spatial::compute::FUNCTIONS,
+    spatial::cell::FUNCTIONS,
+    array::FUNCTIONS,
+    tile::FUNCTIONS,
+    history::FUNCTIONS,
+    record::FUNCTIONS,
+    system::FUNCTIONS,
+    registry::FUNCTIONS,
+    catalog::FUNCTIONS,
+    privilege::FUNCTIONS,
+    sequence::FUNCTIONS,
+    advisory::FUNCTIONS,
+];
+
+static BY_NAME: LazyLock<HashMap<&'static str, Vec<&'static Function>>> = LazyLock::new(|| {
+    let mut by_name: HashMap<_, Vec<_>> = HashMap::new();
+    for function in TABLES.iter().flat_map(|t| t.iter()) {
+        by_name.entry(function.name).or_default().push(function);
+    }
+    by_name
+});
+
+/// The overloads of a name.
+pub fn overloads(name: &str) -> &'static [&'static Function] {
+    BY_NAME.get(name).map_or(&[], |v| v.as_slice())
+}
+
+/// Names of functions, for hints.
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    BY_NAME.keys().copied()
+}
+
+/// The whole table, for the reference documentation.
+pub fn reference() -> impl Iterator<Item = &'static Function> {
+    TABLES
+        .iter()
+        .flat_map(|t| t.iter())
+        .chain(trigram::OPERATORS)
+}

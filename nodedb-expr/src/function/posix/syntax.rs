@@ -1,0 +1,595 @@
+//! Parses PostgreSQL's advanced regular expressions into a tree, and prints the tree in the syntax of
+//! the `regex` crate.
+//!
+//! Collating elements of several characters and the basic and extended dialects are refused with 0A000.
+
+use std::fmt::Write;
+
+use nodedb_types::budget;
+use nodedb_types::{Failure, Result, SqlState};
+
+/// Largest count of a bound such as `{2,5}`: PostgreSQL's figure.
+const COUNT_MAX: u32 = 255;
+/// Deepest nesting of parentheses: the parser and the automaton's builder recurse.
+const DEPTH_MAX: usize = 60;
+/// Most atoms of a pattern: the `regex` crate compiles no more within its size limit.
+const ATOMS_MAX: usize = 100_000;
+/// Most lookaround constraints: each has an automaton, and a flag for each byte of the text.
+const LOOKS_MAX: usize = 64;
+
+/// What the flags of a function, or those at the start of a pattern, select.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct Options {
+    pub ignores_case: bool,
+    /// `.` and `[^…]` do not match a newline.
+    stops_at_newline: bool,
+    /// `^` and `$` match at every line.
+    anchors_at_newline: bool,
+    /// White space and comments are ignored.
+    is_expanded: bool,
+    /// No character is special.
+    is_literal: bool,
+}
+
+impl Options {
+    pub(crate) fn with_case(ignores_case: bool) -> Options {
+        Options {
+            ignores_case,
+            ..Options::default()
+        }
+    }
+
+    /// Applies one flag. Returns false for an unknown one.
+    pub fn set(&mut self, flag: char) -> Result<bool> {
+        match flag {
+            'i' | 'c' => self.ignores_case = flag == 'i',
+            'x' | 't' => self.is_expanded = flag == 'x',
+            'q' => self.is_literal = true,
+            's' | 'n' | 'm' | 'p' | 'w' => {
+                self.stops_at_newline = matches!(flag, 'n' | 'm' | 'p');
+                self.anchors_at_newline = matches!(flag, 'n' | 'm' | 'w');
+            }
+            'b' | 'e' => {
+                return Err(Failure::unsupported(format!(
+                    "the regular expression option \"{flag}\""
+                )));
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+}
+
+/// A condition on a position.
+#[derive(Clone, Copy)]
+pub(super) enum Assertion {
+    TextStart,
+    TextEnd,
+    LineStart,
+    LineEnd,
+    WordStart,
+    WordEnd,
+    WordBoundary,
+    NotWordBoundary,
+}
+
+/// Which of several possible matches is taken.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Preference {
+    Longest,
+    Shortest,
+}
+
+pub(super) enum Node {
+    Char(char),
+    /// One character of a class, in the syntax of the `regex` crate.
+    Class(String),
+    Assertion(Assertion),
+    /// Whether a pattern matches from the position on, or up to it.
+    Look {
+        tree: Box<Tree>,
+        is_ahead: bool,
+        is_negated: bool,
+    },
+    /// What the group with this number has captured.
+    Reference(usize),
+    /// Numbered from 1.
+    Capture(usize, Box<Node>),
+    Sequence(Vec<Node>),
+    Alternatives(Vec<Node>),
+    Repeat {
+        body: Box<Node>,
+        min: u32,
+        max: Option<u32>,
+        /// `None` for `{n}`, which keeps the preference of its body.
+        preference: Option<Preference>,
+    },
+}
+
+/// A parsed pattern.
+pub(super) struct Tree {
+    pub root: Node,
+    pub groups: usize,
+    /// The groups that back references name.
+    pub referenced: Vec<usize>,
+    /// Whether the `regex` crate has all its constructs.
+    pub is_regular: bool,
+    pub ignores_case: bool,
+}
+
+impl Node {
+    /// Appends a pattern of the `regex` crate that matches the same strings.
+    pub(super) fn print(&self, out: &mut String) {
+        match self {
+            Node::Char(c) => push_char(*c, out),
+            Node::Class(class) => out.push_str(class),
+            Node::Assertion(assertion) => out.push_str(match assertion {
+                Assertion::TextStart => r"\A",
+                Assertion::TextEnd => r"\z",
+                Assertion::LineStart => "(?m:^)",
+                Assertion::LineEnd => "(?m:$)",
+                Assertion::WordStart => r"\b{start}",
+                Assertion::WordEnd => r"\b{end}",
+                Assertion::WordBoundary => r"\b",
+                Assertion::NotWordBoundary => r"\B",
+            }),
+            Node::Look { .. } | Node::Reference(_) => {
+                unreachable!("only a regular pattern is printed")
+            }
+            Node::Capture(_, inner) => inner.print(out),
+            Node::Sequence(items) => items.iter().for_each(|item| item.print(out)),
+            Node::Alternatives(branches) => {
+                for (at, branch) in branches.iter().enumerate() {
+                    out.push_str(if at == 0 { "(?:" } else { "|" });
+                    branch.print(out);
+                }
+                out.push(')');
+            }
+            Node::Repeat {
+                body,
+                min,
+                max,
+                preference,
+            } => {
+                out.push_str("(?:");
+                body.print(out);
+                let max = max.map(|max| max.to_string()).unwrap_or_default();
+                write!(out, "){{{min},{max}}}").expect("writing to a string does not fail");
+                // The same strings match, but the search ends sooner.
+                if *preference == Some(Preference::Shortest) {
+                    out.push('?');
+                }
+            }
+        }
+    }
+}
+
+fn push_char(c: char, out: &mut String) {
+    regex_syntax::escape_into(c.encode_utf8(&mut [0; 4]), out);
+}
+
+fn invalid(reason: &str) -> Failure {
+    Failure::new(
+        SqlState::InvalidRegularExpression,
+        format!("invalid regular expression: {reason}"),
+    )
+}
+
+fn bad_escape() -> Failure {
+    invalid("invalid escape \\ sequence")
+}
+
+fn open_bracket() -> Failure {
+    invalid("brackets [] not balanced")
+}
+
+pub(super) fn too_big() -> Failure {
+    Failure::new(
+        SqlState::ProgramLimitExceeded,
+        "the regular expression is too big",
+    )
+}
+
+/// The members of `[:name:]`, as they are written inside a class of the `regex` crate.
+fn named_class(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "alpha" => r"\p{Alphabetic}",
+        "alnum" => r"\p{Alphabetic}\p{Nd}",
+        "word" => r"\w",
+        "digit" => "0-9",
+        "xdigit" => "0-9A-Fa-f",
+        "upper" => r"\p{Uppercase}",
+        "lower" => r"\p{Lowercase}",
+        // The C library does not count no-break spaces as white space.
+        "space" => r"[\s--[\x85\xA0\u2007\u202F]]",
+        "blank" => r" \t",
+        "cntrl" => r"\p{Cc}",
+        "punct" => r"\p{P}\p{S}",
+        "graph" => r"[^\s\p{Cc}\p{Cn}]",
+        "print" => r"[^\p{Cc}\p{Cn}]",
+        "ascii" => r"\x00-\x7F",
+        _ => return None,
+    })
+}
+
+/// 2201B for an invalid pattern, 0A000 for one that is not supported, 54000 for one that is too big.
+pub(super) fn parse(pattern: &str, options: Options) -> Result<Tree> {
+    let mut parser = Parser {
+        rest: pattern,
+        options,
+        groups: 0,
+        atoms: 0,
+        closed: Vec::new(),
+        referenced: Vec::new(),
+        looks: 0,
+        is_in_look: false,
+    };
+    parser.prefixes()?;
+    let root = if parser.options.is_literal {
+        if parser.rest.len() > ATOMS_MAX {
+            return Err(too_big());
+        }
+        Node::Sequence(parser.rest.chars().map(Node::Char).collect())
+    } else {
+        parser.alternatives(0)?
+    };
+    Ok(Tree {
+        root,
+        groups: parser.groups,
+        is_regular: parser.looks == 0 && parser.referenced.is_empty(),
+        referenced: parser.referenced,
+        ignores_case: parser.options.ignores_case,
+    })
+}
+
+struct Parser<'p> {
+    rest: &'p str,
+    options: Options,
+    groups: usize,
+    atoms: usize,
+    /// The groups that have ended, and those of them that back references name.
+    closed: Vec<usize>,
+    referenced: Vec<usize>,
+    /// Lookaround constraints so far. Parentheses within one do not capture.
+    looks: usize,
+    is_in_look: bool,
+}
+
+impl Parser<'_> {
+    fn take(&mut self, prefix: &str) -> bool {
+        budget::tick();
+        let rest = self.rest.strip_prefix(prefix);
+        self.rest = rest.unwrap_or(self.rest);
+        rest.is_some()
+    }
+
+    fn next_char(&mut self) -> Option<char> {
+        let mut chars = self.rest.chars();
+        let c = chars.next();
+        self.rest = chars.as_str();
+        c
+    }
+
+    /// `***=`, `***:` and options such as `(?i)`.
+    fn prefixes(&mut self) -> Result<()> {
+        if self.options.is_literal || self.take("***=") {
+            self.options.is_literal = true;
+            return Ok(());
+        }
+        self.take("***:");
+        let flags = self.rest.strip_prefix("(?");
+        let Some(flags) = flags.filter(|flags| flags.starts_with(char::is_alphabetic)) else {
+            return Ok(());
+        };
+        let unknown = || invalid("invalid embedded option");
+        let (flags, rest) = flags.split_once(')').ok_or_else(unknown)?;
+        for flag in flags.chars() {
+            if !self.options.set(flag)? {
+                return Err(unknown());
+            }
+        }
+        self.rest = rest;
+        Ok(())
+    }
+
+    /// Skips comments, and white space in the expanded syntax.
+    fn skip_ignored(&mut self) {
+        loop {
+            if self.options.is_expanded {
+                self.rest = self.rest.trim_start();
+            }
+            let end = match self.rest.as_bytes() {
+                [b'(', b'?', b'#', ..] => ')',
+                [b'#', ..] if self.options.is_expanded => '\n',
+                _ => return,
+            };
+            self.rest = self.rest.split_once(end).map_or("", |(_, rest)| rest);
+        }
+    }
+
+    /// Reads up to the end of the pattern or, at a depth above 0, past the closing parenthesis.
+    fn alternatives(&mut self, depth: usize) -> Result<Node> {
+        if depth > DEPTH_MAX {
+            return Err(too_big());
+        }
+        let (mut branches, mut items) = (Vec::new(), Vec::new());
+        loop {
+            self.atoms += 1;
+            if self.atoms > ATOMS_MAX {
+                return Err(too_big());
+            }
+            self.skip_ignored();
+            if self.take("|") {
+                branches.push(Node::Sequence(std::mem::take(&mut items)));
+            } else if self.rest.is_empty() || self.rest.starts_with(')') {
+                break;
+            } else {
+                items.push(self.item(depth)?);
+            }
+        }
+        if self.take(")") != (depth > 0) {
+            return Err(invalid("parentheses () not balanced"));
+        }
+        if branches.is_empty() {
+            return Ok(Node::Sequence(items));
+        }
+        branches.push(Node::Sequence(items));
+        Ok(Node::Alternatives(branches))
+    }
+
+    /// An assertion, or an atom with its quantifier.
+    fn item(&mut self, depth: usize) -> Result<Node> {
+        if self.quantifier()?.is_some() {
+            return Err(invalid("quantifier operand invalid"));
+        }
+        let atom = self.atom(depth)?;
+        if matches!(atom, Node::Assertion(_) | Node::Look { .. }) {
+            return Ok(atom);
+        }
+        self.skip_ignored();
+        let Some((min, max, is_range)) = self.quantifier()? else {
+            return Ok(atom);
+        };
+        let preference = match self.take("?") {
+            true => Preference::Shortest,
+            false => Preference::Longest,
+        };
+        Ok(Node::Repeat {
+            body: Box::new(atom),
+            min,
+            max,
+            preference: is_range.then_some(preference),
+        })
+    }
+
+    /// The least and the greatest count, and whether the quantifier is something other than `{n}`.
+    fn quantifier(&mut self) -> Result<Option<(u32, Option<u32>, bool)>> {
+        let simple = match self.rest.as_bytes() {
+            [b'*', ..] => (0, None, true),
+            [b'+', ..] => (1, None, true),
+            [b'?', ..] => (0, Some(1), true),
+            [b'{', b'0'..=b'9', ..] => return self.bound().map(Some),
+            _ => return Ok(None),
+        };
+        self.next_char();
+        Ok(Some(simple))
+    }
+
+    fn bound(&mut self) -> Result<(u32, Option<u32>, bool)> {
+        let bad = || invalid("invalid repetition count(s)");
+        let (counts, rest) = self.rest[1..]
+            .split_once('}')
+            .ok_or_else(|| invalid("braces {} not balanced"))?;
+        self.rest = rest;
+        let count = |text: &str| {
+            let digits = if self.options.is_expanded {
+                text.trim()
+            } else {
+                text
+            };
+            let count = digits.parse().ok().filter(|_| !digits.starts_with('+'));
+            count.filter(|count| *count <= COUNT_MAX).ok_or_else(bad)
+        };
+        match counts.split_once(',') {
+            None => count(counts).map(|n| (n, Some(n), false)),
+            Some((min, "")) => Ok((count(min)?, None, true)),
+            Some((min, max)) => match (count(min)?, count(max)?) {
+                (min, max) if min <= max => Ok((min, Some(max), true)),
+                _ => Err(bad()),
+            },
+        }
+    }
+
+    fn atom(&mut self, depth: usize) -> Result<Node> {
+        let is_by_line = self.options.anchors_at_newline;
+        Ok(match self.next_char().ok_or_else(bad_escape)? {
+            '^' if is_by_line => Node::Assertion(Assertion::LineStart),
+            '$' if is_by_line => Node::Assertion(Assertion::LineEnd),
+            '^' => Node::Assertion(Assertion::TextStart),
+            '$' => Node::Assertion(Assertion::TextEnd),
+            '.' if self.options.stops_at_newline => Node::Class(r"[^\n]".to_owned()),
+            '.' => Node::Class("(?s:.)".to_owned()),
+            '(' if let Some(kind) = ["?=", "?!", "?<=", "?<!"]
+                .into_iter()
+                .find(|p| self.take(p)) =>
+            {
+                self.look(kind, depth)?
+            }
+            '(' if self.take("?:") || self.is_in_look => self.alternatives(depth + 1)?,
+            '(' => {
+                self.groups += 1;
+                let number = self.groups;
+                let inner = self.alternatives(depth + 1)?;
+                self.closed.push(number);
+                Node::Capture(number, Box::new(inner))
+            }
+            '[' if self.take("[:<:]]") => Node::Assertion(Assertion::WordStart),
+            '[' if self.take("[:>:]]") => Node::Assertion(Assertion::WordEnd),
+            '[' => self.bracket()?,
+            '\\' => self.escape()?,
+            c => Node::Char(c),
+        })
+    }
+
+    /// A lookaround constraint, after the characters that tell its kind.
+    fn look(&mut self, kind: &str, depth: usize) -> Result<Node> {
+        self.looks += 1;
+        if self.looks > LOOKS_MAX {
+            return Err(too_big());
+        }
+        let around = std::mem::replace(&mut self.is_in_look, true);
+        let tree = Box::new(Tree {
+            root: self.alternatives(depth + 1)?,
+            groups: 0,
+            referenced: Vec::new(),
+            is_regular: false,
+            ignores_case: self.options.ignores_case,
+        });
+        self.is_in_look = around;
+        Ok(Node::Look {
+            tree,
+            is_ahead: !kind.contains('<'),
+            is_negated: kind.contains('!'),
+        })
+    }
+
+    /// What follows a backslash.
+    fn escape(&mut self) -> Result<Node> {
+        let from = self.rest;
+        let c = self.next_char().ok_or_else(bad_escape)?;
+        let class = |name: &str| {
+            let not = if c.is_ascii_uppercase() { "^" } else { "" };
+            let members = named_class(name).unwrap_or_default();
+            Ok(Node::Class(format!("[{not}{members}]")))
+        };
+        let code = match c {
+            'd' | 'D' => return class("digit"),
+            's' | 'S' => return class("space"),
+            'w' | 'W' => return class("word"),
+            'A' => return Ok(Node::Assertion(Assertion::TextStart)),
+            'Z' => return Ok(Node::Assertion(Assertion::TextEnd)),
+            'm' => return Ok(Node::Assertion(Assertion::WordStart)),
+            'M' => return Ok(Node::Assertion(Assertion::WordEnd)),
+            'y' => return Ok(Node::Assertion(Assertion::WordBoundary)),
+            'Y' => return Ok(Node::Assertion(Assertion::NotWordBoundary)),
+            'a' => 0x07,
+            // A backspace and a backslash in PostgreSQL. In most dialects, and in policies that an earlier release has
+            // stored, they are word boundaries, so either reading would silently change what a pattern matches.
+            'b' | 'B' => {
+                return Err(Failure::unsupported(format!("the escape \\{c} in a regular expression"))
+                    .with_hint(r"Write \y for a word boundary, \Y for its opposite, \u0008 for a backspace or \\ for a backslash."));
+            }
+            't' => 0x09,
+            'n' => 0x0A,
+            'v' => 0x0B,
+            'f' => 0x0C,
+            'r' => 0x0D,
+            'e' => 0x1B,
+            'c' => u32::from(self.next_char().ok_or_else(bad_escape)?) & 0x1F,
+            'u' => self.code(16, 4, 4)?,
+            'U' => self.code(16, 8, 8)?,
+            'x' => self.code(16, 1, usize::MAX)?,
+            '0'..='9' => {
+                self.rest = from;
+                if let Some(number) = self.reference()? {
+                    return Ok(Node::Reference(number));
+                }
+                self.code(8, 1, if self.rest < "4" { 3 } else { 2 })?
+            }
+            c if c.is_ascii_alphabetic() => return Err(bad_escape()),
+            c => u32::from(c),
+        };
+        char::from_u32(code).map(Node::Char).ok_or_else(bad_escape)
+    }
+
+    /// Digits after a backslash are a back reference if there is one digit or such a group.
+    fn reference(&mut self) -> Result<Option<usize>> {
+        let length = self.rest.bytes().take_while(u8::is_ascii_digit).count();
+        let group = self.rest[..length].parse().unwrap_or(usize::MAX);
+        if self.rest.starts_with('0') || length > 1 && group > self.groups {
+            return Ok(None);
+        }
+        budget::spend(self.closed.len());
+        if self.is_in_look || !self.closed.contains(&group) {
+            return Err(invalid("invalid backreference number"));
+        }
+        if !self.referenced.contains(&group) {
+            self.referenced.push(group);
+        }
+        self.rest = &self.rest[length..];
+        Ok(Some(group))
+    }
+
+    fn code(&mut self, radix: u32, digits_min: usize, digits_max: usize) -> Result<u32> {
+        let digits = self.rest.chars().take(digits_max);
+        let length = digits.take_while(|c| c.is_digit(radix)).count();
+        let (digits, rest) = self.rest.split_at(length);
+        self.rest = rest;
+        let code = u32::from_str_radix(digits, radix).ok();
+        code.filter(|_| length >= digits_min).ok_or_else(bad_escape)
+    }
+
+    /// A bracket expression, after its `[`.
+    fn bracket(&mut self) -> Result<Node> {
+        let mut class = String::from("[");
+        if self.take("^") {
+            let stops = self.options.stops_at_newline;
+            class.push_str(if stops { r"^\n" } else { "^" });
+        }
+        let bad_range = || invalid("invalid character range");
+        let mut is_first = true;
+        while is_first || !self.take("]") {
+            self.atoms += 1;
+            if self.atoms > ATOMS_MAX {
+                return Err(too_big());
+            }
+            if !std::mem::take(&mut is_first) && self.is_at_range() {
+                return Err(bad_range());
+            }
+            match self.member()? {
+                Node::Class(members) => class.push_str(&members),
+                Node::Char(low) if self.is_at_range() => {
+                    self.next_char();
+                    match self.member()? {
+                        Node::Char(high) if low <= high => {
+                            push_char(low, &mut class);
+                            class.push('-');
+                            push_char(high, &mut class);
+                        }
+                        _ => return Err(bad_range()),
+                    }
+                }
+                Node::Char(c) => push_char(c, &mut class),
+                _ => return Err(bad_escape()),
+            }
+        }
+        class.push(']');
+        Ok(Node::Class(class))
+    }
+
+    fn is_at_range(&self) -> bool {
+        self.rest.starts_with('-') && !self.rest.starts_with("-]")
+    }
+
+    fn member(&mut self) -> Result<Node> {
+        let end = match self.next_char().ok_or_else(open_bracket)? {
+            '\\' => return self.escape(),
+            '[' if self.take(":") => ":]",
+            '[' if self.take(".") => ".]",
+            '[' if self.take("=") => "=]",
+            c => return Ok(Node::Char(c)),
+        };
+        let (name, rest) = self.rest.split_once(end).ok_or_else(open_bracket)?;
+        self.rest = rest;
+        let mut chars = name.chars();
+        match (end, chars.next(), chars.next()) {
+            (":]", ..) => named_class(name)
+                .map(|members| Node::Class(format!("[{members}]")))
+                .ok_or_else(|| invalid("invalid character class")),
+            (_, Some(c), None) => Ok(Node::Char(c)),
+            _ => Err(Failure::unsupported(
+                "a named collating element in a regular expression",
+            )),
+        }
+    }
+}

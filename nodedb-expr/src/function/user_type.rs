@@ -1,0 +1,82 @@
+//! Functions of enums and domains, and the names of the catalog's types. Only the binder calls them.
+
+use nodedb_types::datatype::{Enum, Label};
+use nodedb_types::failure::Object;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+
+use super::record::internal;
+use super::{Argument, Function, wrong_arguments};
+
+const ANY: &[Argument] = &[Argument::Any];
+
+pub static ENUM_FIRST: Function =
+    internal("enum_first", ANY, |_, of| end_of(of, <[Label]>::first)).sees_null();
+
+pub static ENUM_LAST: Function =
+    internal("enum_last", ANY, |_, of| end_of(of, <[Label]>::last)).sees_null();
+
+pub static ENUM_RANGE: Function = internal("enum_range", ANY, range).variadic().sees_null();
+
+/// Returns its first argument, or fails. The others are the domain's name, whether it is NOT NULL, and then the result
+/// and the name of each constraint.
+pub static DOMAIN_CHECK: Function = internal("domain_check", ANY, check).variadic().sees_null();
+
+fn enum_of(data_type: &DataType) -> Result<Enum> {
+    Enum::of(data_type.element_or_self())
+        .ok_or_else(|| Failure::internal("an enum without its definition"))
+}
+
+fn end_of(of: &DataType, pick: fn(&[Label]) -> Option<&Label>) -> Result<Value> {
+    let labels = enum_of(of)?;
+    let found = pick(labels.labels()).map(|label| labels.value(label));
+    found.ok_or_else(|| {
+        let message = format!("enum {} contains no values", of.name());
+        Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+    })
+}
+
+/// All labels, or those between two bounds, where NULL is no bound.
+fn range(values: &[Value], returns: &DataType) -> Result<Value> {
+    let bound = |at: usize| match values.get(at).filter(|_| values.len() == 2) {
+        Some(Value::Logical(value)) => value.number(),
+        _ => None,
+    };
+    let within = bound(0).unwrap_or(i64::MIN)..=bound(1).unwrap_or(i64::MAX);
+    let of = enum_of(returns)?;
+    let labels = of
+        .labels()
+        .iter()
+        .filter(|label| within.contains(&label.number));
+    super::array::made(
+        &labels.map(|label| of.value(label)).collect::<Vec<_>>(),
+        returns,
+    )
+}
+
+fn check(values: &[Value], _: &DataType) -> Result<Value> {
+    let [
+        value,
+        Value::Text(domain),
+        Value::Bool(not_null),
+        constraints @ ..,
+    ] = values
+    else {
+        return Err(wrong_arguments(values));
+    };
+    if *not_null && value.is_null() {
+        let message = format!("domain {domain} does not allow null values");
+        return Err(Failure::new(SqlState::NotNullViolation, message));
+    }
+    for constraint in constraints.chunks(2) {
+        if let [Value::Bool(false), Value::Text(name)] = constraint {
+            let message = format!("value for domain {domain} violates check constraint \"{name}\"");
+            return Err(
+                Failure::new(SqlState::CheckViolation, message).with_object(Object {
+                    constraint: Some(name.clone()),
+                    ..Object::default()
+                }),
+            );
+        }
+    }
+    Ok(value.clone())
+}

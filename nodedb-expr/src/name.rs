@@ -1,0 +1,135 @@
+//! The names of objects as text: how they are read from a string and written in SQL.
+
+use nodedb_sql::name::lowered as fold_case;
+use nodedb_types::datatype::{CatalogType, TYPES};
+use nodedb_types::quote::quoted;
+use nodedb_types::{Failure, RelationName, Result, SqlState};
+use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
+use sqlparser::tokenizer::Span;
+
+pub const PG_CATALOG: &str = "pg_catalog";
+
+pub const INFORMATION_SCHEMA: &str = "information_schema";
+
+/// Names with a separator between them, in quotes or folded to lower case, as in `public."T"`. `None` for a text
+/// that is something else.
+pub fn names_in(text: &str, separator: char) -> Option<Vec<String>> {
+    let mut parts = Vec::new();
+    let mut rest = text.trim();
+    loop {
+        let (part, behind) = match rest.strip_prefix('"') {
+            None => {
+                let end = rest.find(separator).unwrap_or(rest.len());
+                let (word, behind) = rest.split_at(end);
+                let word = word.trim_end();
+                let is_word = !word.is_empty() && !word.contains(char::is_whitespace);
+                (is_word.then(|| word.to_lowercase())?, behind)
+            }
+            Some(quoted) => {
+                let mut name = String::new();
+                let mut left = quoted;
+                loop {
+                    let (more, behind) = left.split_once('"')?;
+                    name.push_str(more);
+                    match behind.strip_prefix('"') {
+                        Some(behind) => {
+                            name.push('"');
+                            left = behind;
+                        }
+                        None => break (name, behind.trim_start()),
+                    }
+                }
+            }
+        };
+        parts.push(Some(part).filter(|part| !part.is_empty())?);
+        if behind.is_empty() {
+            return Some(parts);
+        }
+        rest = behind.strip_prefix(separator)?.trim_start();
+    }
+}
+
+/// The 42P01 for a text that names no relation.
+pub fn no_relation(text: &str) -> Failure {
+    let name = names_in(text, '.').map_or_else(|| text.to_owned(), |parts| parts.join("."));
+    Failure::new(
+        SqlState::UndefinedTable,
+        format!("relation \"{name}\" does not exist"),
+    )
+}
+
+/// The schema, if there is one, and the name in a text such as `public."T"`. Fails for a text that is no name.
+pub fn relation_name(text: &str) -> Result<(Option<String>, String)> {
+    let mut parts = names_in(text, '.')
+        .ok_or_else(|| Failure::new(SqlState::InvalidName, "invalid name syntax"))?;
+    let name = parts.pop().unwrap_or_default();
+    match parts.len() {
+        0 | 1 => Ok((parts.pop(), name)),
+        _ => Err(Failure::new(
+            SqlState::FeatureNotSupported,
+            format!("cross-database references are not implemented: \"{text}\""),
+        )),
+    }
+}
+
+/// A relation's name with its schema, as it has to be written in SQL.
+pub fn qualified(name: &RelationName) -> String {
+    format!("{}.{}", quoted(name.schema()), quoted(name))
+}
+
+/// Every name of every type, with the type's OID.
+pub fn type_names() -> Vec<(i64, String)> {
+    let spellings = |own: CatalogType| {
+        [own.name(), own.catalog_name()].map(|name| (own.oid().into(), name.to_owned()))
+    };
+    let own =
+        CatalogType::all().filter(|own| !matches!(own, CatalogType::Char | CatalogType::Chars));
+    let mut names: Vec<(i64, String)> = own.flat_map(spellings).collect();
+    for known in TYPES {
+        names.extend(
+            known
+                .names()
+                .map(|name| (known.oid.into(), name.to_owned())),
+        );
+        if let Some(array) = known.array {
+            names.push((array.oid.into(), array.catalog_name.to_owned()));
+            names.extend(
+                known
+                    .names()
+                    .map(|name| (array.oid.into(), format!("{name}[]"))),
+            );
+        }
+    }
+    names
+}
+
+/// The parts of a name.
+pub fn name_parts(name: &ObjectName) -> Result<Vec<&Ident>> {
+    name.0
+        .iter()
+        .map(|part| match part {
+            ObjectNamePart::Identifier(ident) => Ok(ident),
+            ObjectNamePart::Function(_) => Err(Failure::unsupported("a computed name")),
+        })
+        .collect()
+}
+
+/// A schema (if given) and a name, without a database.
+pub fn schema_and_name(name: &ObjectName) -> Result<(Option<String>, String, Span)> {
+    let parts = name_parts(name)?;
+    match parts[..] {
+        [name] => Ok((None, fold_case(name), name.span)),
+        [schema, name] => Ok((Some(fold_case(schema)), fold_case(name), schema.span)),
+        [_, schema, name] => Ok((Some(fold_case(schema)), fold_case(name), schema.span)),
+        _ => Err(Failure::new(
+            SqlState::SyntaxError,
+            format!("improper qualified name (too many dotted names): {name}"),
+        )),
+    }
+}
+
+/// The 42501 for an object of this kind.
+pub fn denied(kind: &str, name: &str) -> Failure {
+    let message = format!("permission denied for {kind} {name}");
+    Failure::new(SqlState::InsufficientPrivilege, message)
+}

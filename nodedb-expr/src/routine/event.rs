@@ -1,0 +1,129 @@
+//! The built-in functions of change streams, topics, schedules, models and sync. The session runs them, like any routine.
+
+use std::sync::{Arc, LazyLock};
+
+use nodedb_types::datatype::table::pseudo::{RECORD, VOID};
+use nodedb_types::{CollectionId, DataType, RelationName};
+
+use super::{
+    Attributes, Declared, Form, Internal, Language, Mode, Parameter, Routine, RoutineKind,
+};
+use crate::name::PG_CATALOG;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EventFunction {
+    Stream,
+    StreamJson,
+    ConsumeStream,
+    ConsumeTopic,
+    Publish,
+    Topics,
+    TopicPartitions,
+    ConsumerGroups,
+    Schedules,
+    ScheduleRuns,
+    Models,
+    Embeddings,
+    SyncedTables,
+    SyncConflicts,
+    Subscriptions,
+}
+
+/// Above the ids of the other internal routines, and below those of users' objects.
+const FIRST_ID: u32 = 200;
+
+const EVENT: &str = "commit_ts int8, op text, key jsonb, before jsonb, after jsonb, table_name text, role_name text";
+
+/// The name, the inputs, how many of them are required, and the columns of the result. The others default to NULL.
+#[rustfmt::skip]
+const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 15] = [
+    ("ndb_stream", EventFunction::Stream, "stream text, since int8", 1, EVENT),
+    ("ndb_stream_json", EventFunction::StreamJson, "stream text, since int8", 1, "commit_ts int8, key jsonb, event jsonb"),
+    ("ndb_consume_stream", EventFunction::ConsumeStream, "stream text, group_name text, max_rows int8, wait interval", 2, EVENT),
+    ("ndb_consume_topic", EventFunction::ConsumeTopic, "topic text, group_name text, max_rows int8, wait interval", 2,
+        "partition int4, offset int8, key text, value jsonb, published_at timestamptz"),
+    ("ndb_publish", EventFunction::Publish, "topic text, key text, value jsonb", 3, ""),
+    ("ndb_topics", EventFunction::Topics, "", 0,
+        "schema_name text, name text, partitions int4, retention interval, retention_bytes int8, messages int8, bytes int8"),
+    ("ndb_topic_partitions", EventFunction::TopicPartitions, "", 0,
+        "schema_name text, topic text, partition int4, first_offset int8, next_offset int8, bytes int8"),
+    ("ndb_consumer_groups", EventFunction::ConsumerGroups, "", 0,
+        "name text, kind text, schema_name text, source text, owner text, partition int4, position int8, lag int8, \
+         moved_at timestamptz"),
+    ("ndb_schedules", EventFunction::Schedules, "", 0,
+        "schema_name text, name text, owner text, timing text, missed text, timeout interval, history int4, \
+         search_path text, next_run timestamptz, last_run timestamptz, last_result text, statement text"),
+    ("ndb_schedule_runs", EventFunction::ScheduleRuns, "", 0,
+        "schema_name text, schedule text, scheduled_at timestamptz, started_at timestamptz, duration interval, \
+         status text, sqlstate text, result text"),
+    ("ndb_models", EventFunction::Models, "", 0,
+        "name text, owner text, provider text, url text, model text, dimensions int4, send_dimensions bool, \
+         batch_size int4, timeout_ms int4, acl text"),
+    ("ndb_embeddings", EventFunction::Embeddings, "", 0,
+        "schema_name text, table_name text, column_name text, source_column text, model text, consumer_id int8"),
+    ("ndb_synced_tables", EventFunction::SyncedTables, "", 0, "schema_name text, table_name text, counters text, retention interval"),
+    ("ndb_sync_conflicts", EventFunction::SyncConflicts, "", 0,
+        "schema_name text, table_name text, key jsonb, column_name text, value jsonb, reason text, replica text, \
+         role_name text, written_at timestamptz, recorded_at timestamptz, detail text"),
+    ("ndb_subscriptions", EventFunction::Subscriptions, "", 0,
+        "name text, tables text, url text, enabled bool, pending int8, synced_at timestamptz, last_error text"),
+];
+
+pub(super) fn parameters(list: &str, mode: Mode) -> impl Iterator<Item = Parameter> {
+    let pairs = list.split(", ").filter_map(|pair| pair.split_once(' '));
+    pairs.map(move |(name, spelling)| Parameter {
+        name: Some(name.to_owned()),
+        mode,
+        declared: Declared::Is(DataType::from_spelling(spelling).expect("a built-in type")),
+        default: None,
+    })
+}
+
+static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {
+    FUNCTIONS.map(|(name, function, inputs, required, outputs)| {
+        let mut all: Vec<_> = parameters(inputs, Mode::In).collect();
+        for optional in &mut all[required..] {
+            optional.default = Some("NULL".to_owned());
+        }
+        all.extend(parameters(outputs, Mode::Out));
+        Arc::new(Routine {
+            id: CollectionId(FIRST_ID + function as u32),
+            name: RelationName::new(PG_CATALOG, name),
+            kind: RoutineKind::Function,
+            language: Language::Internal(Internal::Event(function)),
+            source: name.to_owned(),
+            form: Form::Quoted,
+            parameters: all,
+            returns: Declared::Is(if outputs.is_empty() { VOID } else { RECORD }),
+            returns_set: !outputs.is_empty(),
+            attributes: Attributes::default(),
+            requires: Default::default(),
+            access: Default::default(),
+            comments: Default::default(),
+            compiled: Default::default(),
+        })
+    })
+});
+
+pub(super) fn routines() -> impl Iterator<Item = &'static Arc<Routine>> {
+    ROUTINES.iter()
+}
+
+/// Whether the function of this name has no arguments, so that it can be read like a view of `pg_catalog`.
+pub fn is_listing(name: &str) -> bool {
+    FUNCTIONS
+        .iter()
+        .any(|row| row.0 == name && row.2.is_empty())
+}
+
+impl Routine {
+    /// Whether its rows arrive in pieces, see [`super::Routines::open`].
+    pub fn is_streaming(&self) -> bool {
+        matches!(
+            self.language,
+            Language::Internal(Internal::Event(
+                EventFunction::Stream | EventFunction::StreamJson
+            ))
+        )
+    }
+}

@@ -1,0 +1,74 @@
+//! Built-in functions that wait or change the session. They are called like routines, so no kernel blocks a thread.
+
+use std::sync::{Arc, LazyLock};
+
+use nodedb_types::datatype::table::pseudo::VOID;
+use nodedb_types::{CollectionId, DataType, RelationName};
+
+use super::{Attributes, Declared, Form, Language, Mode, Parameter, Routine, RoutineKind};
+use crate::name::PG_CATALOG;
+use crate::volatility::Volatility;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Internal {
+    Sleep,
+    SleepFor,
+    SleepUntil,
+    SetConfig,
+    Embed,
+    Event(super::EventFunction),
+}
+
+const TEXT: DataType = DataType::Text(None);
+
+#[rustfmt::skip]
+const FUNCTIONS: [(&str, Internal, &[DataType], DataType); 5] = [
+    ("pg_sleep", Internal::Sleep, &[DataType::Float8], VOID),
+    ("pg_sleep_for", Internal::SleepFor, &[DataType::Interval], VOID),
+    ("pg_sleep_until", Internal::SleepUntil, &[DataType::TimestampTz], VOID),
+    ("set_config", Internal::SetConfig, &[TEXT, TEXT, DataType::Bool], TEXT),
+    ("embed", Internal::Embed, &[TEXT, TEXT], DataType::Vector(None)),
+];
+
+static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {
+    std::array::from_fn(|at| {
+        let (name, internal, parameters, returns) = FUNCTIONS[at];
+        let parameter = |data_type: &DataType| Parameter {
+            name: None,
+            mode: Mode::In,
+            declared: Declared::Is(*data_type),
+            default: None,
+        };
+        Arc::new(Routine {
+            id: CollectionId(at as u32),
+            name: RelationName::new(PG_CATALOG, name),
+            kind: RoutineKind::Function,
+            language: Language::Internal(internal),
+            source: name.to_owned(),
+            form: Form::Quoted,
+            parameters: parameters.iter().map(parameter).collect(),
+            returns: Declared::Is(returns),
+            returns_set: false,
+            attributes: Attributes {
+                is_strict: internal != Internal::SetConfig,
+                volatility: match internal {
+                    Internal::Embed => Volatility::Stable,
+                    _ => Volatility::Volatile,
+                },
+                ..Attributes::default()
+            },
+            requires: Default::default(),
+            access: Default::default(),
+            comments: Default::default(),
+            compiled: Default::default(),
+        })
+    })
+});
+
+pub fn internal_routines(name: &str) -> impl Iterator<Item = Arc<Routine>> {
+    let all = ROUTINES
+        .iter()
+        .chain(super::event::routines())
+        .chain(super::library());
+    all.filter(move |r| *r.name == *name).cloned()
+}

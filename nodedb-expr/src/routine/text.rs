@@ -1,0 +1,146 @@
+//! Routines as text for people and dumps, in the layout of PostgreSQL's `pg_get_functiondef` and its relatives.
+
+use std::fmt;
+
+use nodedb_types::name::PUBLIC;
+use nodedb_types::quote::quoted;
+
+use super::{Declared, Form, Mode, Parallel, Parameter, Routine, RoutineKind};
+use crate::name::qualified;
+use crate::volatility::Volatility;
+
+impl fmt::Display for Declared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Declared::Is(data_type) => f.write_str(&data_type.name()),
+            Declared::Named { name, is_array } => {
+                match name.schema() == PUBLIC || name.is_temporary() {
+                    true => f.write_str(&quoted(name))?,
+                    false => f.write_str(&qualified(name))?,
+                }
+                f.write_str(if *is_array { "[]" } else { "" })
+            }
+            Declared::Polymorphic(polymorphic) => f.write_str(polymorphic.identity().0),
+        }
+    }
+}
+
+impl Routine {
+    /// The list of parameters, without the columns of `RETURNS TABLE`.
+    pub fn arguments_text(&self, with_defaults: bool, is_qualified: bool) -> String {
+        let one = |parameter: &Parameter| {
+            let mode = match parameter.mode {
+                Mode::In if self.kind == RoutineKind::Procedure => "IN ",
+                Mode::In | Mode::Table => "",
+                Mode::Out => "OUT ",
+                Mode::InOut => "INOUT ",
+                Mode::Variadic => "VARIADIC ",
+            };
+            let default = parameter.default.as_ref().filter(|_| with_defaults);
+            let default = default.map(|value| format!(" DEFAULT {value}"));
+            [
+                mode,
+                &named(parameter, is_qualified),
+                &default.unwrap_or_default(),
+            ]
+            .concat()
+        };
+        let all = self.parameters.iter().filter(|p| p.mode != Mode::Table);
+        all.map(one).collect::<Vec<_>>().join(", ")
+    }
+
+    /// What follows `RETURNS`; `None` for a procedure.
+    pub fn result_text(&self, is_qualified: bool) -> Option<String> {
+        let columns = self.parameters.iter().filter(|p| p.mode == Mode::Table);
+        let columns: Vec<String> = columns.map(|column| named(column, is_qualified)).collect();
+        (self.kind == RoutineKind::Function).then(|| match self.returns_set {
+            true if !columns.is_empty() => format!("TABLE({})", columns.join(", ")),
+            true => format!("SETOF {}", type_text(&self.returns, is_qualified)),
+            false => type_text(&self.returns, is_qualified),
+        })
+    }
+
+    /// A body that is not quoted.
+    pub fn unquoted_body(&self) -> Option<String> {
+        match self.form {
+            Form::Quoted => None,
+            Form::Return => Some(self.source.replacen("SELECT", "RETURN", 1)),
+            Form::Atomic => Some(["BEGIN ATOMIC\n", &self.source, "END"].concat()),
+        }
+    }
+
+    /// The statement that creates or replaces it.
+    pub fn definition(&self, is_qualified: bool) -> String {
+        let (kind, name) = (self.kind.name().to_uppercase(), qualified(&self.name));
+        let arguments = self.arguments_text(true, is_qualified);
+        // reason: it is shown to users and written to dumps; the server does not parse it.
+        let mut lines = vec![format!("CREATE OR REPLACE {kind} {name}({arguments})")];
+        lines.extend(
+            self.result_text(is_qualified)
+                .map(|text| format!(" RETURNS {text}")),
+        );
+        lines.push(format!(" LANGUAGE {}", self.language.name()));
+        lines.extend(Some(self.attributes_text()).filter(|text| !text.is_empty()));
+        for (name, value) in &self.attributes.settings {
+            let value = match &**name {
+                // Its names are quoted already.
+                "search_path" if !value.is_empty() => value.clone(),
+                _ => format!("'{}'", value.replace('\'', "''")),
+            };
+            lines.push([" SET ", &quoted(name), " TO ", &value].concat());
+        }
+        lines.push(self.unquoted_body().unwrap_or_else(|| {
+            let mut tag = format!("${}", self.kind.name());
+            while self.source.contains(&tag) {
+                tag.push('x');
+            }
+            format!("AS {tag}${}{tag}$", self.source)
+        }));
+        lines.join("\n") + "\n"
+    }
+
+    /// The attributes that are not the default, each after a blank.
+    fn attributes_text(&self) -> String {
+        let attributes = &self.attributes;
+        let words = [
+            (attributes.volatility == Volatility::Immutable, " IMMUTABLE"),
+            (attributes.volatility == Volatility::Stable, " STABLE"),
+            (attributes.parallel == Parallel::Safe, " PARALLEL SAFE"),
+            (
+                attributes.parallel == Parallel::Restricted,
+                " PARALLEL RESTRICTED",
+            ),
+            (attributes.is_strict, " STRICT"),
+            (attributes.is_security_definer, " SECURITY DEFINER"),
+            (attributes.is_leakproof, " LEAKPROOF"),
+        ];
+        let words = words.into_iter().filter(|(is_set, _)| *is_set);
+        let mut text: String = words.map(|(_, words)| words).collect();
+        text.extend(
+            attributes
+                .cost
+                .filter(|cost| *cost != 100.0)
+                .map(|cost| format!(" COST {cost}")),
+        );
+        text.extend(attributes.rows.map(|rows| format!(" ROWS {rows}")));
+        text
+    }
+}
+
+/// `is_qualified`: a type in `public` has its schema too.
+fn type_text(declared: &Declared, is_qualified: bool) -> String {
+    match declared {
+        Declared::Named { name, .. } if is_qualified && name.schema() == PUBLIC => {
+            format!("{PUBLIC}.{declared}")
+        }
+        _ => declared.to_string(),
+    }
+}
+
+fn named(parameter: &Parameter, is_qualified: bool) -> String {
+    let of = type_text(&parameter.declared, is_qualified);
+    match &parameter.name {
+        Some(name) => format!("{} {of}", quoted(name)),
+        None => of,
+    }
+}

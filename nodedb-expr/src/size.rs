@@ -1,0 +1,36 @@
+//! The memory that values take, and the limit on a value that is being built.
+
+use nodedb_types::{Failure, Result, SqlState, Value, budget, limits};
+
+/// Checks the length of a value that is about to be built, and charges its memory. A kernel whose result can be much
+/// longer than its arguments calls this first.
+pub(crate) fn check_size(bytes: usize) -> Result<()> {
+    check_length(bytes)?;
+    budget::reserve(bytes);
+    Ok(())
+}
+
+/// Fails with 54000 for a value of more bytes than a statement may hold.
+pub(crate) fn check_length(bytes: usize) -> Result<()> {
+    match bytes > limits::STATEMENT_BYTES_MAX {
+        true => Err(Failure::new(
+            SqlState::ProgramLimitExceeded,
+            "requested length too large",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// What a value takes beside itself, bytes.
+pub fn heap_bytes(value: &Value) -> usize {
+    match value {
+        Value::Text(text) | Value::Jsonb(text) => text.len(),
+        Value::Logical(value) => value.byte_length(),
+        Value::Bytea(bytes) | Value::Geometry(bytes) | Value::Geography(bytes) => bytes.len(),
+        Value::Vector(elements) => elements.len() * size_of::<f32>(),
+        Value::Array(array) => array.bytes().len(),
+        Value::Record(row) => row.bytes().len(),
+        Value::Numeric(number) => number.heap_bytes(),
+        _ => 0,
+    }
+}

@@ -1,0 +1,112 @@
+//! Spatial predicates over prepared operands. Expressions and joins share them.
+
+use nodedb_types::geo::bounds::{self, Bounds};
+use nodedb_types::geo::geography::check_radius;
+use nodedb_types::geo::prepared::Prepared;
+use nodedb_types::geo::relate::Relation;
+use nodedb_types::geo::sphere::Spherical;
+use nodedb_types::geo::{Geometry, bbox, planar};
+use nodedb_types::{Failure, Result, budget};
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Question {
+    Relation(Relation),
+    /// `ST_DWithin`.
+    Near,
+    /// `&&`.
+    Boxes,
+}
+
+/// A test of two geometries or two geographies.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Predicate {
+    question: Question,
+    pub is_geodetic: bool,
+}
+
+/// A shape in the form that a predicate needs.
+pub enum Operand {
+    Plane(Prepared),
+    Globe(Spherical),
+    Box(Option<Bounds>),
+}
+
+impl Predicate {
+    /// By the name of its function or operator.
+    pub fn named(name: &str, is_geodetic: bool) -> Option<Predicate> {
+        let question = match name {
+            "st_dwithin" => Question::Near,
+            "&&" => Question::Boxes,
+            name => Question::Relation(Relation::named(name)?),
+        };
+        Some(Predicate {
+            question,
+            is_geodetic,
+        })
+    }
+
+    /// Whether it has a distance as its third argument.
+    pub fn takes_distance(self) -> bool {
+        self.question == Question::Near
+    }
+
+    /// Whether it fails for shapes of different reference systems.
+    pub fn checks_srids(self) -> bool {
+        self.question != Question::Boxes
+    }
+
+    /// Whether it is false for shapes whose [`Predicate::boxes`] do not meet.
+    pub fn is_local(self) -> bool {
+        self.question != Question::Relation(Relation::Disjoint)
+            && !(self.is_geodetic && self.question == Question::Boxes)
+    }
+
+    pub fn prepare(self, ewkb: &[u8]) -> Result<Operand> {
+        budget::scan(ewkb.len());
+        Ok(match (self.question, self.is_geodetic) {
+            (Question::Boxes, false) => Operand::Box(bbox(ewkb).map(bounds::single_precision)),
+            (_, false) => Operand::Plane(Prepared::new(&Geometry::from_ewkb(ewkb)?)?),
+            (_, true) => Operand::Globe(Spherical::new(&Geometry::from_ewkb(ewkb)?)?),
+        })
+    }
+
+    /// Adds the boxes around a shape and everything within a distance of it.
+    pub fn boxes(self, ewkb: &[u8], distance: f64, found: &mut Vec<Bounds>) -> Result<()> {
+        check_radius(distance)?;
+        budget::scan(ewkb.len());
+        if self.is_geodetic {
+            found.extend(Spherical::new(&Geometry::from_ewkb(ewkb)?)?.boxes(distance)?);
+            return Ok(());
+        }
+        found.extend(match (bbox(ewkb), self.question) {
+            (Some(own), Question::Boxes) => Some(bounds::single_precision(own)),
+            (Some(own), Question::Near) => Some(bounds::widened(own, distance)),
+            // Empty shapes equal each other, so they need a common box.
+            (None, Question::Relation(Relation::Equals)) => Some([0.0; 4]),
+            (own, _) => own,
+        });
+        Ok(())
+    }
+
+    pub fn holds(self, a: &Operand, b: &Operand, distance: f64) -> Result<bool> {
+        use Operand::{Globe, Plane};
+        budget::tick();
+        match (self.question, a, b) {
+            (Question::Relation(relation), Plane(a), Plane(b)) => relation.holds(a, b),
+            (Question::Near, Plane(a), Plane(b)) => planar::is_within(a, b, distance),
+            (Question::Near, Globe(a), Globe(b)) => a.is_within(b, distance),
+            (Question::Boxes, Operand::Box(a), Operand::Box(b)) => {
+                Ok(a.zip(*b).is_some_and(|(a, b)| bounds::meet(&a, &b)))
+            }
+            (Question::Relation(Relation::Intersects), Globe(a), Globe(b)) => Ok(a.intersects(b)),
+            (Question::Relation(Relation::Covers), Globe(outer), Globe(inner))
+            | (Question::Relation(Relation::CoveredBy), Globe(inner), Globe(outer))
+                if inner.is_point() || inner.is_empty() =>
+            {
+                Ok(outer.intersects(inner))
+            }
+            _ => Err(Failure::unsupported("this relation of geographies")
+                .with_hint("Use ST_Intersects, or cast to geometry to compare on the plane.")),
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! The built-in types that declarations and casts name.
+
+use nodedb_sql::name::ident;
+use nodedb_types::datatype::table::{bit, json, time, timetz, tsquery, tsvector};
+use nodedb_types::datatype::{CatalogType, PRECISION_MAX, Registry};
+use nodedb_types::geo::{Kind, SRID_MAX, SRID_WGS84, Subtype};
+use nodedb_types::value::Element;
+use nodedb_types::{DataType, Failure, Result, SqlState, limits};
+use sqlparser::ast;
+
+use crate::name::schema_and_name;
+
+/// The type of arrays of a type, which for an array is its own. 0A000 where there are none.
+pub fn array_type(element: DataType) -> Result<DataType> {
+    match (Element::of(element), element) {
+        (Some(element), _) => Ok(DataType::Array(element)),
+        (None, DataType::Array(_)) => Ok(element),
+        (None, _) => {
+            let message = format!("an array of type {}", element.plain_name());
+            Err(Failure::unsupported(message))
+        }
+    }
+}
+
+/// A date or time type with its declared precision. More digits than there are mean all of them.
+pub fn with_precision(of: DataType, digits: Option<u64>) -> DataType {
+    let digits = digits.map(|digits| digits.min(PRECISION_MAX.into()) as u8);
+    digits.and_then(|n| of.with_precision(n)).unwrap_or(of)
+}
+
+/// The type that a declaration or cast names.
+/// Fails with 42704 for unknown names, 0A000 for types that exist elsewhere.
+pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
+    use ast::{DataType as T, TimezoneInfo as Zone};
+    Ok(match declared {
+        T::Bool | T::Boolean => DataType::Bool,
+        T::SmallInt(None) | T::Int2(None) => DataType::Int2,
+        T::Int(None) | T::Integer(None) | T::Int4(None) => DataType::Int4,
+        T::BigInt(None) | T::Int8(None) => DataType::Int8,
+        T::Real | T::Float4 => DataType::Float4,
+        T::DoublePrecision | T::Float8 | T::Double(_) => DataType::Float8,
+        T::Float(ast::ExactNumberInfo::Precision(0 | 54..)) => {
+            let message = "precision for type float must be between 1 and 53 bits";
+            return Err(Failure::new(SqlState::InvalidParameterValue, message));
+        }
+        T::Float(ast::ExactNumberInfo::Precision(bits)) if *bits <= 24 => DataType::Float4,
+        T::Float(_) => DataType::Float8,
+        T::Numeric(size) | T::Decimal(size) | T::Dec(size) => numeric(size)?,
+        T::Text => DataType::Text(None),
+        T::Varchar(length) | T::CharacterVarying(length) | T::CharVarying(length) => {
+            DataType::Text(characters(length.as_ref())?)
+        }
+        T::Char(length) | T::Character(length) => {
+            DataType::Char(characters(length.as_ref())?.unwrap_or(1))
+        }
+        T::Bit(length) => with_length(bit::BIT, length.unwrap_or(1).into())?,
+        T::BitVarying(None) | T::VarBit(None) => bit::VARBIT,
+        T::BitVarying(Some(length)) | T::VarBit(Some(length)) => {
+            with_length(bit::VARBIT, (*length).into())?
+        }
+        T::Bytea => DataType::Bytea,
+        T::Uuid => DataType::Uuid,
+        T::Date => DataType::Date,
+        T::Time(digits, Zone::None | Zone::WithoutTimeZone) => with_precision(time::TIME, *digits),
+        T::Time(digits, _) => with_precision(timetz::TIMETZ, *digits),
+        T::Timestamp(digits, Zone::None | Zone::WithoutTimeZone) => {
+            with_precision(DataType::Timestamp, *digits)
+        }
+        T::Timestamp(digits, _) => with_precision(DataType::TimestampTz, *digits),
+        T::Interval {
+            fields: None,
+            precision,
+        } => with_precision(DataType::Interval, *precision),
+        T::JSON => json::JSON,
+        T::JSONB => DataType::Jsonb,
+        T::TsVector => tsvector::TSVECTOR,
+        T::TsQuery => tsquery::TSQUERY,
+        T::Regclass => DataType::Int8,
+        T::Trigger => nodedb_types::datatype::table::pseudo::TRIGGER,
+        T::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
+            crate::type_name::array_type(match data_type(element)? {
+                DataType::Rounded(of, PRECISION_MAX) => of.data_type(),
+                DataType::Rounded(..) | DataType::WideNumeric(..) => {
+                    return Err(Failure::unsupported(format!("the type {declared}")));
+                }
+                element => element,
+            })?
+        }
+        T::Custom(name, modifiers) => return custom(name, modifiers),
+        other => return Err(Failure::unsupported(format!("the type {other}"))),
+    })
+}
+
+/// `NUMERIC(p, s)`. 22023 if the precision or the scale is out of range.
+fn numeric(size: &ast::ExactNumberInfo) -> Result<DataType> {
+    let (precision, scale) = match size {
+        ast::ExactNumberInfo::None => return Ok(DataType::Numeric(None)),
+        ast::ExactNumberInfo::Precision(precision) => (*precision, 0),
+        ast::ExactNumberInfo::PrecisionAndScale(precision, scale) => (*precision, *scale),
+    };
+    DataType::numeric(precision.try_into().unwrap_or(0), scale).ok_or_else(|| {
+        let max = limits::NUMERIC_PRECISION_MAX;
+        let message = match (1..=max.into()).contains(&precision) {
+            true => format!("NUMERIC scale {scale} must be between -{max} and {max}"),
+            false => format!("NUMERIC precision {precision} must be between 1 and {max}"),
+        };
+        Failure::new(SqlState::InvalidParameterValue, message)
+    })
+}
+
+pub(crate) fn characters(length: Option<&ast::CharacterLength>) -> Result<Option<u32>> {
+    match length {
+        None | Some(ast::CharacterLength::Max) => Ok(None),
+        Some(ast::CharacterLength::IntegerLength { length, .. }) => u32::try_from(*length)
+            .ok()
+            .filter(|n| (1..=limits::CHARACTERS_MAX).contains(n))
+            .map(Some)
+            .ok_or_else(|| {
+                Failure::new(
+                    SqlState::InvalidParameterValue,
+                    "length for type varchar must be between 1 and 10485760",
+                )
+            }),
+    }
+}
+
+fn custom(name: &ast::ObjectName, modifiers: &[String]) -> Result<DataType> {
+    let (_, name, _) = schema_and_name(name)?;
+    Ok(match (name.as_str(), modifiers) {
+        (name @ ("vector" | "halfvec" | "sparsevec" | "bit" | "varbit"), [length, more @ ..]) => {
+            let of = DataType::from_spelling(name).filter(|_| more.is_empty());
+            let of = of.ok_or_else(|| bad_modifier(name))?;
+            with_length(of, length.parse().map_err(|_| bad_modifier(name))?)?
+        }
+        ("geometry", modifiers) => shape(modifiers, false)?,
+        ("geography", modifiers) => shape(modifiers, true)?,
+        (name, []) if let Some(shown) = CatalogType::named(name) => shown.computed_as(),
+        ("nchar", []) => DataType::Char(1),
+        ("nchar" | "bpchar", [length]) => {
+            let length = length.parse().map_err(|_| bad_modifier("character"))?;
+            let length = ast::CharacterLength::IntegerLength { length, unit: None };
+            DataType::Char(characters(Some(&length))?.unwrap_or(1))
+        }
+        (name @ ("time" | "timetz" | "timestamp" | "timestamptz" | "interval"), [digits]) => {
+            let digits = digits.parse().map_err(|_| bad_modifier(name))?;
+            let of = DataType::from_spelling(name).ok_or_else(|| bad_modifier(name))?;
+            with_precision(of, Some(digits))
+        }
+        ("money" | "xml" | "point" | "hstore", _) => {
+            return Err(Failure::unsupported(format!("the type {name}")));
+        }
+        (name, [])
+            if let Some(element) = name.strip_prefix('_')
+                && let Ok(element) = custom(&ident(element).into(), &[])
+                && !matches!(element, DataType::Array(_)) =>
+        {
+            crate::type_name::array_type(element)?
+        }
+        (name, modifiers) => match DataType::from_spelling(name) {
+            Some(data_type) if modifiers.is_empty() => data_type,
+            _ => {
+                return Err(Failure::new(
+                    SqlState::UndefinedObject,
+                    format!("type \"{name}\" does not exist"),
+                ));
+            }
+        },
+    })
+}
+
+/// A type of vectors or bit strings with its length. 22023 if it is out of range.
+fn with_length(of: DataType, length: i128) -> Result<DataType> {
+    let sized = u32::try_from(length).ok().and_then(|n| of.with_length(n));
+    sized.ok_or_else(|| {
+        let what = match bit::is_bit_string(of) {
+            true => "length",
+            false => "dimensions",
+        };
+        let bound = match of.length_max() {
+            Some(max) if length > 0 => format!("cannot exceed {max}"),
+            _ => "must be at least 1".to_owned(),
+        };
+        let message = format!("{what} for type {} {bound}", of.catalog_name());
+        Failure::new(SqlState::InvalidParameterValue, message)
+    })
+}
+
+fn bad_modifier(name: &str) -> Failure {
+    Failure::new(
+        SqlState::InvalidParameterValue,
+        format!("invalid type modifier of {name}"),
+    )
+}
+
+fn shape(modifiers: &[String], geography: bool) -> Result<DataType> {
+    let (name, srid) = match modifiers {
+        [] => ("geometry", "0"),
+        [kind] => (kind.as_str(), "0"),
+        [kind, srid] => (kind.as_str(), srid.as_str()),
+        _ => return Err(bad_modifier("geometry")),
+    };
+    let srid = srid.parse().ok().filter(|n| (0..=SRID_MAX).contains(n));
+    let srid = srid.ok_or_else(|| bad_modifier("geometry"))?;
+    let kind = Kind::from_name(name);
+    if kind.is_none() && !name.eq_ignore_ascii_case("geometry") {
+        let message = format!("invalid geometry type modifier: {name}");
+        return Err(Failure::new(SqlState::InvalidParameterValue, message));
+    }
+    match (geography, srid) {
+        (false, _) => Ok(DataType::Geometry(Subtype::new(kind, srid))),
+        (true, 0 | SRID_WGS84) => Ok(DataType::Geography(kind)),
+        (true, _) => Err(Failure::unsupported(format!("SRID {srid} of a geography"))
+            .with_hint("Geographies are in SRID 4326.")),
+    }
+}
+
+/// The type that a declaration names, if it is stored as another one: `name`, `oid`, `varchar` without a length.
+pub fn catalog_type(declared: &ast::DataType) -> Option<CatalogType> {
+    use ast::DataType as T;
+    match declared {
+        T::Varchar(None) | T::CharacterVarying(None) | T::CharVarying(None) => {
+            Some(CatalogType::Varchar)
+        }
+        T::Regclass => Some(CatalogType::Registered(Registry::Relation)),
+        T::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {
+            catalog_type(element)?.array()
+        }
+        T::Custom(name, modifiers) if modifiers.is_empty() => {
+            let (schema, name, _) = schema_and_name(name).ok()?;
+            CatalogType::named(&name).filter(|_| schema.is_none_or(|schema| schema == "pg_catalog"))
+        }
+        _ => None,
+    }
+}

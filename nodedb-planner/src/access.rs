@@ -1,0 +1,839 @@
+//! Rules that turn a bound query into a get, a set query or a count, and that plan the scans of a
+//! relational plan.
+//!
+//! The rules match a chain of operators over one collection. Each condition is offered to the
+//! collection's indexes through their contracts. A condition that an index accepts becomes an index
+//! source, any other an expression source. An ORDER BY becomes a ranking, or the order of the key or of
+//! an ordered index. Other queries go to the relational executor, whose scans are planned here too
+//! ([`scan`]).
+
+mod calls;
+pub mod composite;
+pub(crate) mod deferred;
+mod earlier_rows;
+pub mod expression_index;
+mod extreme;
+pub mod grouped;
+mod joined_query;
+mod key_read;
+pub mod lookup;
+pub mod partitions;
+pub mod scan;
+pub mod slice;
+mod source;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use nodedb_bridge::op::text::Counted;
+use nodedb_bridge::op::{Argument, CONTRACTS, Call, IndexRank, contract};
+use nodedb_bridge::plan::{Direction, Get, Order, OutputColumn, RankSpec, SetQuery};
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::compiled::{Compiled, positioned};
+use nodedb_expr::expr::fold::Given;
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::rel::{
+    AggregateKind, ColumnId, Extra, Query, Rel, Scan, SortKey, hints, row_count,
+};
+use nodedb_types::{DataType, Failure, Result, Value, key, threshold, vector};
+
+use crate::plan::relational::RelationalPlan;
+use crate::plan::{GetPlan, Merge, MergeKey, Plan, Projection, SetPlan, shard_of};
+
+pub use key_read::{FixedKey, KeyRead};
+pub(crate) use scan::ScanPlan;
+pub use scan::{ScanRequest, plan_scan};
+pub(crate) use source::Sources;
+
+/// The plan of a query, parameters filled in.
+pub fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
+    fill_in(&mut query, given)?;
+    joined_query::inline(&mut query.rel);
+    if let Some(chain) = chain_of(&query.rel)
+        && let Some(plan) = short_path(&query, chain, given)?
+    {
+        return Ok(plan);
+    }
+    calls::compute_once(&mut query.rel);
+    extreme::rewrite_extremes(&mut query.rel);
+    number_copies(&mut query);
+    let plan = RelationalPlan::new(query, given.environment.clone());
+    Ok(Plan::Relational(Box::new(plan)))
+}
+
+/// The plan of a chain without an order, a limit or a count, which shows these columns.
+pub(crate) fn plan_chain(
+    chain: &Chain,
+    columns: &[(ColumnId, nodedb_expr::catalog::ResultColumn)],
+    given: &Given<'_>,
+) -> Result<Plan> {
+    let shown = columns.iter();
+    let shown = shown.map(|(id, c)| (*id, chain.column(*id, c.data_type)));
+    let rel = Rel::Project {
+        input: Box::new(Rel::Filter {
+            input: Box::new(Rel::Scan(chain.scan.clone())),
+            predicate: Expr::all(chain.conjuncts.clone()),
+        }),
+        expressions: shown.collect(),
+    };
+    let columns = columns.to_vec();
+    plan_query(Query { rel, columns }, given)
+}
+
+/// Fills in the parameters and what else is fixed for one execution, and folds constants.
+pub(crate) fn fill_in(query: &mut Query, given: &Given<'_>) -> Result<()> {
+    query.rel.prune();
+    if !given.environment.written.is_empty() {
+        earlier_rows::fill_in(&mut query.rel, &given.environment.written)?;
+    }
+    query.rel.map_expressions(&mut |e| given.fold_node(e))?;
+    if prepare_scans(&mut query.rel, given)? {
+        partitions::expand(&mut query.rel)?;
+        prepare_scans(&mut query.rel, given)?;
+    }
+    Ok(())
+}
+
+/// Gives each scan what is fixed for one execution. Returns whether one is of a partitioned table.
+fn prepare_scans(rel: &mut Rel, given: &Given<'_>) -> Result<bool> {
+    let shards = Some((given.environment.shards, given.environment.key_seed));
+    let (mut folded, mut is_partitioned) = (Ok(()), false);
+    let mut sets = None;
+    rel.scans_mut(&mut |scan| {
+        is_partitioned |= scan.collection.is_partitioned();
+        scan.shards = shards;
+        if scan.hints.is_copied {
+            let sets = sets.get_or_insert_with(hints::SharedSets::default);
+            scan.hints.sets = Some(sets.clone());
+        }
+        for extra in &mut scan.extras {
+            if let Err(failure) = fix_search(extra, given) {
+                folded = Err(failure);
+            }
+        }
+        let computed = scan.computed.iter_mut().map(|(_, indexed)| indexed);
+        for indexed in computed.chain(&mut scan.allowed) {
+            match given.fold(indexed.clone()) {
+                Ok(now) => *indexed = now,
+                Err(failure) => folded = Err(failure),
+            }
+        }
+    });
+    folded.map(|()| is_partitioned)
+}
+
+/// Computes the text of a search that folding has left alone because it is long, slow or fails. An index needs it.
+fn fix_search(extra: &mut Extra, given: &Given<'_>) -> Result<()> {
+    if !extra.query.is_constant() {
+        let name = extra.function.name;
+        let what = format!("{name} with a query that calls a volatile function or a routine");
+        return Err(Failure::unsupported(what).with_hint("Pass the query as a parameter."));
+    }
+    if extra.query.constant().is_none() {
+        extra.query = Expr::Constant(given.value(&extra.query)?, extra.query.data_type());
+    }
+    Ok(())
+}
+
+/// Gives copies of a scan, which rules make, an id of their own: what the cores report is told apart
+/// by it. Subqueries inside expressions keep theirs, because two equivalent ones are evaluated once.
+fn number_copies(query: &mut Query) {
+    fn of_tree(rel: &mut Rel, seen: &mut Vec<u32>, next: &mut u32) {
+        if let Rel::Scan(scan) = rel {
+            if seen.contains(&scan.id) {
+                scan.id = *next;
+                *next += 1;
+            }
+            seen.push(scan.id);
+        }
+        for input in rel.inputs_mut() {
+            of_tree(input, seen, next);
+        }
+    }
+    let mut next = 0;
+    query
+        .rel
+        .scans_mut(&mut |scan| next = next.max(scan.id + 1));
+    of_tree(&mut query.rel, &mut Vec::new(), &mut next);
+}
+
+/// A chain of operators over one scan, every expression in terms of the scan's columns.
+pub struct Chain {
+    pub scan: Scan,
+    pub conjuncts: Vec<Expr>,
+    pub order: Vec<SortKey>,
+    pub limit: Option<u64>,
+    pub offset: u64,
+    /// What columns above mean.
+    pub meaning: Vec<(ColumnId, Expr)>,
+    /// The only thing computed is a count of all rows.
+    pub count: Option<Vec<ColumnId>>,
+    /// It has a security barrier, so only leakproof conditions may be added.
+    has_barrier: bool,
+}
+
+impl Chain {
+    /// The set query that counts the chain's rows.
+    pub fn count_query(&self) -> Result<SetQuery> {
+        let indexed = expression_index::IndexedExpressions::of(&self.scan, &self.conjuncts);
+        let terms = self.conjuncts.iter().map(|e| indexed.term(e.clone()));
+        let mut sources = Sources::new(&self.scan);
+        let set = sources.set_of_all(terms.collect())?;
+        Ok(SetQuery::count(self.scan.collection.id, sources.list, set))
+    }
+
+    fn resolve(&self, e: Expr) -> Expr {
+        e.replace(&|part| match part {
+            Expr::Column { id, .. } => self
+                .meaning
+                .iter()
+                .find(|(known, _)| known == id)
+                .map(|(_, e)| e.clone()),
+            _ => None,
+        })
+    }
+
+    /// A column's value in terms of the scan.
+    pub fn column(&self, id: ColumnId, data_type: DataType) -> Expr {
+        self.resolve(Expr::column(id, data_type))
+    }
+}
+
+/// Reads a chain, if that is what the tree is.
+pub fn chain_of(rel: &Rel) -> Option<Chain> {
+    match rel {
+        Rel::Scan(scan) if scan.collection.is_partitioned() => None,
+        Rel::Scan(scan) => Some(Chain {
+            scan: scan.clone(),
+            conjuncts: Vec::new(),
+            order: Vec::new(),
+            limit: None,
+            offset: 0,
+            meaning: Vec::new(),
+            count: None,
+            has_barrier: false,
+        }),
+        Rel::Filter { input, predicate } => {
+            let mut chain = chain_of(input).filter(Chain::is_open)?;
+            let predicate = chain.resolve(predicate.clone());
+            let may_leak = chain.has_barrier && !predicate.is_leakproof();
+            if may_leak || is_outside(&predicate) || !chain.scan.is_plain(&predicate) {
+                return None;
+            }
+            chain.conjuncts.extend(predicate.conjuncts());
+            Some(chain)
+        }
+        Rel::Project { input, expressions } => {
+            let mut chain = chain_of(input).filter(|chain| !chain.is_volatile())?;
+            let mut meaning = Vec::with_capacity(expressions.len());
+            for (id, e) in expressions {
+                let e = chain.resolve(e.clone());
+                if e.has_subquery() || e.calls_routine() {
+                    return None;
+                }
+                meaning.push((*id, e));
+            }
+            chain.meaning = meaning;
+            Some(chain)
+        }
+        Rel::Sort { input, keys } => {
+            let mut chain = chain_of(input).filter(|c| c.limit.is_none() && c.offset == 0)?;
+            if chain.count.is_some() {
+                return None;
+            }
+            let mut order = Vec::with_capacity(keys.len());
+            for key in keys {
+                let expr = chain.resolve(key.expr.clone());
+                if is_outside(&expr) {
+                    return None;
+                }
+                if expr.constant().is_none() {
+                    order.push(SortKey {
+                        expr,
+                        ..key.clone()
+                    });
+                }
+            }
+            chain.order = order;
+            Some(chain)
+        }
+        Rel::Limit {
+            input,
+            limit,
+            offset,
+        } => {
+            let mut chain = chain_of(input).filter(|c| c.limit.is_none() && c.offset == 0)?;
+            if chain.count.is_some() {
+                return None;
+            }
+            chain.has_barrier |= rel.is_barrier();
+            chain.limit = match limit {
+                Some(e) => row_count(e, "LIMIT").ok()?,
+                None => None,
+            };
+            chain.offset = match offset {
+                Some(e) => row_count(e, "OFFSET").ok()?.unwrap_or(0),
+                None => 0,
+            };
+            // Calls with effects also run for the rows that an offset skips.
+            let has_effects = chain.meaning.iter().any(|(_, e)| e.has_effects());
+            (chain.offset == 0 || !has_effects).then_some(chain)
+        }
+        Rel::Aggregate {
+            input,
+            keys,
+            sets: None,
+            aggregates,
+        } if keys.is_empty() && !aggregates.is_empty() => {
+            let mut chain = chain_of(input).filter(Chain::is_open)?;
+            let all_rows = aggregates.iter().all(|(_, call)| {
+                call.filter.is_none()
+                    && !call.distinct
+                    && match (call.kind, &call.arguments[..]) {
+                        (AggregateKind::CountStar, []) => true,
+                        (AggregateKind::Count, [e]) => chain.is_never_null(e),
+                        _ => false,
+                    }
+            });
+            if !all_rows {
+                return None;
+            }
+            chain.count = Some(aggregates.iter().map(|(id, _)| *id).collect());
+            chain.meaning = Vec::new();
+            Some(chain)
+        }
+        _ => None,
+    }
+}
+
+impl Chain {
+    /// Conditions may still be added.
+    fn is_open(&self) -> bool {
+        self.order.is_empty()
+            && self.limit.is_none()
+            && self.offset == 0
+            && self.count.is_none()
+            && !self.is_volatile()
+    }
+
+    /// Whether a column above the scan is volatile. Its expression cannot replace references to it,
+    /// since it would be evaluated once for each of them.
+    fn is_volatile(&self) -> bool {
+        self.meaning.iter().any(|(_, e)| e.is_volatile())
+    }
+
+    fn is_never_null(&self, e: &Expr) -> bool {
+        match e {
+            Expr::Constant(value, _) => !value.is_null(),
+            Expr::Column { id, .. } => self.scan.position(*id).is_some_and(|p| {
+                self.scan.collection.columns[p].not_null || self.scan.collection.is_key(p)
+            }),
+            _ => false,
+        }
+    }
+}
+
+/// Not to be evaluated by a core.
+fn is_outside(e: &Expr) -> bool {
+    e.any(|e| {
+        matches!(
+            e,
+            Expr::Subquery(_)
+                | Expr::Volatile { .. }
+                | Expr::Access { .. }
+                | Expr::Routine { .. }
+                | Expr::Column { outer: true, .. }
+        ) || matches!(e, Expr::Call { function, .. } if std::ptr::eq(*function, &nodedb_expr::function::registry::TID_OF_ROW))
+    })
+}
+
+fn short_path(query: &Query, chain: Chain, given: &Given<'_>) -> Result<Option<Plan>> {
+    let shown: Vec<Expr> = query
+        .columns
+        .iter()
+        .map(|(id, c)| match &chain.count {
+            Some(_) => chain
+                .meaning
+                .iter()
+                .find(|(known, _)| known == id)
+                .map_or_else(|| Expr::column(*id, c.data_type), |(_, e)| e.clone()),
+            None => chain.column(*id, c.data_type),
+        })
+        .collect();
+    let columns = query.columns.iter().map(|(_, c)| c.clone()).collect();
+    if let Some(count) = &chain.count {
+        let counts = count.clone();
+        let expressions = shown
+            .into_iter()
+            .map(|e| positioned(e, &mut |id| counts.contains(&id).then_some(0)))
+            .collect::<Result<Vec<_>>>()?;
+        return Ok(Some(Plan::Set(SetPlan {
+            query: Arc::new(chain.count_query()?),
+            collection: chain.scan.collection.clone(),
+            merge: None,
+            offset: 0,
+            limit: None,
+            projection: Arc::new(Projection::new(columns, expressions)),
+        })));
+    }
+    if let Some(plan) = get_plan(&chain, &shown, &columns, given)? {
+        return Ok(Some(plan));
+    }
+    let Some(planned) = plan_scan(&chain, &shown)? else {
+        return Ok(None);
+    };
+    let ScanPlan {
+        query,
+        merge,
+        expressions,
+    } = planned;
+    Ok(Some(Plan::Set(SetPlan {
+        collection: chain.scan.collection.clone(),
+        query: Arc::new(query),
+        merge,
+        offset: chain.offset,
+        limit: chain.limit,
+        projection: Arc::new(Projection::new(columns, expressions)),
+    })))
+}
+
+/// Rows by full key, in any order (or there is one at most).
+fn get_plan(
+    chain: &Chain,
+    shown: &[Expr],
+    columns: &[nodedb_expr::catalog::ResultColumn],
+    given: &Given<'_>,
+) -> Result<Option<Plan>> {
+    if chain.offset > 0 || chain.limit == Some(0) {
+        return Ok(None);
+    }
+    let found = get_of(&chain.scan, &chain.conjuncts, shown, given.environment)?;
+    let Some((get, expressions)) = found else {
+        return Ok(None);
+    };
+    let several = get.keys.len() > 1;
+    if several && (!chain.order.is_empty() || chain.limit.is_some()) {
+        return Ok(None);
+    }
+    Ok(Some(Plan::Get(GetPlan {
+        collection: chain.scan.collection.clone(),
+        get,
+        projection: Arc::new(Projection::new(columns.to_vec(), expressions)),
+    })))
+}
+
+/// The read by key that a conjunction is, and `shown` over its output columns.
+pub fn get_of(
+    scan: &Scan,
+    conjuncts: &[Expr],
+    shown: &[Expr],
+    environment: &Environment,
+) -> Result<Option<(Get, Vec<Expr>)>> {
+    let Some((keys, rest)) = keys_of(scan, conjuncts.to_vec())? else {
+        return Ok(None);
+    };
+    let mut output = Vec::new();
+    let mut expressions = Vec::new();
+    for e in shown {
+        let Some(e) = output_positions(e.clone(), scan, &mut output) else {
+            return Ok(None);
+        };
+        expressions.push(e);
+    }
+    let filter = match rest.is_empty() {
+        true => None,
+        false => {
+            let rest = Expr::all(rest);
+            if rest
+                .columns()
+                .iter()
+                .any(|(id, _)| scan.position(*id).is_none())
+            {
+                return Ok(None);
+            }
+            let compiled = Compiled::condition(&rest, scan)?;
+            Some(Arc::new(compiled) as Arc<dyn nodedb_bridge::expression::BatchExpression>)
+        }
+    };
+    let mut located = Vec::with_capacity(keys.len());
+    let mut known = HashSet::with_capacity(keys.len());
+    for bytes in keys {
+        let shard = shard_of(&scan.collection, &bytes, environment);
+        if known.insert(bytes.clone()) {
+            located.push((shard, bytes));
+        }
+    }
+    let get = Get {
+        collection: scan.collection.id,
+        keys: located,
+        filter,
+        output: output.into(),
+    };
+    Ok(Some((get, expressions)))
+}
+
+/// Replaces columns by positions in `output`, adding those that are new. `None` when a column is
+/// not one that any read of rows gives.
+fn output_positions(e: Expr, scan: &Scan, output: &mut Vec<OutputColumn>) -> Option<Expr> {
+    positioned(e, &mut |id| {
+        let wanted = if let Some(position) = scan.position(id) {
+            OutputColumn::Column(position)
+        } else {
+            let identity = scan.identity.iter().position(|i| *i == id)?;
+            crate::plan::ROW_IDENTITY[identity].clone()
+        };
+        Some(output.iter().position(|o| *o == wanted).unwrap_or_else(|| {
+            output.push(wanted);
+            output.len() - 1
+        }))
+    })
+    .ok()
+}
+
+/// Keys of several columns that conditions are multiplied out to, at the most.
+const KEYS_MAX: usize = 4096;
+
+/// The keys that a conjunction names, as bytes, and the conditions that are left.
+#[allow(clippy::type_complexity)]
+pub fn keys_of(
+    scan: &Scan,
+    mut conjuncts: Vec<Expr>,
+) -> Result<Option<(Vec<Box<[u8]>>, Vec<Expr>)>> {
+    let collection = &scan.collection;
+    if !collection.has_key() {
+        return Ok(None);
+    }
+    let mut keys: Vec<Vec<u8>> = Vec::new();
+    for (at, column) in collection.key.iter().enumerate() {
+        let (id, data_type) = (scan.columns[*column], collection.columns[*column].data_type);
+        let found = conjuncts
+            .iter()
+            .enumerate()
+            .find_map(|(i, e)| key_values(e, id, &data_type).map(|values| (i, values)));
+        let Some((i, values)) = found else {
+            return Ok(None);
+        };
+        conjuncts.remove(i);
+        if at == 0 {
+            keys = values.iter().map(key::of).collect::<Result<_>>()?;
+            continue;
+        }
+        if keys.len() * values.len() > threshold(KEYS_MAX, 2) {
+            return Ok(None);
+        }
+        let mut longer = Vec::with_capacity(keys.len() * values.len());
+        for key in &keys {
+            for value in &values {
+                let mut bytes = key.clone();
+                key::encode(value, &mut bytes)?;
+                longer.push(bytes);
+            }
+        }
+        keys = longer;
+    }
+    let checked = keys.into_iter().map(|key| {
+        key::check_length(&key)?;
+        Ok(key.into_boxed_slice())
+    });
+    let keys = checked.collect::<Result<_>>()?;
+    Ok(Some((keys, conjuncts)))
+}
+
+/// The column under casts that keep every value apart.
+pub(crate) fn bare_column(e: &Expr) -> Option<ColumnId> {
+    match e {
+        Expr::Column {
+            id, outer: false, ..
+        } => Some(*id),
+        Expr::Cast { operand, to, .. } => {
+            let from = operand.data_type();
+            // A length or a scale cuts or rounds, unless the values have it already.
+            let keeps = from == *to || nodedb_expr::coercion::plain(*to) == *to;
+            let widening = nodedb_expr::coercion::is_integer(from)
+                && (nodedb_expr::coercion::is_integer(*to)
+                    || keeps && matches!(to, DataType::Numeric(_)))
+                || keeps
+                    && nodedb_expr::coercion::plain(from) == nodedb_expr::coercion::plain(*to)
+                    && matches!(
+                        from,
+                        DataType::Text(_)
+                            | DataType::Char(_)
+                            | DataType::Numeric(_)
+                            | DataType::Vector(_)
+                            | DataType::Logical(_)
+                            | DataType::Array(_)
+                            | DataType::Geometry(_)
+                            | DataType::Geography(_)
+                    );
+            widening.then(|| bare_column(operand)).flatten()
+        }
+        _ => None,
+    }
+}
+
+fn key_values(e: &Expr, key: ColumnId, data_type: &DataType) -> Option<Vec<Value>> {
+    let list: Vec<&Value> = match e {
+        Expr::Compare(CompareOp::Eq, l, r) => {
+            let (column, other) = if bare_column(l) == Some(key) {
+                (l, r)
+            } else {
+                (r, l)
+            };
+            if bare_column(column) != Some(key) {
+                return None;
+            }
+            vec![other.constant()?]
+        }
+        Expr::InList(column, list) if bare_column(column) == Some(key) => {
+            list.iter().map(Expr::constant).collect::<Option<_>>()?
+        }
+        Expr::InSet(column, set) if bare_column(column) == Some(key) && !set.is_computed() => {
+            set.values().iter().collect()
+        }
+        _ => return None,
+    };
+    let mut values = Vec::with_capacity(list.len());
+    for value in list {
+        match within(value, data_type)? {
+            Some(value) => values.push(value),
+            // NULL, or a value outside of the column's type: equals no key.
+            None => continue,
+        }
+    }
+    Some(values)
+}
+
+/// A constant as a value of the key's type; `Some(None)` when no key can equal it, `None` when the
+/// comparison is not one within that type.
+fn within(value: &Value, data_type: &DataType) -> Option<Option<Value>> {
+    if value.is_null() {
+        return Some(None);
+    }
+    if let Value::Numeric(n) = value
+        && nodedb_expr::coercion::is_integer(*data_type)
+    {
+        if n.round(0).ok()? != *n {
+            return Some(None);
+        }
+        return Some(value.clone().coerce(data_type).ok());
+    }
+    let given = value.data_type_hint()?;
+    let integers =
+        nodedb_expr::coercion::is_integer(given) && nodedb_expr::coercion::is_integer(*data_type);
+    match nodedb_bridge::op::ordered::exact(value, data_type) {
+        Some(value) => Some(Some(value)),
+        None if integers => Some(None),
+        None => None,
+    }
+}
+
+/// The ranking that an ORDER BY term asks for.
+pub(crate) fn rank_of(scan: &Scan, key: &SortKey) -> Result<Option<RankSpec>> {
+    if let Expr::Column { id, .. } = &key.expr
+        && let Some(extra) = scan.extras.iter().find(|e| e.column == *id && e.is_score())
+    {
+        // Best first is DESC for a score.
+        if !key.descending {
+            return Ok(None);
+        }
+        return Ok(extra_rank(scan, extra)?.map(|rank| RankSpec {
+            index: Some(extra.index.id),
+            rank,
+        }));
+    }
+    if key.descending || key.nulls_first {
+        return Ok(None);
+    }
+    let Some(call) = call_of(scan, &key.expr) else {
+        return Ok(None);
+    };
+    check_dimensions(scan, &call)?;
+    for index in scan.indexes.iter() {
+        let Some(contract) = contract(&index.method) else {
+            continue;
+        };
+        if let Some(rank) = (contract.rank)(&scan.collection, index, &call)? {
+            return Ok(Some(RankSpec {
+                index: Some(index.id),
+                rank,
+            }));
+        }
+    }
+    // Without an index every allowed row is scored from its column.
+    let rank = nodedb_bridge::op::vector::rank_of(&call);
+    Ok(rank.map(|rank| RankSpec {
+        index: None,
+        rank: IndexRank::Vector(rank),
+    }))
+}
+
+/// A distance between vectors of other dimensions fails here, before a core is asked for it.
+fn check_dimensions(scan: &Scan, call: &Call) -> Result<()> {
+    let (mut declared, mut given) = (None, None);
+    for argument in &call.arguments {
+        match argument {
+            Argument::Column(c) => declared = Some(scan.collection.columns[*c].data_type),
+            Argument::Constant(query) => given = vector::as_elements(query).map(|v| v.len()),
+            Argument::Relation => {}
+        }
+    }
+    match (declared, given) {
+        (Some(of), Some(given)) if let Some(length) = of.length() => {
+            vector::check_same_as(&of.catalog_name(), length as usize, given)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// What a text search asks of its index. Fails with 55000 if the index is invalid.
+pub(crate) fn extra_call(extra: &Extra) -> Result<Call> {
+    if extra.index.state == nodedb_types::schema::IndexState::Invalid {
+        return Err(extra.index.invalid());
+    }
+    let target = match extra.on_column {
+        Some(column) => Argument::Column(column),
+        None => Argument::Relation,
+    };
+    let query = extra.query.constant().cloned().unwrap_or(Value::Null);
+    Ok(Call {
+        name: extra.function.name.to_owned(),
+        arguments: vec![target, Argument::Constant(query)],
+    })
+}
+
+pub(crate) fn extra_rank(scan: &Scan, extra: &Extra) -> Result<Option<IndexRank>> {
+    let Some(contract) = CONTRACTS.iter().find(|c| {
+        c.method == extra.index.method || c.aliases.contains(&extra.index.method.as_str())
+    }) else {
+        return Ok(None);
+    };
+    if scan.is_fenced {
+        let what = match scan.collection.history_columns() {
+            None => "the score of a text search under a row policy that needs more than the row",
+            Some(_) => {
+                "the score of a text search under a system time or a row policy with a subquery or a call"
+            }
+        };
+        return Err(Failure::unsupported(what));
+    }
+    let mut rank = (contract.rank)(&scan.collection, &extra.index, &extra_call(extra)?)?;
+    if let (Some(IndexRank::Text(rank)), Some(allowed)) = (&mut rank, &scan.allowed) {
+        // Scores are as if there were no other rows.
+        let mut sources = Sources::new(scan);
+        let set = sources.set_of_all(allowed.clone().conjuncts())?;
+        let rows = SetQuery::count(scan.collection.id, sources.list, set);
+        rank.of = Some(Counted(Arc::new(rows)));
+    }
+    Ok(rank)
+}
+
+/// An expression as engines are asked about it: a comparison, list, range or function over one
+/// column of the collection and constants.
+pub(crate) fn call_of(scan: &Scan, e: &Expr) -> Option<Call> {
+    let argument = |e: &Expr| match e {
+        Expr::Constant(value, _) => Some(Argument::Constant(value.clone())),
+        other => bare_column(other)
+            .and_then(|id| scan.position(id))
+            .map(Argument::Column),
+    };
+    let (name, arguments) = match e {
+        Expr::Compare(op, l, r) => {
+            let (l, r) = (argument(l)?, argument(r)?);
+            if matches!(l, Argument::Column(_)) {
+                (op.symbol().to_owned(), vec![l, r])
+            } else {
+                (op.flipped().symbol().to_owned(), vec![r, l])
+            }
+        }
+        Expr::InList(operand, list) => {
+            let mut arguments = vec![argument(operand)?];
+            for item in list {
+                arguments.push(argument(item)?);
+            }
+            ("in".to_owned(), arguments)
+        }
+        // A NULL in it makes unknown what is not found, which an index does not say.
+        Expr::InSet(operand, set) if !set.has_null() && !set.is_computed() => {
+            let mut arguments = vec![argument(operand)?];
+            arguments.extend(set.values().iter().cloned().map(Argument::Constant));
+            ("in".to_owned(), arguments)
+        }
+        Expr::IsNull(operand) => ("is null".to_owned(), vec![argument(operand)?]),
+        Expr::Call {
+            function,
+            arguments,
+            ..
+        } => {
+            let arguments = arguments.iter().map(argument).collect::<Option<Vec<_>>>()?;
+            (function.name.to_owned(), arguments)
+        }
+        _ => return None,
+    };
+    let columns = arguments
+        .iter()
+        .filter(|a| matches!(a, Argument::Column(_)))
+        .count();
+    (columns == 1).then_some(Call { name, arguments })
+}
+
+/// Merge keys for an order of a scan whose output is `output`.
+pub(crate) fn merge_keys(
+    order: &Order,
+    output: &mut Vec<OutputColumn>,
+    scan: &Scan,
+) -> Option<Merge> {
+    let mut place = |wanted: OutputColumn| {
+        output.iter().position(|o| *o == wanted).unwrap_or_else(|| {
+            output.push(wanted);
+            output.len() - 1
+        })
+    };
+    let key = |place: &mut dyn FnMut(OutputColumn) -> usize, descending: bool| MergeKey {
+        column: place(OutputColumn::Key),
+        data_type: DataType::Bytea,
+        descending,
+        nulls_first: false,
+    };
+    let keys = match order {
+        Order::Any => return None,
+        Order::Key(direction) => vec![key(&mut place, *direction == Direction::Descending)],
+        Order::Index {
+            index,
+            columns,
+            direction,
+            ..
+        } => {
+            let index = scan.indexes.iter().find(|i| i.id == *index)?;
+            let column = |(at, column): (usize, &usize)| {
+                let order = match direction {
+                    Direction::Ascending => index.walk_order(at),
+                    Direction::Descending => index.walk_order(at).reversed(),
+                };
+                MergeKey {
+                    column: place(OutputColumn::Column(*column)),
+                    data_type: scan.collection.columns[*column].data_type.unrounded(),
+                    descending: order.descending,
+                    nulls_first: order.nulls_first,
+                }
+            };
+            let columns = index.columns.iter().take(*columns);
+            let mut keys: Vec<_> = columns.enumerate().map(column).collect();
+            keys.push(key(&mut place, false));
+            keys
+        }
+        Order::Rank(spec) => {
+            let descending = matches!(spec.rank, IndexRank::Text(_));
+            vec![
+                MergeKey {
+                    column: place(OutputColumn::Score),
+                    data_type: DataType::Float8,
+                    descending,
+                    nulls_first: false,
+                },
+                key(&mut place, false),
+            ]
+        }
+    };
+    Some(Merge { keys })
+}

@@ -1,0 +1,70 @@
+//! Plans the queries that a write or a lock can describe only while it runs.
+
+use std::sync::Arc;
+
+use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::fold::Given;
+use nodedb_expr::rel::{Rel, VirtualRef};
+use nodedb_types::{DataType, Result, Value, budget};
+
+use crate::access;
+use crate::plan::relational::RelationalPlan;
+use crate::plan::{
+    CheckQueries, Checked, CheckedRows, LockPlan, Plan, RowsTable, WriteSource, put_rows, trigger,
+};
+
+impl LockPlan {
+    /// Reads the first `most` rows, or all.
+    pub fn read(&self, most: Option<u64>) -> Result<Plan> {
+        let mut query = self.query.clone();
+        if let Some(most) = most {
+            let most = i64::try_from(most).unwrap_or(i64::MAX);
+            query.rel = Rel::Limit {
+                input: Box::new(query.rel),
+                limit: Some(Expr::Constant(Value::Int8(most), DataType::Int8)),
+                offset: None,
+            };
+        }
+        let given = Given::new(&self.parameters, &self.environment);
+        access::plan_query(query, &given)
+    }
+}
+
+impl CheckQueries {
+    /// The plan that finds a violation among `rows`. Give its result to [`CheckQueries::verify`].
+    pub fn plan(&self, kind: Checked, rows: CheckedRows) -> Result<Plan> {
+        let mut query = self.query(kind)?.query.clone();
+        let table = VirtualRef {
+            name: self.collection.name.to_string(),
+            table: Arc::new(RowsTable {
+                collection: self.collection.clone(),
+                rows,
+            }),
+        };
+        budget::scope(|| {
+            put_rows(&mut query.rel, table);
+            access::plan_query(query, &Given::new(&self.parameters, &self.environment))
+        })
+    }
+}
+
+impl Plan {
+    /// What of it the relational executor runs.
+    pub fn into_relational(self) -> Option<RelationalPlan> {
+        match self {
+            Plan::Get(_) | Plan::Set(_) => None,
+            Plan::Relational(plan) => Some(*plan),
+            Plan::Lock(lock) => lock.read(lock.limit).ok()?.into_relational(),
+            Plan::Write(write) => match write.source {
+                WriteSource::Keyed(_) | WriteSource::Ready { .. } | WriteSource::Partitions(_) => {
+                    None
+                }
+                WriteSource::Read { read, .. } => read.into_relational(),
+                WriteSource::RowByRow(rows) => match rows.input {
+                    trigger::Input::Ready(_) => None,
+                    trigger::Input::Read(read) => read.into_relational(),
+                },
+            },
+        }
+    }
+}

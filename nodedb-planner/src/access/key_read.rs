@@ -1,0 +1,186 @@
+//! Reads of one row by its key, planned once.
+//!
+//! `SELECT columns FROM collection WHERE key = $1` is the statement that clients run most, and
+//! planning it would cost more than reading the row. What such a plan consists of besides the key's
+//! value is the same for every run, so it is worked out when the statement is bound. What does not
+//! have exactly this form is planned by the rules in general, which give the same plan for it.
+
+use std::sync::Arc;
+
+use nodedb_bridge::plan::{Get, GetRow, OutputColumn};
+use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::fold::Given;
+use nodedb_expr::expr::scalar::is_same_in_arrow;
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::rel::{Query, Scan};
+use nodedb_types::{Collection, DataType, Result, Value, key};
+
+use super::{bare_column, chain_of, output_positions, within};
+use crate::plan::{GetPlan, Projection, shard_of};
+
+/// A read by key that lacks the key's value only.
+pub struct KeyRead {
+    collection: Arc<Collection>,
+    key: FixedKey,
+    output: Arc<[OutputColumn]>,
+    projection: Arc<Projection>,
+    /// Positions of the columns shown; `None` when not every one is the row's own value.
+    shown: Option<Arc<[usize]>>,
+}
+
+/// A whole key whose values are parameters or constants, each with the type of its column.
+pub struct FixedKey(Vec<(Expr, DataType)>);
+
+impl FixedKey {
+    /// The key that these conditions name, if they say nothing else.
+    pub fn of(scan: &Scan, conjuncts: &[Expr]) -> Option<FixedKey> {
+        let collection = &scan.collection;
+        if !collection.has_key() || conjuncts.len() != collection.key.len() {
+            return None;
+        }
+        let given = |position: &usize| {
+            let column = Some(scan.columns[*position]);
+            let value = conjuncts.iter().find_map(|e| match e {
+                Expr::Compare(CompareOp::Eq, l, r) if bare_column(l) == column => Some(&**r),
+                Expr::Compare(CompareOp::Eq, l, r) if bare_column(r) == column => Some(&**l),
+                _ => None,
+            })?;
+            let is_fixed = matches!(value, Expr::Parameter(..) | Expr::Constant(..));
+            is_fixed.then(|| (value.clone(), collection.columns[*position].data_type))
+        };
+        collection
+            .key
+            .iter()
+            .map(given)
+            .collect::<Option<_>>()
+            .map(FixedKey)
+    }
+
+    /// The bytes of the key. `None` when no row can have it, or a value cannot be compared as a key: the
+    /// rules in general find a plan then.
+    pub fn bytes(&self, parameters: &[Value]) -> Result<Option<Box<[u8]>>> {
+        let mut key = Vec::new();
+        for (given, column_type) in &self.0 {
+            let value = match given {
+                Expr::Parameter(index, data_type) => match parameters.get(*index) {
+                    Some(value) => value.clone().coerce(data_type)?,
+                    None => return Ok(None),
+                },
+                Expr::Constant(value, _) => value.clone(),
+                _ => return Ok(None),
+            };
+            let Some(Some(value)) = within(&value, column_type) else {
+                return Ok(None);
+            };
+            push_key(&mut key, &value)?;
+        }
+        key::check_length(&key)?;
+        Ok(Some(key.into_boxed_slice()))
+    }
+}
+
+impl KeyRead {
+    /// The read that a query is whatever its parameters are, if it is one.
+    pub fn of(query: &Query) -> Option<KeyRead> {
+        let chain = chain_of(&query.rel)?;
+        let scan = &chain.scan;
+        let plain = chain.count.is_none()
+            && chain.order.is_empty()
+            && chain.limit.is_none()
+            && chain.offset == 0
+            && scan.extras.is_empty();
+        let key = FixedKey::of(scan, &chain.conjuncts).filter(|_| plain)?;
+        let mut output = Vec::new();
+        let mut positions = Vec::with_capacity(query.columns.len());
+        let mut expressions = Vec::with_capacity(query.columns.len());
+        for (id, shown) in &query.columns {
+            let e = chain.column(*id, shown.data_type);
+            let Expr::Column {
+                id, outer: false, ..
+            } = &e
+            else {
+                return None;
+            };
+            positions.push(scan.position(*id).filter(|position| {
+                let data_type = &scan.collection.columns[*position].data_type.unrounded();
+                *data_type == shown.data_type
+                    && shown.shown_as.is_none()
+                    && is_same_in_arrow(data_type)
+            }));
+            expressions.push(output_positions(e, scan, &mut output)?);
+        }
+        let columns = query.columns.iter().map(|(_, c)| c.clone()).collect();
+        let projection = Projection::new(columns, expressions);
+        // A core would copy each repetition into the row that it sends.
+        let shown = positions.into_iter().collect::<Option<_>>();
+        let shown = shown.filter(|_| !projection.repeats_columns());
+        Some(KeyRead {
+            collection: scan.collection.clone(),
+            key,
+            output: output.into(),
+            projection: Arc::new(projection),
+            shown,
+        })
+    }
+
+    /// The read of the row alone; `None` when it needs the plan, or when no row can have the key.
+    pub fn row(&self, parameters: &[Value], key_seed: u64, shards: u16) -> Result<Option<GetRow>> {
+        let Some(columns) = &self.shown else {
+            return Ok(None);
+        };
+        let Some(key) = self.key.bytes(parameters)? else {
+            return Ok(None);
+        };
+        Ok(Some(GetRow {
+            collection: self.collection.id,
+            shard: self.collection.shard_of(&key, key_seed, shards),
+            key,
+            columns: columns.clone(),
+        }))
+    }
+
+    /// The plan for one execution; `None` when the value cannot be compared as a key, so that the
+    /// rules in general have to find a plan.
+    pub fn instantiate(&self, given: &Given<'_>) -> Result<Option<GetPlan>> {
+        let mut key = Some(Vec::new());
+        for (e, column_type) in &self.key.0 {
+            let Some(value) = within(&given.value(e)?, column_type) else {
+                return Ok(None);
+            };
+            // NULL and values outside of the column's type equal no key.
+            key = match (key, value) {
+                (Some(mut key), Some(value)) => {
+                    push_key(&mut key, &value)?;
+                    Some(key)
+                }
+                _ => None,
+            };
+        }
+        let mut keys = Vec::with_capacity(1);
+        if let Some(key) = key {
+            key::check_length(&key)?;
+            let key = key.into_boxed_slice();
+            keys.push((shard_of(&self.collection, &key, given.environment), key));
+        }
+        Ok(Some(GetPlan {
+            collection: self.collection.clone(),
+            get: Get {
+                collection: self.collection.id,
+                keys,
+                filter: None,
+                output: self.output.clone(),
+            },
+            projection: self.projection.clone(),
+        }))
+    }
+}
+
+/// Puts the bytes of another column's value behind those of a key.
+fn push_key(key: &mut Vec<u8>, value: &Value) -> Result<()> {
+    match key.is_empty() {
+        // As long as it is, no more.
+        true => *key = key::of(value)?,
+        false => key::encode(value, key)?,
+    }
+    Ok(())
+}

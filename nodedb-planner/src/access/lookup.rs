@@ -1,0 +1,164 @@
+//! Lookups: how a scan finds the rows of keys that the statement has computed, and up to how many keys that is cheaper
+//! than reading all rows.
+//!
+//! An index that has all the columns that a query reads comes first, because the cores then read no row. Next come the
+//! primary key and the narrowest ordered index.
+
+use std::sync::Arc;
+
+use nodedb_bridge::op::IndexOp;
+use nodedb_bridge::op::ordered::{List, Op, readable_columns};
+use nodedb_bridge::plan::{KeyList, SetQuery, SortedKeys, Source};
+use nodedb_expr::rel::Scan;
+use nodedb_types::{DataType, Index, IndexId, Result, Value, threshold};
+
+use super::within;
+
+/// So many keys are looked up in a table of any size.
+pub const FEW_KEYS: usize = 1024;
+
+/// Rows of the row store that a scan tests in the time of one lookup: of a whole key on its shard, and on each shard of
+/// an index value or of the first column of a key.
+const ROWS_PER_KEY: u64 = 4;
+const ROWS_PER_INDEX_VALUE: u64 = 2;
+const ROWS_PER_KEY_PREFIX: u64 = 12;
+/// How many times faster columns are scanned.
+const COLUMNAR_SPEED: u64 = 16;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Lookup {
+    /// The column is the primary key.
+    Key,
+    /// It is the first of the primary key's columns.
+    KeyPrefix,
+    Index(IndexId),
+    /// An index-only read.
+    Covering(IndexId),
+}
+
+/// The ordered indexes that begin with a column.
+fn indexes(scan: &Scan, column: usize) -> impl Iterator<Item = &Index> {
+    let all = scan.indexes.iter().map(|index| &**index);
+    all.filter(move |index| index.method == "btree" && index.columns.first() == Some(&column))
+}
+
+/// Whether the entries of an index have the values of these columns.
+pub fn covers(scan: &Scan, index: IndexId, columns: &[usize]) -> bool {
+    let found = scan.indexes.iter().find(|known| known.id == index);
+    found.is_some_and(|index| {
+        let readable = &index.columns[..readable_columns(&scan.collection, index)];
+        index.columns.len() > 1 && columns.iter().all(|column| readable.contains(column))
+    })
+}
+
+/// The narrowest index that begins with a column and has all that a query reads.
+fn covering(scan: &Scan, column: usize, query: &SetQuery) -> Option<IndexId> {
+    let mut wide = indexes(scan, column)
+        .filter(|index| index.columns.len() > 1)
+        .peekable();
+    wide.peek()?;
+    let read = query.columns_read()?;
+    let covering = wide.filter(|index| covers(scan, index.id, &read));
+    Some(covering.min_by_key(|index| index.columns.len())?.id)
+}
+
+impl Lookup {
+    /// For the column at a position of the collection.
+    pub fn of(scan: &Scan, column: usize) -> Option<Lookup> {
+        let collection = &scan.collection;
+        let is_key = collection.has_primary_key() && collection.key.first() == Some(&column);
+        if is_key && collection.key.len() == 1 && scan.shards.is_some() {
+            return Some(Lookup::Key);
+        }
+        let narrowest = indexes(scan, column).min_by_key(|index| index.columns.len());
+        let by_index = narrowest.map(|index| Lookup::Index(index.id));
+        by_index.or(is_key.then_some(Lookup::KeyPrefix))
+    }
+
+    /// The same for keys that are to be added to a query.
+    pub fn in_query(scan: &Scan, column: usize, query: &SetQuery) -> Option<Lookup> {
+        let is_expression = |at: usize| matches!(query.sources[at], Source::Expression(_));
+        let is_first = query
+            .conjuncts()
+            .is_some_and(|mut all| all.all(is_expression));
+        let covering = is_first.then(|| covering(scan, column, query)).flatten();
+        covering
+            .map(Lookup::Covering)
+            .or_else(|| Lookup::of(scan, column))
+    }
+
+    /// With more keys a scan of the table's `rows` is cheaper. `is_selective`: the keys are likely to match only a part
+    /// of the rows.
+    pub fn keys_max(self, scan: &Scan, rows: Option<u64>, is_selective: bool) -> usize {
+        let shards = u64::from(scan.shards.map_or(1, |(shards, _)| shards));
+        let speed = match scan.collection.engine.has_columns() {
+            true if !is_selective && self != Lookup::Key => return threshold(FEW_KEYS, 1),
+            true => COLUMNAR_SPEED,
+            false => 1,
+        };
+        let rows_per_key = match self {
+            Lookup::Key => ROWS_PER_KEY,
+            Lookup::KeyPrefix => ROWS_PER_KEY_PREFIX * shards,
+            Lookup::Index(_) => ROWS_PER_INDEX_VALUE * shards,
+            // At the worst it is one pass over the index.
+            Lookup::Covering(_) => 1,
+        };
+        let most = rows.map_or(u64::MAX, |rows| rows / (rows_per_key * speed));
+        usize::try_from(most)
+            .unwrap_or(usize::MAX)
+            .max(threshold(FEW_KEYS, 1))
+    }
+
+    pub fn source(self, scan: &Scan, keys: SortedKeys) -> Source {
+        let listed = |keys| Op::Listed(List::of_sorted(keys));
+        match (self, scan.shards) {
+            (Lookup::Key, Some((shards, seed))) => {
+                Source::KeyList(Arc::new(KeyList::of_sorted(keys, shards, seed)))
+            }
+            (Lookup::Key | Lookup::KeyPrefix, _) => Source::Keys(listed(keys)),
+            (Lookup::Index(index) | Lookup::Covering(index), _) => Source::Index {
+                index,
+                op: IndexOp::Ordered(listed(keys)),
+            },
+        }
+    }
+}
+
+/// The keys of a column's type that equal these values. `None` if they are not compared within that type.
+pub fn keys_of_values<'v>(
+    values: impl IntoIterator<Item = &'v Value>,
+    data_type: &DataType,
+) -> Result<Option<SortedKeys>> {
+    let mut own = Vec::new();
+    for value in values {
+        match within(value, data_type) {
+            Some(value) => own.extend(value),
+            None => return Ok(None),
+        }
+    }
+    SortedKeys::of_values(&own).map(Some)
+}
+
+/// Moves the only lookup of a query to an index that has all the columns that the query reads, if there is one.
+pub(crate) fn prefer_covering(scan: &Scan, query: &mut SetQuery) {
+    let Some(at) = query.sole_lookup() else {
+        return;
+    };
+    let (column, op) = match &query.sources[at] {
+        Source::Keys(op) => (scan.collection.key.first(), op),
+        Source::Index {
+            index,
+            op: IndexOp::Ordered(op),
+        } => {
+            let found = scan.indexes.iter().find(|known| known.id == *index);
+            (found.and_then(|index| index.columns.first()), op)
+        }
+        _ => return,
+    };
+    if let (Some(column), Op::In(_) | Op::Listed(_)) = (column, op)
+        && let Some(index) = covering(scan, *column, query)
+    {
+        let op = IndexOp::Ordered(op.clone());
+        query.sources[at] = Source::Index { index, op };
+    }
+}

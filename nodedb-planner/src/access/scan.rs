@@ -1,0 +1,303 @@
+//! Plans a chain of operators as one set query, for the short path or for a scan of the relational
+//! executor.
+
+use nodedb_bridge::plan::{Direction, Hints, Order, Output, OutputColumn, SetExpr, SetQuery};
+use nodedb_expr::expr::compiled::positioned;
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::rel::hints::shared_set;
+use nodedb_expr::rel::{Scan, SortKey};
+use nodedb_types::{DataType, Failure, Result, Value};
+
+use super::expression_index::IndexedExpressions;
+use super::lookup::prefer_covering;
+use super::{Chain, Sources, bare_column, composite, extra_rank, merge_keys, rank_of};
+use crate::plan::Merge;
+
+/// A set query and what is made of its output.
+pub struct ScanPlan {
+    pub query: SetQuery,
+    pub merge: Option<Merge>,
+    /// Over the query's output columns.
+    pub expressions: Vec<Expr>,
+}
+
+/// What a scan must give, before it is a set query.
+pub struct ScanRequest<'a> {
+    pub scan: &'a Scan,
+    pub conjuncts: Vec<Expr>,
+    pub order: Order,
+    /// The expression that the ranking computes.
+    pub ranked: Option<Expr>,
+    pub limit: Option<u64>,
+}
+
+/// The set query of a chain; `None` when its order is not one that cores know.
+pub fn plan_scan(chain: &Chain, shown: &[Expr]) -> Result<Option<ScanPlan>> {
+    let limited = chain.limit.is_some();
+    let indexed = IndexedExpressions::of(&chain.scan, &chain.conjuncts);
+    let keys = chain.order.iter().map(|key| SortKey {
+        expr: indexed.value(key.expr.clone()),
+        ..key.clone()
+    });
+    let keys: Vec<SortKey> = keys.collect();
+    if !keys
+        .iter()
+        .all(|key| nodedb_types::key::is_in_order(&key.expr.data_type()))
+    {
+        return Ok(None);
+    }
+    let Some((order, ranked)) = order_of(&chain.scan, &chain.conjuncts, &keys, limited)? else {
+        return Ok(None);
+    };
+    // A score needs a ranking by it. Another order, or a limit, is left to the executor.
+    let is_other_score = |(id, _): (ColumnId, DataType)| {
+        let mut extras = chain.scan.extras.iter();
+        extras.any(|extra| extra.column == id && extra.is_score())
+            && ranked.as_ref().and_then(bare_column) != Some(id)
+    };
+    if (limited || !keys.is_empty()) && shown.iter().flat_map(Expr::columns).any(is_other_score) {
+        return Ok(None);
+    }
+    let request = ScanRequest {
+        scan: &chain.scan,
+        conjuncts: chain.conjuncts.clone(),
+        order,
+        ranked,
+        limit: chain.limit.map(|l| l.saturating_add(chain.offset)),
+    };
+    let mut planned = request.plan(shown.to_vec())?;
+    planned.query.hints.is_scored_only = chain.scan.hints.is_scored_only;
+    Ok(Some(planned))
+}
+
+/// Whether terms put rows in the order of their keys; whatever is behind the whole key orders nothing.
+pub(super) fn is_by_key(scan: &Scan, terms: &[SortKey], descending: bool) -> bool {
+    let columns = scan.collection.key.iter().map(|k| scan.columns[*k]);
+    let hidden = (!scan.collection.has_key()).then(|| scan.identity[3]);
+    let mut terms = terms.iter().zip(columns.chain(hidden));
+    terms.all(|(term, id)| bare_column(&term.expr) == Some(id) && term.descending == descending)
+}
+
+/// The order of a set query for ORDER BY terms, and the expression that is its score.
+fn order_of(
+    scan: &Scan,
+    conjuncts: &[Expr],
+    keys: &[SortKey],
+    limited: bool,
+) -> Result<Option<(Order, Option<Expr>)>> {
+    let Some(first) = keys.first() else {
+        return Ok(Some((Order::Any, None)));
+    };
+    // That of an index over several columns is the first choice where a walk along it sees only the
+    // rows with some values, and else the last.
+    let along = match limited {
+        true => composite::order(scan, conjuncts, keys)?,
+        false => None,
+    };
+    let is_narrow = along.as_ref().is_some_and(|along| along.fixed > 0);
+    let along = along.map(|along| (along.order, None));
+    if is_narrow {
+        return Ok(along);
+    }
+    let direction = if first.descending {
+        Direction::Descending
+    } else {
+        Direction::Ascending
+    };
+    if scan.collection.has_primary_key() && is_by_key(scan, keys, first.descending) {
+        return Ok(Some((Order::Key(direction), None)));
+    }
+    let first_column = bare_column(&first.expr);
+    // Everything but the key in its natural order would need a sort of all rows.
+    if !is_by_key(scan, &keys[1..], false) || !limited {
+        return Ok(along);
+    }
+    if let Some(spec) = rank_of(scan, first)? {
+        return Ok(Some((Order::Rank(spec), Some(first.expr.clone()))));
+    }
+    let position = first_column.and_then(|id| scan.position(id));
+    let index = scan
+        .indexes
+        .iter()
+        .find(|i| i.method == "btree" && i.is_natural() && position == Some(i.columns[0]));
+    match index {
+        Some(index) if first.nulls_first == first.descending => Ok(Some((
+            Order::Index {
+                index: index.id,
+                columns: 1,
+                direction,
+                within: None,
+            },
+            None,
+        ))),
+        _ => Ok(along),
+    }
+}
+
+impl ScanRequest<'_> {
+    /// Makes the set query that gives `shown`.
+    pub fn plan(mut self, shown: Vec<Expr>) -> Result<ScanPlan> {
+        let mut sources = Sources::new(self.scan);
+        sources.walks_keys = matches!(self.order, Order::Key(_)) && self.limit.is_some();
+        let hints = hints_of(self.scan, &self.conjuncts);
+        let indexed = IndexedExpressions::of(self.scan, &self.conjuncts);
+        let shown: Vec<Expr> = shown.into_iter().map(|e| indexed.value(e)).collect();
+        let conjuncts = std::mem::take(&mut self.conjuncts).into_iter();
+        let conjuncts = conjuncts.map(|e| indexed.term(e)).collect();
+        let set = sources.set_of_all(conjuncts)?;
+        self.order_for_scores(&shown)?;
+        let mut output = Vec::new();
+        let mut expressions = Vec::with_capacity(shown.len());
+        for e in shown {
+            expressions.push(self.output(e, &mut sources, &mut output)?);
+        }
+        let merge = merge_keys(&self.order, &mut output, self.scan);
+        // A score needs its ranking, also of no rows.
+        if set == SetExpr::Nothing && !output.contains(&OutputColumn::Score) {
+            self.order = Order::Any;
+        }
+        let mut query = SetQuery {
+            collection: self.scan.collection.id,
+            shard: None,
+            sources: sources.list,
+            set,
+            order: self.order,
+            limit: self.limit,
+            output: Output::Rows(output),
+            explain: false,
+            hints,
+        };
+        prefer_covering(self.scan, &mut query);
+        Ok(ScanPlan {
+            query,
+            merge,
+            expressions,
+        })
+    }
+
+    /// A score in the output needs a ranking by it.
+    fn order_for_scores(&mut self, shown: &[Expr]) -> Result<()> {
+        let mut wanted: Option<ColumnId> = None;
+        for e in shown {
+            for (id, _) in e.columns() {
+                let score = self
+                    .scan
+                    .extras
+                    .iter()
+                    .any(|x| x.column == id && x.is_score());
+                let ranks =
+                    |ranked: &Expr| matches!(ranked, Expr::Column { id: by, .. } if *by == id);
+                if !score || self.ranked.as_ref().is_some_and(ranks) {
+                    continue;
+                }
+                if wanted.is_some_and(|w| w != id) || self.ranked.is_some() {
+                    return Err(Failure::unsupported(
+                        "more than one ranking of a collection in one query",
+                    ));
+                }
+                wanted = Some(id);
+            }
+        }
+        let Some(id) = wanted else {
+            return Ok(());
+        };
+        if !matches!(self.order, Order::Any) || self.limit.is_some() {
+            return Err(Failure::unsupported(
+                "a text score together with another order of the same rows",
+            ));
+        }
+        let extra = self
+            .scan
+            .extras
+            .iter()
+            .find(|x| x.column == id)
+            .ok_or_else(|| Failure::internal("a score without its call"))?;
+        if let Some(rank) = extra_rank(self.scan, extra)? {
+            self.order = Order::Rank(nodedb_bridge::plan::RankSpec {
+                index: Some(extra.index.id),
+                rank,
+            });
+            self.ranked = Some(Expr::column(id, DataType::Float8));
+        }
+        Ok(())
+    }
+
+    /// An expression over the output columns.
+    fn output(
+        &self,
+        e: Expr,
+        sources: &mut Sources<'_>,
+        output: &mut Vec<OutputColumn>,
+    ) -> Result<Expr> {
+        // The ranker has computed this one already.
+        let score = ColumnId(u32::MAX);
+        let e = match &self.ranked {
+            Some(ranked) => e.replace(&|part| {
+                (matches!(part, Expr::Call { .. } | Expr::Column { .. })
+                    && part.is_equivalent(ranked))
+                .then(|| Expr::column(score, DataType::Float8))
+            }),
+            None => e,
+        };
+        // A NULL text query is unknown for every row, and so is its score.
+        let mut nulls = Vec::new();
+        for (id, data_type) in e.columns() {
+            if let Some(extra) = self.scan.extras.iter().find(|x| x.column == id)
+                && extra.query.constant().is_some_and(Value::is_null)
+            {
+                nulls.push((id, data_type));
+            }
+        }
+        let e = e.replace(&|part| match part {
+            Expr::Column { id, .. } => nulls
+                .iter()
+                .find(|(n, _)| n == id)
+                .map(|(_, t)| Expr::Constant(Value::Null, *t)),
+            _ => None,
+        });
+        let mut failure = None;
+        let positioned = positioned(e, &mut |id| {
+            let wanted = match self.wanted(id, score, sources) {
+                Ok(wanted) => wanted?,
+                Err(why) => {
+                    failure = Some(why);
+                    return None;
+                }
+            };
+            Some(output.iter().position(|o| *o == wanted).unwrap_or_else(|| {
+                output.push(wanted);
+                output.len() - 1
+            }))
+        });
+        match failure {
+            Some(failure) => Err(failure),
+            None => positioned,
+        }
+    }
+
+    fn wanted(
+        &self,
+        id: ColumnId,
+        score: ColumnId,
+        sources: &mut Sources<'_>,
+    ) -> Result<Option<OutputColumn>> {
+        if id == score {
+            return Ok(Some(OutputColumn::Score));
+        }
+        if let Some(position) = self.scan.position(id) {
+            return Ok(Some(OutputColumn::Column(position)));
+        }
+        if let Some(at) = self.scan.identity.iter().position(|i| *i == id) {
+            return Ok(Some(crate::plan::ROW_IDENTITY[at].clone()));
+        }
+        Ok(sources.truth(id)?.map(OutputColumn::Truth))
+    }
+}
+
+/// The hints of a query for the rows of `scan` that meet these conditions.
+pub(super) fn hints_of(scan: &Scan, conjuncts: &[Expr]) -> Hints {
+    Hints {
+        shared: shared_set(scan, conjuncts),
+        is_scored_only: false,
+    }
+}

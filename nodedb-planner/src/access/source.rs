@@ -1,0 +1,495 @@
+//! Conditions as sources of a set query.
+
+use std::sync::Arc;
+
+use nodedb_bridge::op::{contract, inverted, ordered, spatial};
+use nodedb_bridge::plan::{KeyList, SetExpr, Source};
+use nodedb_expr::array::is_array;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::compiled::Compiled;
+use nodedb_expr::expr::list::ConstantSet;
+use nodedb_expr::rel::{ColumnId, Extra, Scan};
+use nodedb_types::{DataType, Failure, Index, Result, Value};
+
+use super::lookup::{Lookup, keys_of_values};
+use super::{bare_column, call_of, composite, extra_call, keys_of, slice};
+
+/// The sources of a set query under construction.
+pub(crate) struct Sources<'a> {
+    scan: &'a Scan,
+    pub list: Vec<Source>,
+    /// The conditions that each source stands for, so that one asked twice is one source.
+    asked: Vec<Asked>,
+    /// The query walks along the key up to a limit, so a condition on the key says where to begin.
+    pub walks_keys: bool,
+}
+
+/// Whether it matters that a condition is unknown, or unknown is as good as false.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unknown {
+    Matters,
+    IsFalse,
+}
+
+/// A condition and the source that an index has for it.
+type Answered = (Expr, Option<Source>);
+
+/// Conditions that one source answers together: mostly one.
+struct Asked(Vec<Expr>);
+
+impl Asked {
+    fn is(&self, conditions: &[Expr]) -> bool {
+        let same = |(mine, other): (&Expr, &Expr)| mine.is_equivalent(other);
+        self.0.len() == conditions.len() && self.0.iter().zip(conditions).all(same)
+    }
+}
+
+impl<'a> Sources<'a> {
+    pub(crate) fn new(scan: &'a Scan) -> Sources<'a> {
+        Sources {
+            scan,
+            list: Vec::new(),
+            asked: Vec::new(),
+            walks_keys: false,
+        }
+    }
+
+    /// The set of rows for which every condition is true.
+    pub(crate) fn set_of_all(&mut self, conjuncts: Vec<Expr>) -> Result<SetExpr> {
+        let known = conjuncts.into_iter().map(|e| self.without_null_queries(e));
+        let known: Vec<Expr> = known.map(without_null_keys).collect::<Result<_>>()?;
+        let scan = self.scan;
+        // Conditions on all columns of a key are one on the key. That on a single one is found below.
+        if scan.collection.key.len() > 1
+            && let Some((shards, seed)) = scan.shards
+            && let Some((keys, rest)) = keys_of(scan, Vec::clone(&known))?
+        {
+            let placed = keys
+                .into_iter()
+                .map(|key| (scan.collection.shard_of(&key, seed, shards), key));
+            self.list
+                .push(Source::KeyList(Arc::new(KeyList::of_bytes(placed, shards))));
+            self.asked.push(Asked(known));
+            let by_key = SetExpr::Source(self.list.len() - 1);
+            return Ok(match rest.is_empty() {
+                true => by_key,
+                false => SetExpr::And(vec![by_key, self.junction(rest, true, Unknown::IsFalse)?]),
+            });
+        }
+        match is_array(&scan.collection) && keys_of(scan, known.clone())?.is_none() {
+            true => self.slice(known),
+            false => self.junction(known, true, Unknown::IsFalse),
+        }
+    }
+
+    /// The cells of an array for which every condition is true.
+    fn slice(&mut self, mut conjuncts: Vec<Expr>) -> Result<SetExpr> {
+        let all = self.walks_keys.then(|| conjuncts.clone());
+        let tiles = slice::tiles(self.scan, &mut conjuncts)?;
+        let conjuncts = all.unwrap_or(conjuncts);
+        let Some(tiles) = tiles else {
+            return self.junction(conjuncts, true, Unknown::IsFalse);
+        };
+        let tiles = SetExpr::Source(self.add(tiles, Vec::new()));
+        Ok(match self.junction(conjuncts, true, Unknown::IsFalse)? {
+            SetExpr::All => tiles,
+            SetExpr::And(rest) => SetExpr::And([vec![tiles], rest].concat()),
+            rest => SetExpr::And(vec![tiles, rest]),
+        })
+    }
+
+    /// Whether the key index should answer a condition on the first key column. In an array it costs more for each
+    /// cell than the tiles and the columns do.
+    fn asks_keys(&self, op: &ordered::Op) -> bool {
+        let collection = &self.scan.collection;
+        let names_cells = collection.key.len() == 1 && matches!(op, ordered::Op::In(_));
+        !is_array(collection) || names_cells || self.walks_keys
+    }
+
+    /// A NULL text query is unknown for every row.
+    fn without_null_queries(&self, e: Expr) -> Expr {
+        e.replace(&|part| match part {
+            Expr::Column { id, data_type, .. } => {
+                let extra = self.scan.extras.iter().find(|extra| extra.column == *id)?;
+                let query = extra.query.constant()?;
+                query
+                    .is_null()
+                    .then(|| Expr::Constant(Value::Null, *data_type))
+            }
+            _ => None,
+        })
+    }
+
+    /// The set of rows for which a condition is true.
+    fn set_of(&mut self, e: Expr, unknown: Unknown) -> Result<SetExpr> {
+        match e {
+            Expr::Constant(Value::Bool(true), _) => Ok(SetExpr::All),
+            Expr::Constant(Value::Bool(false), _) => Ok(SetExpr::Nothing),
+            Expr::And(terms) => self.junction(terms, true, unknown),
+            Expr::Or(terms) => self.junction(terms, false, unknown),
+            Expr::Not(inner) if self.asks_index(&inner, Unknown::Matters)? => {
+                let inner = self.set_of(*inner, Unknown::Matters)?;
+                Ok(SetExpr::Not(Box::new(inner)))
+            }
+            Expr::IsNull(inner)
+                if inner.data_type() == DataType::Bool
+                    && self.asks_index(&inner, Unknown::Matters)? =>
+            {
+                let inner = self.set_of(*inner, Unknown::Matters)?;
+                Ok(SetExpr::IsUnknown(Box::new(inner)))
+            }
+            e => match self.index_source(&e)? {
+                Some(source) => Ok(SetExpr::Source(self.add(source, vec![e]))),
+                None => match self.candidates(&e, unknown) {
+                    Some(source) => {
+                        let near = self.add_candidates(source, &e);
+                        Ok(SetExpr::And(vec![near, self.expression(e, unknown)?]))
+                    }
+                    None => self.expression(e, unknown),
+                },
+            },
+        }
+    }
+
+    /// The rows to which an index narrows a condition that it cannot answer.
+    fn candidates(&self, e: &Expr, unknown: Unknown) -> Option<Source> {
+        let is_spatial = |index: &Index| {
+            contract(&index.method).is_some_and(|of| of.method == spatial::CONTRACT.method)
+        };
+        let narrows = |index: &&Arc<Index>| {
+            is_spatial(index) || unknown == Unknown::IsFalse && inverted::is_its(index)
+        };
+        self.scan.indexes.iter().filter(narrows).find_map(|index| {
+            let call = call_of(self.scan, e)?;
+            let op = match is_spatial(index) {
+                true => spatial::candidates(index, &call)?,
+                false => inverted::candidates(&self.scan.collection, index, &call)?,
+            };
+            Some(Source::Index {
+                index: index.id,
+                op,
+            })
+        })
+    }
+
+    fn add_candidates(&mut self, source: Source, e: &Expr) -> SetExpr {
+        // The marker tells this source from those that answer the condition itself.
+        SetExpr::Source(self.add(source, vec![e.clone(), Expr::bool(false)]))
+    }
+
+    /// Whether a source can fail because of a row. Indexes are asked before expressions, so no condition guards it.
+    fn may_fail(&self, source: &Source) -> bool {
+        let Source::Index { index, op } = source else {
+            return false;
+        };
+        let index = self.scan.indexes.iter().find(|own| own.id == *index);
+        index.is_some_and(|index| spatial::may_fail(&self.scan.collection, index, op))
+    }
+
+    fn known(&self, conditions: &[Expr]) -> Option<usize> {
+        self.asked.iter().position(|asked| asked.is(conditions))
+    }
+
+    /// The source, or the one that there is already for the same.
+    fn add(&mut self, source: Source, conditions: Vec<Expr>) -> usize {
+        self.known(&conditions).unwrap_or_else(|| {
+            self.list.push(source);
+            self.asked.push(Asked(conditions));
+            self.list.len() - 1
+        })
+    }
+
+    /// Terms that no index answers become one expression.
+    fn junction(&mut self, mut terms: Vec<Expr>, and: bool, unknown: Unknown) -> Result<SetExpr> {
+        let mut sets = Vec::new();
+        let mut plain = Vec::new();
+        while and
+            && unknown == Unknown::IsFalse
+            && let Some((source, answered)) = composite::together(self.scan, &terms)?
+        {
+            let mut at = 0..;
+            let is_answered = |_: &mut Expr| at.next().is_some_and(|at| answered.contains(&at));
+            let conditions = terms.extract_if(.., is_answered).collect();
+            sets.push(SetExpr::Source(self.add(source, conditions)));
+        }
+        let (met, terms) = match and {
+            true => self.met(terms)?,
+            false => (Vec::new(), self.with_sources(terms)?),
+        };
+        sets.extend(met);
+        for (term, source) in terms {
+            // A spatial test stays behind the expressions that are written before it.
+            let is_guarded = !plain.is_empty() && source.as_ref().is_none_or(|s| self.may_fail(s));
+            if is_guarded && let Some(near) = self.candidates(&term, unknown) {
+                sets.extend(and.then(|| self.add_candidates(near, &term)));
+                plain.push(term);
+            } else if let Some(source) = source {
+                sets.push(SetExpr::Source(self.add(source, vec![term])));
+            } else if term.constant().is_some() || self.asks_index(&term, unknown)? {
+                sets.push(self.set_of(term, unknown)?);
+            } else {
+                plain.push(term);
+            }
+        }
+        if plain.len() == 1 {
+            sets.extend(
+                plain
+                    .pop()
+                    .map(|e| self.expression(e, unknown))
+                    .transpose()?,
+            );
+        } else if !plain.is_empty() {
+            let all = if and {
+                Expr::And(plain)
+            } else {
+                Expr::Or(plain)
+            };
+            sets.push(self.expression(all, unknown)?);
+        }
+        Ok(match sets.len() {
+            0 if and => SetExpr::All,
+            0 => SetExpr::Nothing,
+            1 => sets.remove(0),
+            _ if and => SetExpr::And(sets),
+            _ => SetExpr::Or(sets),
+        })
+    }
+
+    /// Of conditions that must all be met, those that one op of an index answers together, such as
+    /// the two bounds of a range; and the other conditions, with what an index has for each.
+    fn met(&mut self, terms: Vec<Expr>) -> Result<(Vec<SetExpr>, Vec<Answered>)> {
+        let mut sets = Vec::new();
+        let mut rest: Vec<Answered> = Vec::new();
+        for (term, source) in self.with_sources(terms)? {
+            let pair = source.as_ref().and_then(|source| {
+                let joined = |(at, (_, earlier)): (usize, &Answered)| {
+                    Some((at, both(earlier.as_ref()?, source, self.scan)?))
+                };
+                rest.iter().enumerate().find_map(joined)
+            });
+            match pair {
+                Some((at, source)) => {
+                    let (earlier, _) = rest.remove(at);
+                    let at = self.add(source, vec![earlier, term]);
+                    sets.push(SetExpr::Source(at));
+                }
+                None => rest.push((term, source)),
+            }
+        }
+        Ok((sets, rest))
+    }
+
+    fn with_sources(&self, terms: Vec<Expr>) -> Result<Vec<Answered>> {
+        let answered = |term| {
+            let source = self.index_source(&term)?;
+            Ok((term, source))
+        };
+        terms.into_iter().map(answered).collect()
+    }
+
+    fn expression(&mut self, e: Expr, unknown: Unknown) -> Result<SetExpr> {
+        let is_condition = matches!(
+            (&e, unknown),
+            (Expr::And(_) | Expr::Compare(..), Unknown::IsFalse)
+        );
+        let compiled = match (is_condition, &self.scan.allowed) {
+            (true, Some(allowed)) => Compiled::condition(&guarded(&e, allowed, true), self.scan)?,
+            (true, None) => Compiled::condition(&e, self.scan)?,
+            (false, Some(allowed)) => Compiled::new(&guarded(&e, allowed, false), self.scan)?,
+            (false, None) => Compiled::new(&e, self.scan)?,
+        };
+        let mut asked = vec![e];
+        if is_condition {
+            // Where unknown matters it is another source.
+            asked.push(Expr::bool(true));
+        }
+        let source = Source::Expression(Arc::new(compiled));
+        Ok(SetExpr::Source(self.add(source, asked)))
+    }
+
+    /// Whether any part of a condition is answered by an index.
+    fn asks_index(&self, e: &Expr, unknown: Unknown) -> Result<bool> {
+        if self.index_source(e)?.is_some() || self.candidates(e, unknown).is_some() {
+            return Ok(true);
+        }
+        match e {
+            Expr::And(terms) | Expr::Or(terms) => {
+                for term in terms {
+                    if self.asks_index(term, unknown)? {
+                        return Ok(true);
+                    }
+                }
+                Ok(false)
+            }
+            Expr::Not(inner) => self.asks_index(inner, Unknown::Matters),
+            Expr::IsNull(inner) if inner.data_type() == DataType::Bool => {
+                self.asks_index(inner, Unknown::Matters)
+            }
+            _ => Ok(false),
+        }
+    }
+
+    /// The rows with these keys, which are bytes.
+    fn key_list(&self, keys: &[Value]) -> Result<Source> {
+        let Some((shards, seed)) = self.scan.shards else {
+            return Err(Failure::internal("a list of keys without shards"));
+        };
+        let keys = keys.iter().filter_map(|key| match key {
+            Value::Bytea(bytes) => Some(Box::<[u8]>::from(&bytes[..])),
+            _ => None,
+        });
+        let collection = &self.scan.collection;
+        let placed = |key: Box<[u8]>| (collection.shard_of(&key, seed, shards), key);
+        Ok(Source::KeyList(Arc::new(match collection.has_key() {
+            true => KeyList::of_bytes(keys.map(placed), shards),
+            false => KeyList::of_hidden(keys.collect(), shards),
+        })))
+    }
+
+    /// The source that answers a condition by the key or an index, if there is one.
+    pub(crate) fn index_source(&self, e: &Expr) -> Result<Option<Source>> {
+        if let Expr::Column { id, .. } = e
+            && let Some(extra) = self.extra(*id)
+        {
+            return self.extra_source(extra);
+        }
+        if let Some(keys) = self.scan.key_set(e) {
+            return self.key_list(keys).map(Some);
+        }
+        if let Expr::InSet(operand, set) = e
+            && set.is_computed()
+            && !set.has_null()
+            && let Some(at) = bare_column(operand).and_then(|id| self.scan.position(id))
+            && let Some(lookup) = Lookup::of(self.scan, at)
+        {
+            let keys = keys_of_values(set.values(), &self.scan.collection.columns[at].data_type)?;
+            return Ok(keys.map(|keys| lookup.source(self.scan, keys)));
+        }
+        let Some(call) = call_of(self.scan, e) else {
+            return Ok(None);
+        };
+        let collection = &self.scan.collection;
+        // Spans of time are found faster by the zone maps than by the key of points.
+        if let Some(first) = collection.key.first()
+            && collection.has_primary_key()
+            && let Some(op) = ordered::of_column(collection, *first, &call)
+            && self.asks_keys(&op)
+        {
+            let placed = self.scan.shards.filter(|_| collection.key.len() == 1);
+            return Ok(Some(match (op, placed) {
+                (ordered::Op::In(values), Some((shards, seed))) => {
+                    Source::KeyList(Arc::new(KeyList::new(values, shards, seed)?))
+                }
+                (op, _) => Source::Keys(op),
+            }));
+        }
+        // An index over this column alone is the smaller one.
+        let indexes = self.scan.indexes.iter();
+        let (narrow, wide) = (indexes.clone(), indexes);
+        let narrow = narrow.filter(|index| index.columns.len() == 1);
+        for index in narrow.chain(wide.filter(|index| index.columns.len() > 1)) {
+            let Some(contract) = contract(&index.method) else {
+                continue;
+            };
+            if let Some(op) = (contract.predicate)(&self.scan.collection, index, &call)? {
+                let index = index.id;
+                let source = Source::Index { index, op };
+                // The failure would tell of a row that a policy hides (S1).
+                let may_leak = self.scan.allowed.is_some() && self.may_fail(&source);
+                return Ok((!may_leak).then_some(source));
+            }
+        }
+        Ok(None)
+    }
+
+    fn extra(&self, id: ColumnId) -> Option<&'a Extra> {
+        self.scan
+            .extras
+            .iter()
+            .find(|e| e.column == id && !e.is_score())
+    }
+
+    fn extra_source(&self, extra: &Extra) -> Result<Option<Source>> {
+        let Some(contract) = contract(&extra.index.method) else {
+            return Ok(None);
+        };
+        let op = (contract.predicate)(&self.scan.collection, &extra.index, &extra_call(extra)?)?;
+        Ok(op.map(|op| Source::Index {
+            index: extra.index.id,
+            op,
+        }))
+    }
+
+    /// The source behind a `text_match` whose value is wanted as a column; `None` for a NULL query,
+    /// which is unknown for every row.
+    pub(crate) fn truth(&mut self, id: ColumnId) -> Result<Option<usize>> {
+        let Some(extra) = self.extra(id) else {
+            return Ok(None);
+        };
+        let asked = Expr::column(id, DataType::Bool);
+        if let Some(at) = self.known(std::slice::from_ref(&asked)) {
+            return Ok(Some(at));
+        }
+        let source = self.extra_source(extra)?;
+        Ok(source.map(|source| self.add(source, vec![asked])))
+    }
+}
+
+/// A condition for which unknown counts as false, without the NULLs of a computed set. An index cannot answer for them.
+fn without_null_keys(e: Expr) -> Result<Expr> {
+    Ok(match e {
+        Expr::InSet(operand, set) if set.is_computed() && set.has_null() => {
+            let known = ConstantSet::computed(set.values().to_vec(), operand.data_type())?;
+            Expr::InSet(operand, Arc::new(known))
+        }
+        other => other,
+    })
+}
+
+/// A condition of a statement that is not computed for rows which row policies hide, as its failures would tell of
+/// them: sources are asked in the order of their price. `in_order`: a row for which a term of an AND is not true does
+/// not come to the terms after it.
+fn guarded(e: &Expr, allowed: &Expr, in_order: bool) -> Expr {
+    let mut hidden_by = allowed.clone().conjuncts();
+    let all = hidden_by.clone();
+    let terms = e.clone().conjuncts().into_iter().map(|term| {
+        if all.iter().any(|own| own.is_equivalent(&term)) {
+            if in_order {
+                hidden_by.retain(|own| !own.is_equivalent(&term));
+            }
+            return term;
+        }
+        if hidden_by.is_empty() || !term.may_fail() {
+            return term;
+        }
+        Expr::Case {
+            branches: vec![(Expr::all(hidden_by.clone()), term)],
+            otherwise: Box::new(Expr::Constant(Value::Null, DataType::Bool)),
+            data_type: DataType::Bool,
+        }
+    });
+    Expr::all(terms.collect())
+}
+
+/// The source for both of two conditions on the same index, or on the key.
+fn both(a: &Source, b: &Source, scan: &Scan) -> Option<Source> {
+    if let (Source::Keys(a), Source::Keys(b)) = (a, b) {
+        return ordered::both_of(a, b).map(Source::Keys);
+    }
+    let (
+        Source::Index { index, op: first },
+        Source::Index {
+            index: other,
+            op: second,
+        },
+    ) = (a, b)
+    else {
+        return None;
+    };
+    let found = scan
+        .indexes
+        .iter()
+        .find(|i| i.id == *index && i.id == *other)?;
+    let op = (contract(&found.method)?.both)(first, second)?;
+    Some(Source::Index { index: *index, op })
+}

@@ -1,0 +1,194 @@
+//! Decides how a live query is kept up to date.
+//!
+//! A filter and a select list over one table are tested on each changed row ([`RowQuery`]). Any other query runs again
+//! when one of its tables has changed. In both cases [`terms`] describes the rows that can matter, so that other writes
+//! cost the query nothing.
+
+mod rows;
+mod terms;
+
+use std::sync::Arc;
+
+use nodedb_bridge::live::Clause;
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::fold::Given;
+use nodedb_expr::rel::{ColumnId, Query, Rel, SetCallKind};
+use nodedb_expr::routine::Callee;
+use nodedb_expr::volatility::Volatility;
+use nodedb_types::{CollectionId, Failure, Result};
+
+use crate::access::{chain_of, fill_in};
+
+pub use rows::{Matches, RowQuery};
+
+/// 400 days, an hour, a minute and a second: every function of the clock has another value after this time.
+const LATER_US: i64 = (400 * 86_400 + 3661) * 1_000_000;
+
+/// A live query with its parameters filled in.
+pub struct LivePlan {
+    /// Each scan's table, with the clauses that its rows must satisfy to matter.
+    pub tables: Vec<(CollectionId, Vec<Clause>)>,
+    /// Set if changed rows can be tested one by one.
+    pub rows: Option<Arc<RowQuery>>,
+    /// The result columns that identify a row from one run to the next. `None`: all of them.
+    pub identity: Option<Arc<[usize]>>,
+    /// The result can change without a write to these tables: it depends on the clock, or on what a function reads.
+    pub is_polled: bool,
+}
+
+/// `is_ordered`: the order of the rows is part of the result. Fails with 0A000 for a query that cannot be live.
+pub fn plan(mut query: Query, given: &Given<'_>, is_ordered: bool) -> Result<LivePlan> {
+    if query.rel.is_volatile() {
+        return Err(Failure::unsupported("a volatile function in a live query"));
+    }
+    let mut refused = Ok(());
+    query.rel.scans_mut(&mut |scan| {
+        refused = refused
+            .clone()
+            .and(scan.collection.refuse_partitioned("a live query"))
+    });
+    refused?;
+    let is_polled = reads_clock(&query, given)? || calls_stable_routine(&query.rel);
+    // What is folded for this moment does not describe the rows that matter later.
+    let unfolded = is_polled.then(|| query.rel.clone());
+    fill_in(&mut query, given)?;
+    let mut tables = Vec::new();
+    match &unfolded {
+        Some(rel) => collect_tables(rel, false, &mut tables)?,
+        None => collect_tables(&query.rel, true, &mut tables)?,
+    }
+    let chain = chain_of(&query.rel).filter(|_| !is_polled && !is_ordered);
+    let rows = chain
+        .map(|chain| RowQuery::new(chain, &query))
+        .transpose()?;
+    Ok(LivePlan {
+        tables,
+        rows: rows.flatten().map(Arc::new),
+        identity: identity(&query),
+        is_polled,
+    })
+}
+
+/// Whether a stable function, such as `now()`, has another value at another time.
+fn reads_clock(query: &Query, given: &Given<'_>) -> Result<bool> {
+    let later = Environment {
+        now_us: given.environment.now_us + LATER_US,
+        statement_us: given.environment.statement_us + LATER_US,
+        ..given.environment.clone()
+    };
+    let later = Given::new(given.parameters, &later);
+    let mut differs = false;
+    query.rel.clone().map_expressions(&mut |e| {
+        if !matches!(&e, Expr::Call { function, .. } if function.volatility == Volatility::Stable) {
+            return given.fold_node(e);
+        }
+        let now = given.fold_node(e.clone())?;
+        differs |= !now.is_equivalent(&later.fold_node(e)?);
+        Ok(now)
+    })?;
+    Ok(differs)
+}
+
+/// Whether it calls a routine that may read tables which the query does not name.
+fn calls_stable_routine(rel: &Rel) -> bool {
+    let may_read = |callee: &Callee| callee.routine.attributes.volatility != Volatility::Immutable;
+    let is_call = |e: &Expr| match e {
+        Expr::Routine { callee, .. } => may_read(callee),
+        Expr::Subquery(subquery) => calls_stable_routine(&subquery.rel),
+        _ => false,
+    };
+    let expands = matches!(rel, Rel::Expand { calls, .. }
+        if calls.iter().any(|(_, call)| matches!(&call.kind, SetCallKind::Routine(callee) if may_read(callee))));
+    expands
+        || rel.expressions().iter().any(|e| e.any(is_call))
+        || rel.inputs().into_iter().any(calls_stable_routine)
+}
+
+/// Adds the scans of a tree. `is_folded`: the conditions right above a scan hold as long as the query does.
+fn collect_tables(
+    rel: &Rel,
+    is_folded: bool,
+    tables: &mut Vec<(CollectionId, Vec<Clause>)>,
+) -> Result<()> {
+    let (mut below, mut conditions) = (rel, Vec::new());
+    let mut expressions = rel.expressions();
+    while let Rel::Filter { input, predicate } = below {
+        conditions.extend(predicate.clone().conjuncts());
+        below = input;
+        expressions.extend(below.expressions());
+    }
+    match below {
+        Rel::Scan(scan) if scan.collection.id.is_system() => {
+            return Err(Failure::unsupported("a live query of a system table"));
+        }
+        Rel::Scan(scan) if scan.collection.history_columns().is_some() => {
+            return Err(Failure::unsupported("a live query of a table's history"));
+        }
+        Rel::Virtual { table, .. } => {
+            let what = format!("a live query of \"{}\"", table.name);
+            return Err(
+                Failure::unsupported(what).with_hint("A live query reads tables and views.")
+            );
+        }
+        Rel::Scan(scan) => {
+            // A score depends on all rows of the table.
+            let is_selective = is_folded && !scan.extras.iter().any(|extra| extra.is_score());
+            let clauses = is_selective.then(|| terms::clauses(scan, &conditions));
+            tables.push((scan.collection.id, clauses.unwrap_or_default()));
+        }
+        _ => {}
+    }
+    for input in below.inputs() {
+        collect_tables(input, is_folded, tables)?;
+    }
+    let mut collected = Ok(());
+    for e in expressions {
+        e.visit(&mut |part| {
+            if let (Expr::Subquery(subquery), Ok(())) = (part, &collected) {
+                collected = collect_tables(&subquery.rel, is_folded, tables);
+            }
+        });
+    }
+    collected
+}
+
+/// The result columns that show primary keys or the keys of groups. They need not be unique.
+fn identity(query: &Query) -> Option<Arc<[usize]>> {
+    let keys = key_columns(&query.rel)?;
+    let shown = query.columns.iter().enumerate();
+    let shown = shown.filter(|(_, (id, _))| keys.contains(id));
+    let shown: Arc<[usize]> = shown.map(|(at, _)| at).collect();
+    (keys.is_empty() || !shown.is_empty()).then_some(shown)
+}
+
+/// No columns for a relation with one row, and `None` if it has no known key.
+fn key_columns(rel: &Rel) -> Option<Vec<ColumnId>> {
+    match rel {
+        Rel::Scan(scan) => {
+            let key = scan.collection.key.iter().map(|at| scan.columns[*at]);
+            scan.collection.has_primary_key().then(|| key.collect())
+        }
+        Rel::Aggregate { keys, .. } => Some(keys.iter().map(|(id, _)| *id).collect()),
+        Rel::Project { input, expressions } => {
+            let keys = key_columns(input)?;
+            let is_key = |e: &Expr| e.as_column().is_some_and(|id| keys.contains(&id));
+            let kept = expressions.iter().filter(|(_, e)| is_key(e));
+            let kept: Vec<_> = kept.map(|(id, _)| *id).collect();
+            (keys.is_empty() || !kept.is_empty()).then_some(kept)
+        }
+        Rel::Join { left, right, .. } => {
+            let sides = [left, right].map(|side| key_columns(side));
+            sides
+                .into_iter()
+                .flatten()
+                .reduce(|left, right| [left, right].concat())
+        }
+        Rel::Filter { input, .. }
+        | Rel::Sort { input, .. }
+        | Rel::Limit { input, .. }
+        | Rel::Window { input, .. }
+        | Rel::Distinct { input, .. } => key_columns(input),
+        _ => None,
+    }
+}

@@ -1,0 +1,171 @@
+//! Conditions on written rows that are checked by a query: row policies with subqueries, and `WITH CHECK OPTION`.
+//!
+//! Control computes the rows of such a write. Before it stages them, it runs a query over them that returns a row which
+//! violates a condition. The query has the statement's command number, so its subqueries do not see the statement's
+//! own writes, as in PostgreSQL.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use nodedb_expr::batch::arrow_failure;
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::catalog::{ResultColumn, VirtualTable};
+use nodedb_expr::rel::{Query, Rel, VirtualRef};
+use nodedb_types::arrow_map::{BatchBuilder, value_at};
+use nodedb_types::failure::Object;
+use nodedb_types::row::RowView;
+use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value};
+
+use super::failing_row;
+
+/// Which rows of a write a condition is about.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Checked {
+    /// Those that an `INSERT` proposes, whether they conflict or not.
+    Proposed,
+    /// The existing rows that `ON CONFLICT DO UPDATE` finds.
+    Conflicting,
+    Inserted,
+    /// The new versions of existing rows.
+    Updated,
+}
+
+/// What a row violates.
+#[derive(Clone, Debug)]
+pub enum Violation {
+    /// The permissive policies, or the restrictive one of this name.
+    Policy(Option<String>),
+    /// The policies do not let the role change the existing row.
+    Hidden,
+    /// The check option of this view.
+    View(RelationName),
+}
+
+impl Violation {
+    pub fn failure(&self, table: &Collection, row: &[Value]) -> Failure {
+        let policy = match self {
+            Violation::Policy(None) => String::new(),
+            Violation::Policy(Some(name)) => format!(" \"{name}\""),
+            Violation::Hidden => " (USING expression)".to_owned(),
+            Violation::View(view) => {
+                let message = format!("new row violates check option for view \"{view}\"");
+                // With the table's name, the session removes the detail for a role that may not read the table.
+                return Failure::new(SqlState::WithCheckOptionViolation, message)
+                    .with_detail(failing_row(table, row))
+                    .with_object(Object {
+                        table: Some(table.name.clone()),
+                        column: None,
+                        constraint: None,
+                    });
+            }
+        };
+        let table = &table.name;
+        let message =
+            format!("new row violates row-level security policy{policy} for table \"{table}\"");
+        Failure::new(SqlState::InsufficientPrivilege, message)
+    }
+}
+
+pub struct CheckQuery {
+    pub rows: Checked,
+    /// A chain of operators over a placeholder for the rows. Its columns are the table's, then a position in
+    /// `violations`.
+    pub query: Query,
+    pub violations: Vec<Violation>,
+}
+
+/// The check queries of one execution of a write.
+pub struct CheckQueries {
+    pub queries: Arc<[CheckQuery]>,
+    pub collection: Arc<Collection>,
+    pub parameters: Vec<Value>,
+    pub environment: Environment,
+}
+
+/// Rows of the written table.
+pub enum CheckedRows {
+    Encoded(Vec<Box<[u8]>>),
+    /// Its last columns are the table's.
+    Batch(RecordBatch),
+}
+
+impl CheckQueries {
+    /// Whether these rows have conditions.
+    pub fn covers(&self, rows: Checked) -> bool {
+        self.queries.iter().any(|query| query.rows == rows)
+    }
+
+    pub fn query(&self, rows: Checked) -> Result<&CheckQuery> {
+        let found = self.queries.iter().find(|query| query.rows == rows);
+        found.ok_or_else(|| Failure::internal("rows without a check query"))
+    }
+
+    /// Fails with 42501 or 44000 if the plan has found a row.
+    pub fn verify(&self, kind: Checked, found: &[RecordBatch]) -> Result<()> {
+        let Some(batch) = found.iter().find(|batch| batch.num_rows() > 0) else {
+            return Ok(());
+        };
+        let types = self.collection.types().into_iter().chain([DataType::Int4]);
+        let values = batch.columns().iter().zip(types);
+        let values = values.map(|(column, data_type)| value_at(column, 0, &data_type));
+        let mut row = values.collect::<Result<Vec<_>>>()?;
+        let Some(Value::Int4(at)) = row.pop() else {
+            return Err(Failure::internal("a violation without its condition"));
+        };
+        Err(self.query(kind)?.violations[at as usize].failure(&self.collection, &row))
+    }
+}
+
+/// Replaces the placeholder at the end of a chain.
+pub(crate) fn put_rows(rel: &mut Rel, table: VirtualRef) {
+    if let Some(input) = rel.inputs_mut().pop() {
+        return put_rows(input, table);
+    }
+    let columns = rel.columns().into_iter().map(|(id, _)| id).collect();
+    *rel = Rel::Virtual { table, columns };
+}
+
+pub(crate) struct RowsTable {
+    pub collection: Arc<Collection>,
+    pub rows: CheckedRows,
+}
+
+impl VirtualTable for RowsTable {
+    fn columns(&self) -> Vec<ResultColumn> {
+        let columns = self.collection.columns.iter().map(|column| ResultColumn {
+            name: column.name.clone(),
+            data_type: column.data_type,
+            shown_as: None,
+            source: Default::default(),
+        });
+        columns.collect()
+    }
+
+    fn rows(&self) -> Result<RecordBatch> {
+        let types = self.collection.types();
+        let rows = match &self.rows {
+            CheckedRows::Encoded(rows) => rows,
+            CheckedRows::Batch(batch) => {
+                let own = batch.num_columns() - types.len()..batch.num_columns();
+                return batch.project(&Vec::from_iter(own)).map_err(arrow_failure);
+            }
+        };
+        let fields: Vec<_> = types.iter().map(|t| (String::new(), *t)).collect();
+        let mut builder = BatchBuilder::new(&fields);
+        for row in rows {
+            let row = RowView::new(row)?;
+            for (at, data_type) in types.iter().enumerate() {
+                builder.push(at, row.column(at, data_type)?)?;
+            }
+            builder.end_row();
+        }
+        builder.finish()
+    }
+
+    fn count(&self) -> Option<u64> {
+        Some(match &self.rows {
+            CheckedRows::Encoded(rows) => rows.len() as u64,
+            CheckedRows::Batch(batch) => batch.num_rows() as u64,
+        })
+    }
+}

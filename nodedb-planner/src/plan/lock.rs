@@ -1,0 +1,106 @@
+//! A query whose rows are locked.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{AsArray, RecordBatch};
+use arrow::datatypes::Int64Type;
+use nodedb_bridge::plan::{Expected, Lock, LockRow, LockWaiting};
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::rel::Query;
+use nodedb_types::{Collection, CollectionId, Failure, Result, Value};
+
+use super::write::Identity;
+
+/// Rows of this collection are locked.
+#[derive(Clone)]
+pub struct LockTarget {
+    pub collection: Arc<Collection>,
+    /// Of a partitioned table: the collection of each partition, by its OID.
+    pub partitions: BTreeMap<i64, CollectionId>,
+    /// Position of their identity's first column.
+    pub first: usize,
+}
+
+/// Read rows, lock them in their order, and show those that were locked: `limit` of them behind the first
+/// `offset`.
+pub struct LockPlan {
+    pub query: Query,
+    pub parameters: Vec<Value>,
+    pub environment: Environment,
+    pub limit: Option<u64>,
+    pub offset: u64,
+    pub shown: usize,
+    pub targets: Vec<LockTarget>,
+    pub lock: Lock,
+    pub waiting: LockWaiting,
+}
+
+/// Rows beyond the limit that `SKIP LOCKED` reads at once, because other workers of a queue hold the first ones.
+const READ_AHEAD: u64 = 32;
+
+impl LockPlan {
+    /// How many rows the first read asks for, so that `wanted` can be locked.
+    pub fn first_read(&self, wanted: u64) -> u64 {
+        match self.waiting == LockWaiting::Skip && !self.query.rel.is_volatile() {
+            true => wanted.saturating_add(READ_AHEAD),
+            false => wanted,
+        }
+    }
+
+    /// The columns that the client asked for.
+    pub fn shown(&self, batch: &RecordBatch) -> Result<RecordBatch> {
+        let columns: Vec<usize> = (0..self.shown).collect();
+        batch
+            .project(&columns)
+            .map_err(nodedb_expr::batch::arrow_failure)
+    }
+}
+
+impl LockTarget {
+    /// The table and its partitions.
+    pub fn collections(&self) -> impl Iterator<Item = CollectionId> {
+        std::iter::once(self.collection.id).chain(self.partitions.values().copied())
+    }
+
+    /// Divides rows of a batch by the collection that stores them.
+    pub fn by_collection(
+        &self,
+        batch: &RecordBatch,
+        rows: Range<usize>,
+    ) -> BTreeMap<CollectionId, Vec<usize>> {
+        let oids = self
+            .collection
+            .is_partitioned()
+            .then(|| batch.column(self.first + 4).as_primitive::<Int64Type>());
+        let mut all = BTreeMap::<_, Vec<_>>::new();
+        for row in rows {
+            let collection =
+                oids.map_or(self.collection.id, |oids| self.partitions[&oids.value(row)]);
+            all.entry(collection).or_default().push(row);
+        }
+        all
+    }
+
+    /// The versions that these rows of a batch were read in.
+    pub fn rows(&self, batch: &RecordBatch, rows: &[usize]) -> Result<Vec<LockRow>> {
+        let columns: Vec<usize> = (self.first..self.first + 4).collect();
+        let identity = batch
+            .project(&columns)
+            .map_err(nodedb_expr::batch::arrow_failure)?;
+        let identity = Identity::of(&identity)?;
+        let row = |at| {
+            let staged = identity.staged(at, None)?;
+            match staged.expected {
+                Expected::Version { surrogate, version } => Ok(LockRow {
+                    shard: staged.shard,
+                    key: staged.key,
+                    read: Some((surrogate, version)),
+                }),
+                Expected::Absent => Err(Failure::internal("a row without an identity")),
+            }
+        };
+        rows.iter().copied().map(row).collect()
+    }
+}

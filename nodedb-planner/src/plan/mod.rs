@@ -1,0 +1,68 @@
+//! Plans as control runs them.
+//!
+//! [`nodedb_query::bind`] makes a [`nodedb_query::Bound`] from a statement; [`nodedb_query::Bound::instantiate`] fills in
+//! parameters and folds `now()` and the like, and gives one of these. Get, Set and Write name what
+//! the cores are asked; a relational plan is run by [`nodedb_executor::Executor`], which asks the cores through
+//! [`nodedb_executor::Scans`].
+
+mod check;
+mod lock;
+mod merge;
+pub mod partition;
+mod projection;
+pub mod relational;
+pub mod rewrite;
+pub mod row_checks;
+mod stage;
+pub mod trigger;
+mod write;
+
+use std::sync::Arc;
+
+use nodedb_bridge::plan::{Get, SetQuery};
+use nodedb_types::Collection;
+
+use relational::RelationalPlan;
+
+pub use check::{CheckQueries, Checked, CheckedRows};
+pub use check::{CheckQuery, Violation};
+pub(crate) use check::{RowsTable, put_rows};
+pub use lock::{LockPlan, LockTarget};
+pub use merge::{Merge, MergeKey};
+pub use projection::{Cost, Projection};
+pub use stage::{Arbiters, Change, Staging, Taken, Watched, existing_output};
+pub use write::{
+    Command, Folded, Returning, Sink, Staged, WritePlan, WriteSource, affected_twice, merged_twice,
+};
+pub use write::{ROW_IDENTITY, SinkKind, distinct, insert_row, shard_of, types};
+pub(crate) use write::{check_not_null, failing_row};
+
+/// A statement ready to run.
+pub enum Plan {
+    Get(GetPlan),
+    Set(SetPlan),
+    Relational(Box<RelationalPlan>),
+    Write(Box<WritePlan>),
+    Lock(Box<LockPlan>),
+}
+
+/// Rows by full key: split `get.keys` by core, concatenate what comes back in the order of the
+/// keys (any order will do when there is no single key), then project.
+pub struct GetPlan {
+    pub collection: Arc<Collection>,
+    pub get: Get,
+    pub projection: Arc<Projection>,
+}
+
+/// A set query to every core: merge by `merge`, drop `offset` rows, take `limit`, project. With
+/// [`nodedb_bridge::plan::Output::Count`] the counts are added up and given to
+/// [`Projection::apply_count`] instead.
+pub struct SetPlan {
+    pub collection: Arc<Collection>,
+    pub query: Arc<SetQuery>,
+    /// Over the columns of the query's output, in this order; `None` when any order will do.
+    pub merge: Option<Merge>,
+    pub offset: u64,
+    pub limit: Option<u64>,
+    pub projection: Arc<Projection>,
+}

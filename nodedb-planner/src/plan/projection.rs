@@ -1,0 +1,165 @@
+//! Computes the select list from the columns that the cores send.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, Int64Array, RecordBatch};
+use arrow::compute::concat_batches;
+use arrow::datatypes::SchemaRef;
+use nodedb_expr::batch::{arrow_failure, batch_of, result_schema};
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::expr::fold::Given;
+use nodedb_expr::expr::{ColumnId, Expr, call, eval};
+use nodedb_expr::routine::Routines;
+use nodedb_types::{Result, SqlState, budget};
+
+/// How long expressions may take. It decides on which thread they are computed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cost {
+    /// A few steps for each row.
+    Small,
+    /// They can be attempted, and repeated on another thread.
+    Unknown,
+    /// They cannot be repeated, because they call sequences or take locks.
+    UnknownWithEffects,
+}
+
+/// Nodes of expressions with effects up to which they count as small.
+const SMALL_NODES_MAX: usize = 64;
+
+impl Cost {
+    pub fn of<'e>(expressions: impl IntoIterator<Item = &'e Expr>) -> Cost {
+        let (mut nodes, mut has_effects, mut has_kernels) = (0, false, false);
+        for e in expressions {
+            e.visit(&mut |node| match node {
+                Expr::Column { .. } | Expr::Constant(..) => {}
+                node => {
+                    nodes += 1;
+                    has_effects |= matches!(node, Expr::Volatile { function, .. } if function.is_of_sequences());
+                    has_kernels |= !matches!(node, Expr::Volatile { .. } | Expr::Cast { .. });
+                }
+            });
+        }
+        match (has_effects, has_kernels || nodes > SMALL_NODES_MAX) {
+            (true, true) => Cost::UnknownWithEffects,
+            (true, false) => Cost::Small,
+            (false, _) if nodes == 0 => Cost::Small,
+            (false, _) => Cost::Unknown,
+        }
+    }
+}
+
+/// Computes result columns from the columns of a scan's batches.
+#[derive(Clone, Debug)]
+pub struct Projection {
+    columns: Vec<ResultColumn>,
+    /// Of `columns`; a plan that is kept makes it once.
+    schema: SchemaRef,
+    /// Over positions of the input batch.
+    expressions: Vec<Expr>,
+    cost: Cost,
+}
+
+impl Projection {
+    pub fn new(columns: Vec<ResultColumn>, expressions: Vec<Expr>) -> Projection {
+        debug_assert_eq!(columns.len(), expressions.len());
+        Projection {
+            schema: result_schema(&columns),
+            columns,
+            cost: Cost::of(&expressions),
+            expressions,
+        }
+    }
+
+    /// Gives the columns of its input, which have these types.
+    pub fn of_input(types: impl Iterator<Item = nodedb_types::DataType>) -> Projection {
+        let column = |(data_type, at)| {
+            let column = ResultColumn {
+                name: String::new(),
+                data_type,
+                shown_as: None,
+                source: Default::default(),
+            };
+            (column, Expr::column(ColumnId(at), data_type))
+        };
+        let (columns, expressions) = types.zip(0..).map(column).unzip();
+        Projection::new(columns, expressions)
+    }
+
+    /// As [`Projection::apply`], for expressions that call routines.
+    pub async fn call(&self, batch: &RecordBatch, routines: &dyn Routines) -> Result<RecordBatch> {
+        let arrays = call::evaluate_all(&self.expressions, batch, routines).await?;
+        batch_of(self.schema.clone(), arrays, batch.num_rows())
+    }
+
+    /// The same with parameters and stable calls such as `now()` replaced by their values.
+    pub fn folded(&self, given: &Given<'_>) -> Result<Projection> {
+        let expressions = self.expressions.iter().map(|e| given.fold(e.clone()));
+        Ok(Projection {
+            cost: self.cost,
+            columns: self.columns.clone(),
+            schema: self.schema.clone(),
+            expressions: expressions.collect::<Result<_>>()?,
+        })
+    }
+
+    pub fn columns(&self) -> &[ResultColumn] {
+        &self.columns
+    }
+
+    pub fn cost(&self) -> Cost {
+        self.cost
+    }
+
+    /// Whether it calls sequences or takes locks.
+    pub fn has_effects(&self) -> bool {
+        self.expressions.iter().any(|e| e.sequence_calls() > 0)
+    }
+
+    /// Whether the result is columns of the input and nothing computed, so that it cannot fail.
+    pub fn is_plain(&self) -> bool {
+        let is_column = |e: &Expr| matches!(e, Expr::Column { .. });
+        self.expressions.iter().all(is_column)
+    }
+
+    /// Whether it shows an input column more than once, so that a result row can be much larger than a stored one.
+    pub fn repeats_columns(&self) -> bool {
+        let mut seen = std::collections::BTreeSet::new();
+        let is_repeated = |e: &Expr| matches!(e, Expr::Column { id, .. } if !seen.insert(*id));
+        self.expressions.iter().any(is_repeated)
+    }
+
+    /// The result rows of a batch, typed as `nodedb_types::arrow_map` maps the columns.
+    /// Fails with the SQLSTATE of the expression that fails.
+    pub fn apply(&self, batch: &RecordBatch) -> Result<RecordBatch> {
+        budget::scope(|| self.compute(batch))
+    }
+
+    fn compute(&self, batch: &RecordBatch) -> Result<RecordBatch> {
+        if let Some(rows) = eval::row_by_row(&self.expressions, batch) {
+            let rows = rows
+                .map(|row| self.compute(&row))
+                .collect::<Result<Vec<_>>>()?;
+            return concat_batches(&self.schema, &rows).map_err(arrow_failure);
+        }
+        let arrays = self
+            .expressions
+            .iter()
+            .map(|e| eval::evaluate(e, batch))
+            .collect::<Result<Vec<ArrayRef>>>()?;
+        batch_of(self.schema.clone(), arrays, batch.num_rows())
+    }
+
+    /// The input of a projection above a count.
+    pub fn count_batch(count: u64) -> Result<RecordBatch> {
+        let count = i64::try_from(count).map_err(|_| {
+            nodedb_types::Failure::new(SqlState::NumericOutOfRange, "bigint out of range")
+        })?;
+        let array: ArrayRef = Arc::new(Int64Array::from(vec![count]));
+        RecordBatch::try_from_iter_with_nullable([("count", array, false)]).map_err(arrow_failure)
+    }
+
+    /// The one result row of a count.
+    pub fn apply_count(&self, count: u64) -> Result<RecordBatch> {
+        self.apply(&Projection::count_batch(count)?)
+    }
+}

@@ -1,0 +1,47 @@
+//! A query that the relational executor runs.
+
+use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::rel::{Query, Rel};
+
+/// A query for the relational executor, parameters filled in.
+pub struct RelationalPlan {
+    pub query: Query,
+    pub environment: Environment,
+}
+
+impl RelationalPlan {
+    pub fn new(query: Query, environment: Environment) -> RelationalPlan {
+        RelationalPlan { query, environment }
+    }
+
+    pub fn calls_routines(&self) -> bool {
+        self.query.rel.calls_routine()
+    }
+
+    /// Whether it is one row of calls with little work around them. Such a plan needs no thread of its own.
+    pub fn is_only_calls(&self) -> bool {
+        let expressions = one_row(self).unwrap_or_default();
+        let mut all = expressions.iter().map(|(_, e)| e);
+        all.clone().any(nodedb_expr::expr::Expr::calls_routine)
+            && all.all(nodedb_expr::expr::call::is_light)
+    }
+
+    pub fn columns(&self) -> Vec<ResultColumn> {
+        self.query.columns.iter().map(|(_, c)| c.clone()).collect()
+    }
+}
+
+/// The expressions of a query that is a select list without subqueries.
+pub fn one_row(plan: &RelationalPlan) -> Option<&[(ColumnId, Expr)]> {
+    let Rel::Project { input, expressions } = &plan.query.rel else {
+        return None;
+    };
+    let one_row =
+        matches!(&**input, Rel::Values { columns, rows } if columns.is_empty() && rows.len() == 1);
+    if !one_row || expressions.iter().any(|(_, e)| e.has_subquery()) {
+        return None;
+    }
+    Some(expressions)
+}

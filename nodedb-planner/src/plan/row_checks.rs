@@ -1,0 +1,250 @@
+//! Computes the generated columns of a new row, then evaluates its CHECK constraints.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, AsArray, RecordBatch};
+use arrow::datatypes::{Field, Schema};
+use nodedb_expr::array::Tiling;
+use nodedb_expr::batch::arrow_failure;
+use nodedb_expr::expr::compiled::positioned;
+use nodedb_expr::expr::{ColumnId, Expr, eval};
+use nodedb_types::arrow_map::{BatchBuilder, value_at};
+use nodedb_types::datatype::table::json::jsonb_from_written;
+use nodedb_types::failure::Object;
+use nodedb_types::json::DEPTH_MAX;
+use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
+
+use crate::plan::{Violation, check_not_null, failing_row};
+
+/// Fails with 22008 for an interval that could be stored and never read: batches count its time in nanoseconds. Fails
+/// with 54001 for JSON that no dump could load: the rows of a change stream are one level deeper than their values.
+fn check_readable(value: &Value) -> Result<()> {
+    let opens = |byte: &u8| matches!(byte, b'[' | b'{');
+    match value {
+        Value::Jsonb(text)
+            if text.len() > 2 * DEPTH_MAX && text.bytes().filter(opens).count() > DEPTH_MAX =>
+        {
+            jsonb_from_written(text.clone()).map(drop)
+        }
+        Value::Interval(interval) if interval.micros.checked_mul(1000).is_none() => Err(
+            Failure::new(SqlState::DatetimeOverflow, "interval out of range").with_hint(
+                "The time part of an interval is at most 2,562,047 hours. Write the rest as days.",
+            ),
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// What the rows of a collection must satisfy.
+#[derive(Debug)]
+pub struct Checks {
+    collection: Arc<Collection>,
+    /// Values of columns that are computed from others; columns are positions in `reads`.
+    generated: Vec<(usize, Expr)>,
+    /// By the constraint's name; columns are positions in `reads`, too.
+    conditions: Vec<(String, Expr)>,
+    /// Of row policies, in the same way.
+    policies: Vec<RowCheck>,
+    /// Columns of the row that they read.
+    reads: Vec<usize>,
+    /// Set for an array.
+    tiling: Option<Box<Tiling>>,
+}
+
+impl Checks {
+    /// `position`: of a column in the row.
+    pub fn new(
+        collection: Arc<Collection>,
+        generated: Vec<(usize, Expr)>,
+        conditions: Vec<(String, Expr)>,
+        policies: Vec<RowCheck>,
+        position: &dyn Fn(ColumnId) -> Option<usize>,
+    ) -> Result<Arc<Checks>> {
+        let mut reads = Vec::new();
+        let mut place = |id: ColumnId| {
+            let wanted = position(id)?;
+            Some(reads.iter().position(|r| *r == wanted).unwrap_or_else(|| {
+                reads.push(wanted);
+                reads.len() - 1
+            }))
+        };
+        let generated = generated.into_iter();
+        let generated = generated
+            .map(|(column, e)| Ok((column, positioned(e, &mut place)?)))
+            .collect::<Result<_>>()?;
+        let conditions = conditions.into_iter();
+        let conditions = conditions
+            .map(|(name, e)| Ok((name, positioned(e, &mut place)?)))
+            .collect::<Result<_>>()?;
+        let policies = policies.into_iter();
+        let policies = policies
+            .map(|(name, e)| Ok((name, positioned(e, &mut place)?)))
+            .collect::<Result<_>>()?;
+        Ok(Arc::new(Checks {
+            tiling: Tiling::of(&collection),
+            collection,
+            generated,
+            conditions,
+            policies,
+            reads,
+        }))
+    }
+
+    /// Accepts every row as it is, because triggers may still change it.
+    pub fn postponed(table: &Collection) -> Result<Arc<Checks>> {
+        let lenient = Collection {
+            key: Vec::new(),
+            ..table.of_cores()
+        };
+        Checks::new(
+            Arc::new(lenient),
+            Vec::new(),
+            Vec::new(),
+            Vec::new(),
+            &|_| None,
+        )
+    }
+
+    /// Whether NOT NULL is all that is checked, and nothing is generated.
+    pub fn is_only_not_null(&self) -> bool {
+        self.generated.is_empty() && self.conditions.is_empty() && self.policies.is_empty()
+    }
+
+    /// Columns of one row that the expressions read.
+    fn input(&self, values: &[Value]) -> Result<RecordBatch> {
+        if self.reads.is_empty() {
+            return nodedb_expr::batch::rows_only(1);
+        }
+        let field = |column: &usize| {
+            let data_type = self.collection.columns[*column].data_type;
+            (String::new(), data_type)
+        };
+        let fields: Vec<(String, DataType)> = self.reads.iter().map(field).collect();
+        let mut builder = BatchBuilder::new(&fields);
+        for (at, column) in self.reads.iter().enumerate() {
+            builder.push_value(at, &values[*column])?;
+        }
+        builder.end_row();
+        builder.finish()
+    }
+
+    /// Computes the generated columns of a row, then checks it.
+    pub fn complete(&self, values: &mut [Value]) -> Result<()> {
+        self.fill(values)?;
+        self.check(values)
+    }
+
+    /// The same for a row that replaces another. It loses the vector of each embedded text that has changed. `old`: the
+    /// value that a column had.
+    pub(crate) fn complete_update(
+        &self,
+        values: &mut [Value],
+        old: impl Fn(usize) -> Result<Value>,
+    ) -> Result<()> {
+        // A text can be generated, and so can a value that is computed from the vector.
+        self.fill(values)?;
+        let mut is_changed = false;
+        for own in &self.collection.properties.embeddings {
+            if !values[own.column].is_null() && old(own.source)? != values[own.source] {
+                (values[own.column], is_changed) = (Value::Null, true);
+            }
+        }
+        if is_changed {
+            self.fill(values)?;
+        }
+        self.check(values)
+    }
+
+    fn fill(&self, values: &mut [Value]) -> Result<()> {
+        if let Some(tiling) = &self.tiling {
+            tiling.fill(values);
+        }
+        let filled = self.tiling.as_ref().map(|tiling| tiling.tile_column);
+        if self.generated.len() > usize::from(filled.is_some()) {
+            let input = self.input(values)?;
+            for (column, e) in self.generated.iter().filter(|(at, _)| Some(*at) != filled) {
+                let data_type = &self.collection.columns[*column].data_type;
+                values[*column] = value_at(&eval::evaluate(e, &input)?, 0, data_type)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Rows with their generated columns. The row's columns begin at `first`.
+    pub(crate) fn generate(&self, rows: &RecordBatch, first: usize) -> Result<RecordBatch> {
+        if self.generated.is_empty() {
+            return Ok(rows.clone());
+        }
+        let reads: Vec<usize> = self.reads.iter().map(|column| first + column).collect();
+        let input = rows.project(&reads).map_err(arrow_failure)?;
+        let (mut fields, mut columns) = (Vec::new(), rows.columns().to_vec());
+        for (column, e) in &self.generated {
+            columns[first + column] = eval::evaluate(e, &input)?;
+        }
+        for (field, column) in rows.schema().fields().iter().zip(&columns) {
+            fields.push(Field::new(field.name(), column.data_type().clone(), true));
+        }
+        let schema = Arc::new(Schema::new(fields));
+        RecordBatch::try_new(schema, columns).map_err(arrow_failure)
+    }
+
+    /// The 42501 for an existing row that policies do not let the role change.
+    pub fn hidden(&self) -> Failure {
+        Violation::Hidden.failure(&self.collection, &[])
+    }
+
+    /// Fails with 42501 unless each policy is true for a row.
+    fn check_policies(&self, values: &[Value]) -> Result<()> {
+        if self.policies.is_empty() {
+            return Ok(());
+        }
+        let input = self.input(values)?;
+        for (name, policy) in &self.policies {
+            if !eval::holds(policy, &input)?.value(0) {
+                return Err(Violation::Policy(name.clone()).failure(&self.collection, values));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails with 23502, 23514 or 42501 for a row that must not be there. What is unknown holds for constraints,
+    /// and not for policies.
+    pub fn check(&self, values: &[Value]) -> Result<()> {
+        self.check_policies(values)?;
+        check_not_null(&self.collection, values)?;
+        values.iter().try_for_each(check_readable)?;
+        if let Some(tiling) = &self.tiling {
+            tiling.check(values)?;
+        }
+        if self.conditions.is_empty() {
+            return Ok(());
+        }
+        let input = self.input(values)?;
+        for (name, condition) in &self.conditions {
+            let holds = eval::evaluate(condition, &input)?;
+            let holds = holds.as_boolean();
+            if holds.is_valid(0) && !holds.value(0) {
+                let relation = &self.collection.name;
+                // The partition constraint has no name.
+                let constraint = Some(name.clone()).filter(|name| !name.is_empty());
+                let what = constraint
+                    .as_ref()
+                    .map_or("partition constraint".to_owned(), |name| {
+                        format!("check constraint \"{name}\"")
+                    });
+                let message = format!("new row for relation \"{relation}\" violates {what}");
+                return Err(Failure::new(SqlState::CheckViolation, message)
+                    .with_detail(failing_row(&self.collection, values))
+                    .with_object(Object {
+                        table: Some(relation.clone()),
+                        column: None,
+                        constraint,
+                    }));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A condition of new rows, and the restrictive policy that has it.
+pub type RowCheck = (Option<String>, Expr);

@@ -1,0 +1,297 @@
+//! The triggers that a write fires, and the form of a write whose rows pass `BEFORE` or `INSTEAD OF` triggers.
+//!
+//! Rows here are one value for each column of the table, hidden ones included.
+
+use std::sync::Arc;
+
+use arrow::array::types::Int32Type;
+use arrow::array::{AsArray, RecordBatch};
+use nodedb_bridge::plan::{Expected, LockRow, RowAction, RowWrite, StagedRow};
+use nodedb_expr::batch::arrow_failure;
+use nodedb_expr::expr::{Expr, eval};
+use nodedb_expr::routine::Callee;
+use nodedb_types::arrow_map::{BatchBuilder, value_at};
+use nodedb_types::trigger::{Event, Timing, Trigger};
+use nodedb_types::{Collection, DataType, Failure, Result, Value, budget};
+
+use super::row_checks::Checks;
+use super::write::{Identity, encode, key_of};
+use super::{Command, Cost, Folded, Plan, ROW_IDENTITY, Sink, SinkKind, shard_of};
+
+/// The enabled triggers that one write can fire.
+#[derive(Debug, Clone)]
+pub struct Triggers {
+    /// What the write can do, in the order of its `BEFORE` statement triggers.
+    pub events: Vec<Event>,
+    /// In the order in which they fire. A trigger for several events has an entry for each.
+    pub all: Vec<PlannedTrigger>,
+}
+
+#[derive(Debug, Clone)]
+pub struct PlannedTrigger {
+    pub definition: Arc<Trigger>,
+    pub event: Event,
+    pub callee: Arc<Callee>,
+    pub condition: Option<Condition>,
+}
+
+/// `WHEN`. A column of the expression is a position in `reads`.
+#[derive(Debug, Clone)]
+pub struct Condition {
+    pub expr: Expr,
+    /// For each value that it reads: whether it is of the new row, its column and its type.
+    pub reads: Vec<(bool, usize, DataType)>,
+}
+
+impl Triggers {
+    /// Those of one kind, in their order.
+    pub fn of(
+        &self,
+        timing: Timing,
+        is_per_row: bool,
+        event: Event,
+    ) -> impl Iterator<Item = &PlannedTrigger> {
+        self.all.iter().filter(move |trigger| {
+            let definition = &trigger.definition;
+            (definition.timing, definition.is_per_row, trigger.event) == (timing, is_per_row, event)
+        })
+    }
+
+    /// Whether a trigger runs before rows are written, or in place of that. What it does decides the outcome for each row.
+    pub fn is_row_by_row(&self) -> bool {
+        let mut all = self.all.iter().map(|trigger| &trigger.definition);
+        all.any(|trigger| trigger.timing != Timing::After)
+    }
+
+    /// Whether they are those of a view, which they write in place of the statement.
+    pub fn are_instead(&self) -> bool {
+        self.all
+            .iter()
+            .any(|trigger| trigger.definition.timing == Timing::InsteadOf)
+    }
+
+    /// Whether the write needs the values of whole rows.
+    pub fn need_rows(&self) -> bool {
+        let mut all = self.all.iter().map(|trigger| &trigger.definition);
+        self.is_row_by_row()
+            || all.any(|trigger| trigger.is_per_row || trigger.has_transition_tables())
+    }
+}
+
+impl PlannedTrigger {
+    /// `None` if it has no `WHEN`.
+    pub fn cost_of_condition(&self) -> Option<Cost> {
+        (self.condition.as_ref()).map(|condition| Cost::of([&condition.expr]))
+    }
+
+    /// Whether it has no `WHEN`, or that is true for these rows.
+    pub fn applies(&self, old: Option<&[Value]>, new: Option<&[Value]>) -> Result<bool> {
+        let Some(Condition { expr, reads }) = &self.condition else {
+            return Ok(true);
+        };
+        let value = |(is_new, column, _): &(bool, usize, DataType)| {
+            let row = if *is_new { new } else { old };
+            row.map_or(&Value::Null, |row| &row[*column])
+        };
+        budget::scope(|| {
+            let input = match reads.is_empty() {
+                true => nodedb_expr::batch::rows_only(1)?,
+                false => batch_of(reads.iter().map(|read| read.2), [reads.iter().map(value)])?,
+            };
+            Ok(eval::holds(expr, &input)?.value(0))
+        })
+    }
+}
+
+/// A batch of rows whose values have these types.
+pub fn batch_of<'a>(
+    types: impl IntoIterator<Item = DataType>,
+    rows: impl IntoIterator<Item = impl IntoIterator<Item = &'a Value>>,
+) -> Result<RecordBatch> {
+    let fields: Vec<_> = types
+        .into_iter()
+        .map(|data_type| (String::new(), data_type))
+        .collect();
+    let mut builder = BatchBuilder::new(&fields);
+    for row in budget::ticking(rows) {
+        for (at, value) in row.into_iter().enumerate() {
+            builder.push_value(at, value)?;
+        }
+        builder.end_row();
+    }
+    builder.finish()
+}
+
+/// A write whose rows are completed, checked and written one at a time, each after its triggers.
+pub struct RowByRow {
+    pub input: Input,
+    pub sink: RowSink,
+}
+
+/// Batches in the form that the write's [`Sink`] takes.
+pub enum Input {
+    Ready(Vec<RecordBatch>),
+    Read(Box<Plan>),
+}
+
+/// What a statement wants to do to one row.
+pub struct Candidate {
+    pub event: Event,
+    pub old: Option<Vec<Value>>,
+    /// Its generated columns are NULL.
+    pub new: Option<Vec<Value>>,
+}
+
+/// Turns the input of a [`RowByRow`] into writes.
+#[derive(Clone)]
+pub struct RowSink {
+    pub sink: Arc<Sink>,
+    /// Set if `ON CONFLICT DO UPDATE` has `BEFORE UPDATE` row triggers. Its new rows are checked only after them.
+    pub upsert_checks: Option<Arc<Checks>>,
+}
+
+impl RowSink {
+    pub fn cost(&self) -> Cost {
+        self.sink.cost()
+    }
+
+    /// The position in the input of the row's first column.
+    fn first(&self) -> usize {
+        match self.sink.kind {
+            SinkKind::Insert { .. } => 0,
+            _ => ROW_IDENTITY.len(),
+        }
+    }
+
+    pub fn event(&self, batch: &RecordBatch, row: usize) -> Event {
+        match &self.sink.kind {
+            SinkKind::Insert { .. } => Event::Insert,
+            SinkKind::Update => Event::Update,
+            SinkKind::Delete => Event::Delete,
+            SinkKind::Merge { commands } => {
+                let chosen = batch
+                    .column(batch.num_columns() - 1)
+                    .as_primitive::<Int32Type>();
+                match commands[chosen.value(row) as usize] {
+                    Command::Update => Event::Update,
+                    Command::Delete => Event::Delete,
+                    _ => Event::Insert,
+                }
+            }
+        }
+    }
+
+    /// The version of an existing row that was read; `None` for a new row.
+    pub fn version(&self, batch: &RecordBatch, row: usize) -> Result<Option<LockRow>> {
+        if self.event(batch, row) == Event::Insert {
+            return Ok(None);
+        }
+        Ok(version_of(Identity::of(batch)?.staged(row, None)?))
+    }
+
+    pub fn candidate(&self, batch: &RecordBatch, row: usize) -> Result<Candidate> {
+        let (event, table) = (self.event(batch, row), &self.sink.collection);
+        let values = |first: usize| -> Result<Vec<Value>> {
+            let columns = table.columns.iter().enumerate();
+            columns
+                .map(|(at, column)| value_at(batch.column(first + at), row, &column.data_type))
+                .collect()
+        };
+        // All columns are tracked, and their old values come last, before the choice of a MERGE.
+        let is_merge = matches!(self.sink.kind, SinkKind::Merge { .. });
+        let old = || values(batch.num_columns() - usize::from(is_merge) - table.columns.len());
+        let new = || values(self.first()).map(|new| without_generated(table, new));
+        Ok(Candidate {
+            event,
+            old: (event != Event::Insert).then(old).transpose()?,
+            new: (event != Event::Delete).then(new).transpose()?,
+        })
+    }
+
+    /// One row of the input, with the values that its triggers have returned.
+    fn with_values(
+        &self,
+        batch: &RecordBatch,
+        row: usize,
+        new: Option<&[Value]>,
+    ) -> Result<RecordBatch> {
+        let one = batch.slice(row, 1);
+        let Some(new) = new else {
+            return Ok(one);
+        };
+        let new = batch_of(self.sink.collection.types(), [new])?;
+        let mut columns = one.columns().to_vec();
+        columns.splice(
+            self.first()..self.first() + new.num_columns(),
+            new.columns().iter().cloned(),
+        );
+        let named = columns.into_iter().map(|column| ("", column, true));
+        RecordBatch::try_from_iter_with_nullable(named).map_err(arrow_failure)
+    }
+
+    /// [`Sink::fold`] for one row of the input. `new`: the values that its triggers have returned.
+    pub fn fold(&self, batch: &RecordBatch, row: usize, new: Option<&[Value]>) -> Result<Folded> {
+        budget::scope(|| self.sink.fold(&self.with_values(batch, row, new)?))
+    }
+
+    /// `RETURNING` for a row of a view that a trigger has handled.
+    pub fn returned(
+        &self,
+        batch: &RecordBatch,
+        row: usize,
+        new: Option<&[Value]>,
+    ) -> Result<Option<RecordBatch>> {
+        budget::scope(|| {
+            self.sink
+                .returned(&self.with_values(batch, row, new)?, self.first())
+        })
+    }
+
+    /// Whether the new rows of `ON CONFLICT DO UPDATE` must pass [`RowSink::upserted`].
+    pub fn leaves_upserts_unchecked(&self) -> bool {
+        self.upsert_checks.is_some()
+    }
+
+    /// Completes and checks the row that replaces `old`, which has this key.
+    pub fn upserted(&self, key: &[u8], old: &[Value], mut new: Vec<Value>) -> Result<RowWrite> {
+        let table = &self.sink.collection;
+        let checks = self.upsert_checks.as_ref().unwrap_or(&self.sink.checks);
+        budget::scope(|| checks.complete_update(&mut new, |at| Ok(old[at].clone())))?;
+        if key_of(table, &new)?.is_some_and(|new| *new != *key) {
+            return Err(Failure::unsupported(
+                "changing the primary key in ON CONFLICT DO UPDATE",
+            ));
+        }
+        Ok(RowWrite {
+            shard: shard_of(table, key, &self.sink.environment),
+            key: key.into(),
+            action: RowAction::Put {
+                row: encode(table, &new)?.into(),
+            },
+        })
+    }
+}
+
+/// The version that a staged row replaces; `None` for a new row.
+pub fn version_of(row: StagedRow) -> Option<LockRow> {
+    let Expected::Version { surrogate, version } = row.expected else {
+        return None;
+    };
+    Some(LockRow {
+        shard: row.shard,
+        key: row.key,
+        read: Some((surrogate, version)),
+    })
+}
+
+/// A new row as a `BEFORE` trigger sees it.
+pub fn without_generated(table: &Collection, mut row: Vec<Value>) -> Vec<Value> {
+    for (value, _) in row
+        .iter_mut()
+        .zip(&table.columns)
+        .filter(|(_, column)| column.is_generated)
+    {
+        *value = Value::Null;
+    }
+    row
+}

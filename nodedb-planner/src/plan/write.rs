@@ -1,0 +1,652 @@
+//! Writes as control carries them out.
+//!
+//! A write whose keys are known comes as [`WriteSource::Keyed`]. When all its rows live on one core
+//! they go there as one batch. When they do not, control reads the rows that are there at its
+//! snapshot ([`existing_output`]) and [`Staging`] gives the rows to be staged. Every other write reads
+//! first and hands each batch that comes back to its [`Sink`].
+//!
+//! Where other keys depend on columns that a write changes (entries of unique indexes, foreign keys), it
+//! names these columns as watched. Control then stages it, and sees to those keys.
+//!
+//! [`existing_output`]: super::existing_output
+//! [`Staging`]: super::Staging
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use arrow::array::types::{Int32Type, Int64Type};
+use arrow::array::{Array, AsArray, RecordBatch};
+use nodedb_bridge::plan::{
+    Expected, LockRow, OnConflict, OutputColumn, RowAction, RowWrite, StagedRow,
+};
+use nodedb_expr::batch::arrow_failure;
+use nodedb_expr::catalog::environment::Environment;
+use nodedb_types::arrow_map::value_at;
+use nodedb_types::failure::Object;
+use nodedb_types::{
+    Collection, CommitTs, DataType, Failure, Result, ShardId, SqlState, Surrogate, Value, key, row,
+};
+
+use super::row_checks::Checks;
+use super::stage::{Arbiters, Change, Watched};
+use super::{CheckQueries, Plan, Projection};
+use crate::plan::Cost;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Command {
+    Select,
+    Insert,
+    Update,
+    Delete,
+    Merge,
+    /// `COPY … FROM`: an insertion of rows that the client sends.
+    Copy,
+}
+
+/// A statement that writes one collection.
+pub struct WritePlan {
+    pub command: Command,
+    pub collection: Arc<Collection>,
+    pub returning: Option<Arc<Returning>>,
+    pub source: WriteSource,
+    /// Columns of which control has to know what changes; none where no other key depends on it.
+    pub watched: Arc<[usize]>,
+    pub arbiters: Option<Arbiters>,
+    /// It has `ON CONFLICT DO UPDATE … WHERE`, which locks a row before it tests the condition.
+    pub is_conditional_upsert: bool,
+    pub check_queries: Option<Box<CheckQueries>>,
+    pub triggers: Option<Arc<super::trigger::Triggers>>,
+    /// The ends of `FOR PORTION OF`. The parts of the old rows outside of them are to be inserted again.
+    pub portion: Option<Box<[Value; 2]>>,
+}
+
+impl WritePlan {
+    /// Whether control must compute its rows, because it needs their values.
+    pub fn is_tracked(&self) -> bool {
+        !self.watched.is_empty() || self.check_queries.is_some() || self.collection.is_partitioned()
+    }
+
+    pub fn takes_conflicts(&self) -> bool {
+        !self.takes_conflicts_of().is_empty()
+    }
+
+    /// The constraints for which it has an ON CONFLICT: a row that is there already is no failure to it.
+    pub fn takes_conflicts_of(&self) -> Vec<String> {
+        let by_key = match &self.source {
+            WriteSource::Keyed(rows) => rows.iter().any(|row| match &row.action {
+                RowAction::Insert { on_conflict, .. } => !matches!(on_conflict, OnConflict::Fail),
+                RowAction::Put { .. } | RowAction::Rewrite(_) => false,
+            }),
+            WriteSource::Read { sink, .. } | WriteSource::Ready { sink, .. } => {
+                sink.takes_conflicts()
+            }
+            WriteSource::Partitions(write) => return write.router.takes_conflicts_of(),
+            WriteSource::RowByRow(rows) => rows.sink.sink.takes_conflicts(),
+        };
+        let key = by_key.then(|| self.collection.key_name());
+        let indexes = self.arbiters.iter().flat_map(|arbiters| &*arbiters.indexes);
+        let indexes = indexes.map(|index| index.name.to_string());
+        key.into_iter().chain(indexes).collect()
+    }
+}
+
+/// What `RETURNING` asks of the changed rows.
+#[derive(Debug)]
+pub struct Returning {
+    /// To be sent back by a core that writes by key.
+    pub output: Arc<[OutputColumn]>,
+    /// Over these columns.
+    pub projection: Arc<Projection>,
+    /// If it calls routines: computes the result from what `projection` gives, after the write.
+    pub calls: Option<Projection>,
+}
+
+pub enum WriteSource {
+    /// Writes by full key; no key occurs twice.
+    Keyed(Vec<RowWrite>),
+    /// Run `read`, hand its batches to the sink.
+    Read {
+        read: Box<Plan>,
+        sink: Arc<Sink>,
+    },
+    /// Hand these batches to the sink.
+    Ready {
+        batches: Vec<RecordBatch>,
+        sink: Arc<Sink>,
+    },
+    RowByRow(Box<super::trigger::RowByRow>),
+    Partitions(Box<super::partition::PartitionedWrite>),
+}
+
+/// What a batch of a read becomes.
+pub enum Folded {
+    /// Of an `INSERT … SELECT`: like [`WriteSource::Keyed`], to be checked for keys that occur
+    /// twice in the whole statement by [`check_distinct`](Sink::check_distinct).
+    Writes(Vec<RowWrite>),
+    /// Of an `UPDATE` or `DELETE`.
+    Staged(Staged),
+}
+
+/// Rows to be staged, and what the client is told of them.
+#[derive(Debug, Default)]
+pub struct Staged {
+    pub rows: Vec<StagedRow>,
+    /// Rows changed, as the command's tag says.
+    pub affected: u64,
+    /// Result rows of `RETURNING`.
+    pub returning: Option<RecordBatch>,
+    /// Of the columns that are watched.
+    pub changes: Vec<Change>,
+    /// Rows that an upsert has met and left unchanged. They are to be locked in the version that was read.
+    pub unchanged: Vec<LockRow>,
+}
+
+/// Turns what a read gives into writes.
+pub struct Sink {
+    pub collection: Arc<Collection>,
+    pub kind: SinkKind,
+    pub returning: Option<Arc<Returning>>,
+    pub checks: Arc<Checks>,
+    pub environment: Environment,
+    /// Their values before the change are the last columns of an `UPDATE` or `DELETE`.
+    pub watched: Arc<[usize]>,
+}
+
+pub enum SinkKind {
+    /// Input: a column for each column of the collection.
+    Insert {
+        on_conflict: OnConflict,
+        /// Other unique indexes decide as well on what becomes of a row.
+        has_arbiters: bool,
+    },
+    /// Input: surrogate, version, shard, key, then the new row.
+    Update,
+    /// Input: surrogate, version, shard, key, then the old row (its columns, or none when nothing
+    /// is to be returned).
+    Delete,
+    /// Input: as for an `UPDATE`, and in the last column what is done to the row, as a number of these. The
+    /// identity of a row that is inserted is NULL.
+    Merge { commands: Arc<[Command]> },
+}
+
+/// Columns that stand before the row in what an `UPDATE` or `DELETE` reads.
+pub const ROW_IDENTITY: [OutputColumn; 4] = [
+    OutputColumn::Surrogate,
+    OutputColumn::Version,
+    OutputColumn::Shard,
+    OutputColumn::Key,
+];
+
+impl Returning {
+    /// The cost of computing rows to write, whose checks can be anything, and of what is returned of them.
+    pub fn cost_of_write(returning: Option<&Returning>) -> Cost {
+        match returning.is_some_and(|returning| returning.projection.has_effects()) {
+            true => Cost::UnknownWithEffects,
+            false => Cost::Unknown,
+        }
+    }
+}
+
+impl Sink {
+    /// Whether it has an `ON CONFLICT` for the primary key.
+    fn takes_conflicts(&self) -> bool {
+        match &self.kind {
+            SinkKind::Insert { on_conflict, .. } => !matches!(on_conflict, OnConflict::Fail),
+            SinkKind::Update | SinkKind::Delete | SinkKind::Merge { .. } => false,
+        }
+    }
+
+    pub fn cost(&self) -> Cost {
+        Returning::cost_of_write(self.returning.as_deref())
+    }
+
+    /// Checks, encodes and routes the rows of a batch.
+    /// Fails with 23502, 22001, 22003 and the like when a row does not fit the collection.
+    pub fn fold(&self, batch: &RecordBatch) -> Result<Folded> {
+        match &self.kind {
+            SinkKind::Insert { on_conflict, .. } => {
+                let batch = &self.checks.generate(batch, 0)?;
+                let mut writes = Vec::with_capacity(batch.num_rows());
+                for i in 0..batch.num_rows() {
+                    let values = self.row_at(batch, 0, i)?;
+                    self.checks.check(&values)?;
+                    writes.push(insert_row(
+                        &self.collection,
+                        values,
+                        on_conflict.clone(),
+                        &self.environment,
+                    )?);
+                }
+                Ok(Folded::Writes(writes))
+            }
+            SinkKind::Update => {
+                let batch = self.updated(batch)?;
+                self.update(&batch).map(Folded::Staged)
+            }
+            SinkKind::Delete => self.delete(batch).map(Folded::Staged),
+            SinkKind::Merge { commands } => self.merge(batch, commands).map(Folded::Staged),
+        }
+    }
+
+    /// Drops or refuses writes whose key an earlier write of the statement has.
+    pub fn check_distinct(&self, writes: Vec<RowWrite>) -> Result<Vec<RowWrite>> {
+        // They are told apart row by row then.
+        if let SinkKind::Insert {
+            has_arbiters: true, ..
+        } = self.kind
+        {
+            return Ok(writes);
+        }
+        distinct(&self.collection, writes)
+    }
+
+    fn row_at(&self, batch: &RecordBatch, first: usize, row: usize) -> Result<Vec<Value>> {
+        self.collection
+            .columns
+            .iter()
+            .enumerate()
+            .map(|(c, column)| value_at(batch.column(first + c), row, &column.data_type))
+            .collect()
+    }
+
+    /// The new rows of an `UPDATE` or a `MERGE` with their generated columns, and without the vectors of embedded texts that
+    /// have changed. A text that the statement can change is watched.
+    fn updated(&self, batch: &RecordBatch) -> Result<RecordBatch> {
+        let first = ROW_IDENTITY.len();
+        let batch = self.checks.generate(batch, first)?;
+        let mut columns = None;
+        for own in &self.collection.properties.embeddings {
+            let Some(at) = self.watched.iter().position(|column| *column == own.source) else {
+                continue;
+            };
+            let old = batch.column(batch.num_columns() - self.watched.len() + at);
+            let (new, of) = (
+                batch.column(first + own.source),
+                &self.collection.columns[own.source].data_type,
+            );
+            // A row that a MERGE inserts has no identity.
+            let is_changed = |row| {
+                Ok(batch.column(0).is_valid(row)
+                    && value_at(old, row, of)? != value_at(new, row, of)?)
+            };
+            let changed: Vec<bool> = (0..batch.num_rows())
+                .map(is_changed)
+                .collect::<Result<_>>()?;
+            let vectors =
+                &mut columns.get_or_insert_with(|| batch.columns().to_vec())[first + own.column];
+            *vectors =
+                arrow::compute::nullif(&**vectors, &changed.into()).map_err(arrow_failure)?;
+        }
+        let Some(columns) = columns else {
+            return Ok(batch);
+        };
+        let named = columns.into_iter().map(|column| ("", column, true));
+        let batch = RecordBatch::try_from_iter_with_nullable(named).map_err(arrow_failure)?;
+        self.checks.generate(&batch, first)
+    }
+
+    fn update(&self, batch: &RecordBatch) -> Result<Staged> {
+        let (mut rows, mut changes) = (Vec::with_capacity(batch.num_rows()), Vec::new());
+        let identity = Identity::of(batch)?;
+        for i in 0..batch.num_rows() {
+            self.update_row(&identity, i, &mut rows, &mut changes)?;
+        }
+        self.staged(rows, changes, batch)
+    }
+
+    fn update_row(
+        &self,
+        identity: &Identity<'_>,
+        i: usize,
+        rows: &mut Vec<StagedRow>,
+        changes: &mut Vec<Change>,
+    ) -> Result<()> {
+        let batch = identity.batch;
+        let values = self.row_at(batch, ROW_IDENTITY.len(), i)?;
+        self.checks.check(&values)?;
+        let encoded = encode(&self.collection, &values)?;
+        let old_key = identity.key(i);
+        let new_key = key_of(&self.collection, &values)?.unwrap_or_else(|| old_key.into());
+        if !self.watched.is_empty() {
+            changes.push(Change {
+                before: Some(self.before(batch, i, old_key)?),
+                after: Some(self.after(&new_key, &values)),
+            });
+        }
+        if *new_key == *old_key {
+            rows.push(identity.staged(i, Some(encoded.into()))?);
+        } else {
+            rows.push(identity.staged(i, None)?);
+            rows.push(StagedRow {
+                shard: shard_of(&self.collection, &new_key, &self.environment),
+                key: new_key,
+                expected: Expected::Absent,
+                row: Some(encoded.into()),
+            });
+        }
+        Ok(())
+    }
+
+    /// A row as it will be.
+    fn after(&self, key: &[u8], values: &[Value]) -> Watched {
+        let watched = self.watched.iter().map(|column| values[*column].clone());
+        Watched {
+            key: key.into(),
+            values: watched.collect(),
+        }
+    }
+
+    fn merge(&self, batch: &RecordBatch, commands: &[Command]) -> Result<Staged> {
+        let last = batch.num_columns().saturating_sub(1);
+        let chosen = batch.column(last).as_primitive::<Int32Type>().clone();
+        let rest: Vec<usize> = (0..last).collect();
+        let batch = batch.project(&rest);
+        let batch = batch.map_err(arrow_failure)?;
+        let batch = self.updated(&batch)?;
+        let identity = Identity::of(&batch)?;
+        let (mut rows, mut changes) = (Vec::with_capacity(batch.num_rows()), Vec::new());
+        for i in 0..batch.num_rows() {
+            match commands.get(chosen.value(i) as usize) {
+                Some(Command::Update) => {
+                    self.update_row(&identity, i, &mut rows, &mut changes)?;
+                }
+                Some(Command::Delete) => {
+                    rows.push(identity.staged(i, None)?);
+                    if !self.watched.is_empty() {
+                        let before = Some(self.before(&batch, i, identity.key(i))?);
+                        let after = None;
+                        changes.push(Change { before, after });
+                    }
+                }
+                Some(Command::Insert) => {
+                    let values = self.row_at(&batch, ROW_IDENTITY.len(), i)?;
+                    self.checks.check(&values)?;
+                    let after = (!self.watched.is_empty()).then(|| values.clone());
+                    let environment = &self.environment;
+                    let write =
+                        insert_row(&self.collection, values, OnConflict::Fail, environment)?;
+                    if let Some(values) = after {
+                        let after = Some(self.after(&write.key, &values));
+                        let before = None;
+                        changes.push(Change { before, after });
+                    }
+                    let RowAction::Insert { row, .. } = write.action else {
+                        return Err(Failure::internal("an insertion became something else"));
+                    };
+                    rows.push(StagedRow {
+                        shard: write.shard,
+                        key: write.key,
+                        expected: Expected::Absent,
+                        row: Some(row),
+                    });
+                }
+                _ => return Err(Failure::internal("a row that no clause of MERGE is for")),
+            }
+        }
+        self.staged(rows, changes, &batch)
+    }
+
+    /// Fails with 21000 when several source rows of a MERGE change one row. `rows`: all of the statement.
+    pub fn check_once(&self, rows: &[StagedRow]) -> Result<()> {
+        if !matches!(self.kind, SinkKind::Merge { .. }) {
+            return Ok(());
+        }
+        let is_old = |row: &&StagedRow| matches!(row.expected, Expected::Version { .. });
+        let mut seen = HashSet::new();
+        if rows.iter().filter(is_old).all(|row| seen.insert(&row.key)) {
+            return Ok(());
+        }
+        Err(merged_twice())
+    }
+
+    fn delete(&self, batch: &RecordBatch) -> Result<Staged> {
+        let identity = Identity::of(batch)?;
+        let rows = (0..batch.num_rows())
+            .map(|i| identity.staged(i, None))
+            .collect::<Result<Vec<_>>>()?;
+        let mut changes = Vec::new();
+        if !self.watched.is_empty() {
+            for i in 0..batch.num_rows() {
+                let before = Some(self.before(batch, i, identity.key(i))?);
+                let after = None;
+                changes.push(Change { before, after });
+            }
+        }
+        self.staged(rows, changes, batch)
+    }
+
+    /// A row as it was.
+    fn before(&self, batch: &RecordBatch, row: usize, key: &[u8]) -> Result<Watched> {
+        let first = batch.num_columns() - self.watched.len();
+        let value = |(at, column): (usize, &usize)| {
+            let data_type = &self.collection.columns[*column].data_type;
+            value_at(batch.column(first + at), row, data_type)
+        };
+        let values = self.watched.iter().enumerate().map(value);
+        Ok(Watched {
+            key: key.into(),
+            values: values.collect::<Result<_>>()?,
+        })
+    }
+
+    /// `RETURNING` for rows whose columns begin at `first`.
+    pub(super) fn returned(
+        &self,
+        batch: &RecordBatch,
+        first: usize,
+    ) -> Result<Option<RecordBatch>> {
+        let Some(returning) = &self.returning else {
+            return Ok(None);
+        };
+        let position = |output: &OutputColumn| match output {
+            OutputColumn::Column(c) => Ok(first + c),
+            other => Err(Failure::internal(format!("RETURNING {other:?}"))),
+        };
+        let columns: Vec<usize> = returning
+            .output
+            .iter()
+            .map(position)
+            .collect::<Result<_>>()?;
+        let input = batch.project(&columns).map_err(arrow_failure)?;
+        returning.projection.apply(&input).map(Some)
+    }
+
+    fn staged(
+        &self,
+        rows: Vec<StagedRow>,
+        changes: Vec<Change>,
+        batch: &RecordBatch,
+    ) -> Result<Staged> {
+        let returning = self.returned(batch, ROW_IDENTITY.len())?;
+        Ok(Staged {
+            rows,
+            affected: batch.num_rows() as u64,
+            returning,
+            changes,
+            unchanged: Vec::new(),
+        })
+    }
+}
+
+/// The columns that say which row version was read.
+pub(super) struct Identity<'a> {
+    batch: &'a RecordBatch,
+}
+
+impl Identity<'_> {
+    pub(super) fn of(batch: &RecordBatch) -> Result<Identity<'_>> {
+        if batch.num_columns() < ROW_IDENTITY.len() {
+            return Err(Failure::internal(
+                "rows to be written came without their identity",
+            ));
+        }
+        Ok(Identity { batch })
+    }
+
+    fn key(&self, row: usize) -> &[u8] {
+        self.batch.column(3).as_binary::<i32>().value(row)
+    }
+
+    pub(super) fn staged(&self, row: usize, new: Option<Box<[u8]>>) -> Result<StagedRow> {
+        let surrogate = self.batch.column(0).as_primitive::<Int64Type>().value(row);
+        let version = self.batch.column(1).as_primitive::<Int64Type>().value(row);
+        let shard = self.batch.column(2).as_primitive::<Int32Type>().value(row);
+        Ok(StagedRow {
+            shard: ShardId(shard as u16),
+            key: self.key(row).into(),
+            expected: expected(surrogate, version)?,
+            row: new,
+        })
+    }
+}
+
+pub(super) fn expected(surrogate: i64, version: i64) -> Result<Expected> {
+    let surrogate = u32::try_from(surrogate)
+        .ok()
+        .and_then(Surrogate::new)
+        .ok_or_else(|| Failure::internal(format!("{surrogate} is no surrogate")))?;
+    Ok(Expected::Version {
+        surrogate,
+        version: CommitTs(version as u64),
+    })
+}
+
+pub fn shard_of(collection: &Collection, key: &[u8], environment: &Environment) -> ShardId {
+    collection.shard_of(key, environment.key_seed, environment.shards)
+}
+
+/// The key of a row; `None` where rows have hidden ids. 54000 when it is too long.
+pub(super) fn key_of(collection: &Collection, values: &[Value]) -> Result<Option<Box<[u8]>>> {
+    if !collection.has_key() {
+        return Ok(None);
+    }
+    let key = key::of_all(collection.key.iter().map(|column| &values[*column]))?;
+    key::check_length(&key)?;
+    Ok(Some(key.into()))
+}
+
+pub(crate) fn encode(collection: &Collection, values: &[Value]) -> Result<Vec<u8>> {
+    row::encode(values, &types(collection))
+}
+
+pub fn types(collection: &Collection) -> Vec<DataType> {
+    collection.columns.iter().map(|c| c.data_type).collect()
+}
+
+/// 23502 when a NOT NULL column or the key is NULL.
+pub(crate) fn check_not_null(collection: &Collection, values: &[Value]) -> Result<()> {
+    for (i, (column, value)) in collection.columns.iter().zip(values).enumerate() {
+        if value.is_null() && (column.not_null || collection.is_key(i)) {
+            return Err(Failure::new(
+                SqlState::NotNullViolation,
+                format!(
+                    "null value in column \"{}\" of relation \"{}\" violates not-null constraint",
+                    column.name, collection.name
+                ),
+            )
+            .with_detail(failing_row(collection, values))
+            .with_object(Object {
+                table: Some(collection.name.clone()),
+                column: Some(column.name.clone()),
+                constraint: None,
+            }));
+        }
+    }
+    Ok(())
+}
+
+/// The detail of a constraint violation, with values cut to 64 characters as in PostgreSQL. Dropped columns and those
+/// behind indexes are left out.
+pub(crate) fn failing_row(collection: &Collection, values: &[Value]) -> String {
+    let is_shown =
+        |at: usize| !collection.columns[at].is_hidden || collection.document() == Some(at);
+    let cells: Vec<String> = values
+        .iter()
+        .enumerate()
+        .filter(|(at, _)| is_shown(*at))
+        .map(|(_, value)| {
+            if value.is_null() {
+                return "null".to_owned();
+            }
+            let mut text = String::new();
+            nodedb_types::text::format(value, &mut text);
+            match text.char_indices().nth(64) {
+                Some((end, _)) => format!("{}...", &text[..end]),
+                None => text,
+            }
+        })
+        .collect();
+    format!("Failing row contains ({}).", cells.join(", "))
+}
+
+/// One row of an INSERT; `values` have the columns' types, and were checked.
+pub fn insert_row(
+    collection: &Collection,
+    values: Vec<Value>,
+    on_conflict: OnConflict,
+    environment: &Environment,
+) -> Result<RowWrite> {
+    let hidden = || (environment.row_ids)(1).to_be_bytes().into();
+    let key = key_of(collection, &values)?.unwrap_or_else(hidden);
+    Ok(RowWrite {
+        shard: shard_of(collection, &key, environment),
+        action: RowAction::Insert {
+            row: encode(collection, &values)?.into(),
+            on_conflict,
+        },
+        key,
+    })
+}
+
+/// The 21000 of a MERGE in which several source rows change one row.
+pub fn merged_twice() -> Failure {
+    Failure::new(
+        SqlState::CardinalityViolation,
+        "MERGE command cannot affect row a second time",
+    )
+    .with_hint("Ensure that not more than one source row matches any one target row.")
+}
+
+/// The 21000 of an ON CONFLICT DO UPDATE that meets a row again.
+pub fn affected_twice() -> Failure {
+    Failure::new(
+        SqlState::CardinalityViolation,
+        "ON CONFLICT DO UPDATE command cannot affect row a second time",
+    )
+    .with_hint(
+        "Ensure that no rows proposed for insertion within the same command have duplicate constrained values.",
+    )
+}
+
+/// Each key once: a second plain INSERT is 23505, a second DO NOTHING is dropped, a second
+/// DO UPDATE is 21000, of several rewrites of a row the first is kept.
+pub fn distinct(collection: &Collection, writes: Vec<RowWrite>) -> Result<Vec<RowWrite>> {
+    if writes.len() < 2 {
+        return Ok(writes);
+    }
+    let mut seen: HashSet<Box<[u8]>> = HashSet::with_capacity(writes.len());
+    let mut kept = Vec::with_capacity(writes.len());
+    for write in writes {
+        if seen.insert(write.key.clone()) {
+            kept.push(write);
+            continue;
+        }
+        match &write.action {
+            RowAction::Insert {
+                on_conflict: OnConflict::Fail,
+                ..
+            } => return Err(collection.duplicate_key(&write.key)),
+            RowAction::Insert {
+                on_conflict: OnConflict::Rewrite(_),
+                ..
+            } => return Err(affected_twice()),
+            RowAction::Insert {
+                on_conflict: OnConflict::Nothing,
+                ..
+            }
+            | RowAction::Put { .. }
+            | RowAction::Rewrite(_) => {}
+        }
+    }
+    Ok(kept)
+}

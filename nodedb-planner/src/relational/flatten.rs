@@ -1,0 +1,371 @@
+//! Subqueries inside expressions become joins.
+//!
+//! | where | what | becomes |
+//! |---|---|---|
+//! | a condition of its own | `EXISTS`, `IN`, `op ANY` | semi join; unknown counts as false there |
+//! | a condition of its own | `NOT EXISTS` | anti join |
+//! | anywhere | a scalar subquery | a join that gives its value or NULL, and fails for several rows |
+//! | anywhere | `EXISTS`, `IN`, `op ANY` | [`Rel::Mark`], which gives true, false or NULL |
+//! | anywhere | `op ALL` | NOT of the opposite operator with ANY |
+//!
+//! The right side of such a join may refer to the left one: [`super::unnest`] takes that away. The
+//! columns that a condition of an outer join compares stay in the condition; a subquery there that
+//! refers to both sides is computed for the pairs of an inner join first.
+
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::rel::{
+    JoinKind, Rel, SetCall, SetCallKind, SetKind, Subquery, SubqueryKind, WindowCall, WindowKind,
+};
+use nodedb_types::{DataType, Failure, Result};
+
+use super::graph::{Columns, Graph, Named, column, extend, filter, join, kept, one_row, visible};
+
+/// Replaces every subquery of the plan.
+pub(super) fn flatten(graph: &mut Graph) -> Result<()> {
+    let root = std::mem::replace(&mut graph.root, one_row());
+    let root = Flattener { graph }.rel(root)?;
+    graph.root = root;
+    Ok(())
+}
+
+struct Flattener<'g> {
+    graph: &'g mut Graph,
+}
+
+fn opposite(op: CompareOp) -> CompareOp {
+    match op {
+        CompareOp::Eq => CompareOp::NotEq,
+        CompareOp::NotEq => CompareOp::Eq,
+        CompareOp::Lt => CompareOp::GtEq,
+        CompareOp::LtEq => CompareOp::Gt,
+        CompareOp::Gt => CompareOp::LtEq,
+        CompareOp::GtEq => CompareOp::Lt,
+    }
+}
+
+/// The comparison that `IN` and `ANY` make with each row.
+fn comparison(subquery: &Subquery) -> Result<Option<(CompareOp, Expr, Expr)>> {
+    let op = match subquery.kind {
+        SubqueryKind::Scalar | SubqueryKind::Exists => return Ok(None),
+        SubqueryKind::In => CompareOp::Eq,
+        SubqueryKind::Any(op) => op,
+        SubqueryKind::All(op) => opposite(op),
+    };
+    match (&subquery.operand, subquery.columns.first()) {
+        (Some(operand), Some(of)) => Ok(Some((op, operand.clone(), column(of)))),
+        _ => Err(Failure::internal(
+            "a quantified comparison without its operand",
+        )),
+    }
+}
+
+impl Flattener<'_> {
+    fn rel(&mut self, rel: Rel) -> Result<Rel> {
+        if !rel.expressions().iter().any(|e| e.has_subquery()) {
+            return self.inputs(rel);
+        }
+        match rel {
+            Rel::Filter { input, predicate } => {
+                let input = self.rel(*input)?;
+                self.filter(input, predicate)
+            }
+            Rel::Join {
+                kind,
+                left,
+                right,
+                on,
+            } => {
+                let (left, right) = (self.rel(*left)?, self.rel(*right)?);
+                self.join(kind, left, right, on)
+            }
+            Rel::Values { columns, rows } => self.values(columns, rows),
+            Rel::Series {
+                column,
+                data_type,
+                arguments,
+            } => {
+                let call = SetCall {
+                    kind: SetCallKind::Series,
+                    arguments,
+                    returns: data_type,
+                };
+                self.rel(Rel::Expand {
+                    input: Box::new(one_row()),
+                    calls: vec![(column, call)],
+                })
+            }
+            Rel::Limit { .. } => Err(Failure::unsupported(
+                "a correlated subquery in LIMIT or OFFSET",
+            )),
+            Rel::Walk(_) => Err(Failure::unsupported("a subquery in a quantifier")),
+            Rel::Scan(_) => Err(Failure::unsupported(
+                "a text search for the result of a subquery",
+            )),
+            other => {
+                let mut rel = self.inputs(other)?;
+                let mut input = take_input(&mut rel)?;
+                for slot in rel.expressions_mut() {
+                    if slot.has_subquery() {
+                        let taken = std::mem::replace(slot, Expr::bool(true));
+                        *slot = self.attach(&mut input, taken)?;
+                    }
+                }
+                if let Some(slot) = rel.inputs_mut().pop() {
+                    *slot = input;
+                }
+                Ok(rel)
+            }
+        }
+    }
+
+    fn inputs(&mut self, mut rel: Rel) -> Result<Rel> {
+        for slot in rel.inputs_mut() {
+            let input = std::mem::replace(slot, one_row());
+            *slot = self.rel(input)?;
+        }
+        Ok(rel)
+    }
+
+    fn filter(&mut self, input: Rel, predicate: Expr) -> Result<Rel> {
+        let (with, plain): (Vec<Expr>, Vec<Expr>) = predicate
+            .conjuncts()
+            .into_iter()
+            .partition(Expr::has_subquery);
+        let mut rel = filter(input, plain);
+        let mut rest = Vec::new();
+        for term in with {
+            match term {
+                Expr::Subquery(s)
+                    if !matches!(s.kind, SubqueryKind::Scalar | SubqueryKind::All(_)) =>
+                {
+                    rel = self.semi(JoinKind::Semi, rel, *s)?;
+                }
+                Expr::Not(inner) if is_exists(&inner) => {
+                    if let Expr::Subquery(s) = *inner {
+                        rel = self.semi(JoinKind::Anti, rel, *s)?;
+                    }
+                }
+                other => rest.push(self.attach(&mut rel, other)?),
+            }
+        }
+        Ok(filter(rel, rest))
+    }
+
+    fn semi(&mut self, kind: JoinKind, mut left: Rel, mut subquery: Subquery) -> Result<Rel> {
+        if let Some(operand) = subquery.operand.take() {
+            subquery.operand = Some(self.attach(&mut left, operand)?);
+        }
+        let on =
+            comparison(&subquery)?.map(|(op, l, r)| Expr::Compare(op, Box::new(l), Box::new(r)));
+        let right = self.rel(subquery.rel)?;
+        Ok(join(kind, left, right, on.into_iter().collect()))
+    }
+
+    /// Joins the subqueries of an expression to its input; gives the expression over the columns that
+    /// hold their values.
+    fn attach(&mut self, input: &mut Rel, e: Expr) -> Result<Expr> {
+        e.transform(&mut |part| match part {
+            Expr::Subquery(subquery) => self.value(input, *subquery),
+            other => Ok(other),
+        })
+    }
+
+    fn value(&mut self, input: &mut Rel, subquery: Subquery) -> Result<Expr> {
+        if subquery.kind == SubqueryKind::Scalar {
+            let [(id, data_type)] = subquery.columns[..] else {
+                return Err(Failure::internal("a scalar subquery of several columns"));
+            };
+            let value = Expr::column(id, data_type);
+            // An expression that was copied brings its subquery again.
+            if visible(input).iter().any(|(known, _)| *known == id) {
+                return Ok(value);
+            }
+            let right = Rel::Project {
+                input: Box::new(self.rel(subquery.rel)?),
+                expressions: vec![(id, value.clone())],
+            };
+            let left = std::mem::replace(input, one_row());
+            *input = join(JoinKind::Single, left, right, Vec::new());
+            return Ok(value);
+        }
+        let compare = comparison(&subquery)?.into_iter().collect();
+        let negated = matches!(subquery.kind, SubqueryKind::All(_));
+        let mark = self.graph.fresh();
+        let right = self.rel(subquery.rel)?;
+        let left = std::mem::replace(input, one_row());
+        *input = Rel::Mark {
+            left: Box::new(left),
+            right: Box::new(right),
+            column: mark,
+            on: Expr::bool(true),
+            compare,
+        };
+        let value = Expr::column(mark, DataType::Bool);
+        Ok(if negated { value.negate() } else { value })
+    }
+
+    /// Rows of VALUES whose expressions have subqueries.
+    fn values(&mut self, columns: Columns, rows: Vec<Vec<Expr>>) -> Result<Rel> {
+        let mut all: Option<Rel> = None;
+        for row in rows {
+            let mut input = one_row();
+            let mut expressions = Vec::with_capacity(row.len());
+            for e in row {
+                let e = self.attach(&mut input, e)?;
+                expressions.push((self.graph.fresh(), e));
+            }
+            let row = Rel::Project {
+                input: Box::new(input),
+                expressions,
+            };
+            all = Some(match all {
+                None => row,
+                Some(before) => Rel::SetOperation {
+                    kind: SetKind::Union,
+                    all: true,
+                    columns: self.graph.fresh_for(&columns),
+                    left: Box::new(before),
+                    right: Box::new(row),
+                },
+            });
+        }
+        let Some(rel) = all else {
+            return Ok(Rel::Values {
+                columns,
+                rows: Vec::new(),
+            });
+        };
+        let given = rel.columns();
+        let named = columns.iter().zip(&given);
+        Ok(Rel::Project {
+            expressions: named.map(|((id, _), from)| (*id, column(from))).collect(),
+            input: Box::new(rel),
+        })
+    }
+
+    fn join(&mut self, kind: JoinKind, mut left: Rel, mut right: Rel, on: Expr) -> Result<Rel> {
+        let (with, mut plain): (Vec<Expr>, Vec<Expr>) =
+            on.conjuncts().into_iter().partition(Expr::has_subquery);
+        if kind == JoinKind::Inner {
+            let joined = join(kind, left, right, plain);
+            return self.filter(joined, Expr::all(with));
+        }
+        let of = |rel: &Rel| -> Named { visible(rel).into_iter().collect() };
+        let (of_left, of_right) = (of(&left), of(&right));
+        let mut pairs = Vec::new();
+        for term in with {
+            let mut used = Named::new();
+            self.graph.used(&term, &mut used);
+            let is_met = |side: &Named| used.keys().any(|id| side.contains_key(id));
+            match (is_met(&of_left), is_met(&of_right)) {
+                (true, true) => pairs.push(term),
+                (false, true) => plain.push(self.attach(&mut right, term)?),
+                (_, false) => plain.push(self.attach(&mut left, term)?),
+            }
+        }
+        if pairs.is_empty() {
+            return Ok(join(kind, left, right, plain));
+        }
+        plain.extend(pairs);
+        self.paired(kind, left, right, plain)
+    }
+
+    /// An outer join whose condition has subqueries that refer to both sides: the pairs for which it
+    /// is true come from an inner join over numbered rows, to which the rows of either side are then
+    /// joined by their numbers.
+    fn paired(&mut self, kind: JoinKind, left: Rel, right: Rel, on: Vec<Expr>) -> Result<Rel> {
+        let (left, right) = match kind {
+            JoinKind::Right => (right, left),
+            _ => (left, right),
+        };
+        let (left_part, left_number) = self.numbered(left);
+        let numbers = |id: ColumnId| (id, Expr::column(id, DataType::Int8));
+        let equal = |a: ColumnId, b: ColumnId| {
+            let column = |id| Box::new(Expr::column(id, DataType::Int8));
+            Expr::Compare(CompareOp::Eq, column(a), column(b))
+        };
+        let of_left = self.graph.fresh();
+        if kind != JoinKind::Full {
+            let shown = kept(&visible(&right));
+            let inner = join(
+                JoinKind::Inner,
+                self.graph.read(left_part),
+                right,
+                Vec::new(),
+            );
+            let matched = self.filter(inner, Expr::all(on))?;
+            let mut expressions = shown;
+            expressions.push((of_left, numbers(left_number).1));
+            let matched = Rel::Project {
+                input: Box::new(matched),
+                expressions,
+            };
+            let on = vec![equal(left_number, of_left)];
+            return Ok(join(
+                JoinKind::Left,
+                self.graph.read(left_part),
+                matched,
+                on,
+            ));
+        }
+        let (right_part, right_number) = self.numbered(right);
+        let of_right = self.graph.fresh();
+        let inner = join(
+            JoinKind::Inner,
+            self.graph.read(left_part),
+            self.graph.read(right_part),
+            Vec::new(),
+        );
+        let matched = Rel::Project {
+            input: Box::new(self.filter(inner, Expr::all(on))?),
+            expressions: vec![
+                (of_left, numbers(left_number).1),
+                (of_right, numbers(right_number).1),
+            ],
+        };
+        let with_left = join(
+            JoinKind::Left,
+            self.graph.read(left_part),
+            matched,
+            vec![equal(left_number, of_left)],
+        );
+        Ok(join(
+            JoinKind::Full,
+            with_left,
+            self.graph.read(right_part),
+            vec![equal(of_right, right_number)],
+        ))
+    }
+
+    /// The relation as a part with one more column, the number of the row.
+    fn numbered(&mut self, rel: Rel) -> (usize, ColumnId) {
+        let number = self.graph.fresh();
+        let call = WindowCall {
+            kind: WindowKind::RowNumber,
+            arguments: Vec::new(),
+            filter: None,
+            partition: Vec::new(),
+            order: Vec::new(),
+            frame: None,
+            returns: DataType::Int8,
+        };
+        let numbered = Rel::Window {
+            input: Box::new(extend(rel, Vec::new())),
+            calls: vec![(number, call)],
+        };
+        (self.graph.share(numbered), number)
+    }
+}
+
+fn is_exists(e: &Expr) -> bool {
+    matches!(e, Expr::Subquery(s) if s.kind == SubqueryKind::Exists)
+}
+
+/// Takes the only input out of an operator.
+fn take_input(rel: &mut Rel) -> Result<Rel> {
+    match &mut rel.inputs_mut()[..] {
+        [input] => Ok(std::mem::replace(*input, one_row())),
+        _ => Err(Failure::internal("a subquery in an operator of two inputs")),
+    }
+}

@@ -1,0 +1,89 @@
+//! The relational planner: passes over the bound tree ([`nodedb_expr::rel::Rel`]) up to what the executor
+//! makes physical operators of.
+//!
+//! 1. [`limits`]: a limit moves below the subqueries of its select list; [`flatten`]: subqueries inside
+//!    expressions become joins.
+//! 2. [`unnest`]: joins whose right side refers to their left become ordinary ones, so that no query
+//!    is refused for its shape.
+//! 3. [`set_operations`]: set operations and `DISTINCT ON` in terms of other operators; [`operands`]: what
+//!    groupings and windows evaluate for which rows.
+//! 4. [`pushdown`]: conditions move down, inner joins get their [`order`] by [`size`]. A graph pattern's
+//!    [`walk`] gets the vertices to start from.
+//! 5. [`calls`]: calls of routines move into projections and filters.
+//!
+//! The result is a [`Graph`]: a tree beside which lie the parts that several operators read.
+//! [`demand`] tells which columns each operator must give. Every pass visits each operator a bounded
+//! number of times, and a plan that grows beyond [`OPERATORS_MAX`] is refused (54001), so planning
+//! ends.
+
+mod buckets;
+mod calls;
+mod demand;
+mod domain;
+mod flatten;
+mod graph;
+mod limits;
+mod operands;
+mod order;
+mod pull;
+pub mod pushdown;
+pub mod set_operations;
+pub mod sides;
+mod size;
+mod unnest;
+mod walk;
+
+use std::convert::Infallible;
+
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::Rel;
+use nodedb_types::{Failure, Result, SqlState};
+
+pub use demand::{Wanted, of_inputs, of_parts, with_effects};
+pub use graph::{Columns, Graph, visible};
+pub use size::Sizes;
+pub use unnest::row_number;
+
+/// Most operators of one plan.
+const OPERATORS_MAX: usize = 50_000;
+
+/// Plans a query whose parameters are filled in. For `foreign_keys_hold`, see [`nodedb_executor::RunContext`].
+pub fn plan(mut rel: Rel, sizes: Sizes, foreign_keys_hold: bool) -> Result<Graph> {
+    // Whose column it is follows from its id from here on.
+    let Ok(()) = rel.map_expressions::<Infallible>(&mut |e| {
+        Ok(match e {
+            Expr::Column { id, data_type, .. } => Expr::column(id, data_type),
+            other => other,
+        })
+    });
+    rel.mark_walks(false);
+    let mut graph = Graph::new(rel, sizes);
+    limits::lower(&mut graph);
+    flatten::flatten(&mut graph)?;
+    unnest::unnest(&mut graph)?;
+    check_size(&graph)?;
+    if foreign_keys_hold {
+        walk::drop_vertex_checks(&mut graph);
+    }
+    set_operations::lower(&mut graph);
+    graph.domains = domain::Domains::new(&graph);
+    pushdown::conditions(&mut graph);
+    walk::drop_end_joins(&mut graph);
+    calls::lift(&mut graph)?;
+    check_size(&graph)?;
+    Ok(graph)
+}
+
+fn check_size(graph: &Graph) -> Result<()> {
+    fn count(rel: &Rel) -> usize {
+        1 + rel.inputs().into_iter().map(count).sum::<usize>()
+    }
+    let parts = graph.parts.iter().map(|part| count(&part.rel));
+    match count(&graph.root) + parts.sum::<usize>() {
+        0..=OPERATORS_MAX => Ok(()),
+        _ => Err(Failure::new(
+            SqlState::StatementTooComplex,
+            "the statement's subqueries are nested too deeply",
+        )),
+    }
+}

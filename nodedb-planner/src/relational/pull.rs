@@ -1,0 +1,372 @@
+//! Decorrelation by pulling up: correlated conditions of a join's right side move into the join
+//! condition.
+//!
+//! On its way up a condition passes projections (which keep the columns that it needs), inner joins,
+//! the left side of other joins, and groupings and windows where it is an equality: these then have
+//! the inner value as a further key. An aggregate without keys becomes one row per value of the
+//! equalities, and its value for no rows (0 for a count, else NULL) comes from the outer join.
+
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::rel::{JoinKind, Rel};
+use nodedb_types::DataType;
+
+use super::graph::{Columns, Graph, Named, column, filter, join, kept, one_row, visible};
+use super::unnest::{count_or_zero, is_count};
+
+/// What became of a dependent join.
+pub(super) enum Pulled {
+    /// It does not depend any more.
+    Done(Rel),
+    /// Not this way; the join as it was.
+    Not(Rel),
+}
+
+/// Pulls the conditions of a join's right side that refer to `outer` up into the join.
+pub(super) fn simple(graph: &mut Graph, rel: Rel, outer: &Columns) -> Pulled {
+    let ids: Named = outer.iter().copied().collect();
+    let attempt = match &rel {
+        Rel::Join {
+            kind,
+            left,
+            right,
+            on,
+        } => of_join(graph, *kind, left, right, on, &ids),
+        Rel::Mark {
+            left,
+            right,
+            column,
+            on,
+            compare,
+        } => {
+            let mut pull = Pull {
+                graph,
+                outer: &ids,
+                loose: true,
+                any_row: compare.is_empty() && on.constant().is_some(),
+            };
+            pull.all(right).map(|(right, conditions)| {
+                let mut on = on.clone().conjuncts();
+                on.extend(conditions);
+                Rel::Mark {
+                    left: left.clone(),
+                    right: Box::new(right),
+                    column: *column,
+                    on: Expr::all(on),
+                    compare: compare.clone(),
+                }
+            })
+        }
+        _ => None,
+    };
+    match attempt {
+        Some(done) => Pulled::Done(done),
+        None => Pulled::Not(rel),
+    }
+}
+
+fn of_join(
+    graph: &mut Graph,
+    kind: JoinKind,
+    left: &Rel,
+    right: &Rel,
+    on: &Expr,
+    outer: &Named,
+) -> Option<Rel> {
+    let loose = matches!(kind, JoinKind::Semi | JoinKind::Anti);
+    let mut pull = Pull {
+        graph,
+        outer,
+        loose,
+        any_row: loose && on.constant().is_some(),
+    };
+    if let Some((right, conditions)) = pull.all(right) {
+        let mut on = on.clone().conjuncts();
+        on.extend(conditions);
+        return Some(join(kind, left.clone(), right, on));
+    }
+    match kind {
+        JoinKind::Single | JoinKind::Left => pull.aggregate(left, right, on),
+        _ => None,
+    }
+}
+
+struct Pull<'g> {
+    graph: &'g mut Graph,
+    outer: &'g Named,
+    /// Whether the join only asks if there are rows, so that neither their order nor how often they
+    /// come counts.
+    loose: bool,
+    /// Whether any row will do as well, so that a limit changes nothing. Not so for `IN` and `ANY`, nor
+    /// below an operator that chooses among rows.
+    any_row: bool,
+}
+
+/// A relation, and the conditions that were in it.
+type Without = (Rel, Vec<Expr>);
+
+/// Inner values as keys under new ids, and what each must equal.
+type Equalities = (Vec<(ColumnId, Expr)>, Vec<Expr>);
+
+impl Pull<'_> {
+    fn refers(&self, e: &Expr) -> bool {
+        let mut used = Named::new();
+        self.graph.used(e, &mut used);
+        self.outer.keys().any(|id| used.contains_key(id))
+    }
+
+    fn is_free(&self, rel: &Rel) -> bool {
+        let free = self.graph.free(rel);
+        !self.outer.keys().any(|id| free.contains_key(id))
+    }
+
+    /// Takes out every condition that refers outside; `None` when something else does, too.
+    fn all(&mut self, rel: &Rel) -> Option<Without> {
+        let (rel, conditions) = self.rel(rel.clone())?;
+        self.is_free(&rel).then_some((rel, conditions))
+    }
+
+    fn split(&self, terms: Vec<Expr>) -> (Vec<Expr>, Vec<Expr>) {
+        terms.into_iter().partition(|e| self.refers(e))
+    }
+
+    fn rel(&mut self, rel: Rel) -> Option<Without> {
+        if self.is_free(&rel) {
+            return Some((rel, Vec::new()));
+        }
+        let above = (self.loose, self.any_row);
+        match rel {
+            Rel::Project { .. } | Rel::Sort { .. } | Rel::Distinct { .. } | Rel::Limit { .. } => {}
+            Rel::Aggregate { .. } => (self.loose, self.any_row) = (false, false),
+            _ => self.any_row = false,
+        }
+        let pulled = self.operator(rel);
+        (self.loose, self.any_row) = above;
+        pulled
+    }
+
+    fn operator(&mut self, rel: Rel) -> Option<Without> {
+        match rel {
+            Rel::Filter { input, predicate } => {
+                let (input, mut conditions) = self.rel(*input)?;
+                let (outside, own) = self.split(predicate.conjuncts());
+                conditions.extend(outside);
+                Some((filter(input, own), conditions))
+            }
+            Rel::Project {
+                input,
+                mut expressions,
+            } => {
+                if expressions.iter().any(|(_, e)| self.refers(e)) {
+                    return None;
+                }
+                let (input, conditions) = self.rel(*input)?;
+                for (id, data_type) in self.inner_columns(&conditions, &input) {
+                    match expressions.iter().find(|(known, _)| *known == id) {
+                        Some((_, Expr::Column { id: same, .. })) if *same == id => {}
+                        Some(_) => return None,
+                        None => expressions.push((id, Expr::column(id, data_type))),
+                    }
+                }
+                let rel = Rel::Project {
+                    input: Box::new(input),
+                    expressions,
+                };
+                Some((rel, conditions))
+            }
+            Rel::Sort { input, .. } if self.loose => self.rel(*input),
+            // An aggregate above may collect the rows in this order.
+            Rel::Sort { input, keys } => {
+                let (input, conditions) = self.rel(*input)?;
+                let input = Box::new(input);
+                Some((Rel::Sort { input, keys }, conditions))
+            }
+            Rel::Distinct {
+                input, on: None, ..
+            } if self.loose => self.rel(*input),
+            Rel::Limit {
+                input,
+                limit,
+                offset: None,
+            } if self.any_row && limit.as_ref().is_none_or(is_positive) => self.rel(*input),
+            Rel::Join {
+                kind: JoinKind::Inner,
+                left,
+                right,
+                on,
+            } => {
+                let (left, mut conditions) = self.rel(*left)?;
+                let (right, more) = self.rel(*right)?;
+                conditions.extend(more);
+                let (outside, own) = self.split(on.conjuncts());
+                conditions.extend(outside);
+                Some((join(JoinKind::Inner, left, right, own), conditions))
+            }
+            Rel::Join {
+                kind: kind @ (JoinKind::Left | JoinKind::Semi | JoinKind::Anti | JoinKind::Single),
+                left,
+                right,
+                on,
+            } => {
+                let (left, conditions) = self.rel(*left)?;
+                Some((join(kind, left, *right, on.conjuncts()), conditions))
+            }
+            Rel::Mark {
+                left,
+                right,
+                column,
+                on,
+                compare,
+            } => {
+                let (left, conditions) = self.rel(*left)?;
+                let rel = Rel::Mark {
+                    left: Box::new(left),
+                    right,
+                    column,
+                    on,
+                    compare,
+                };
+                Some((rel, conditions))
+            }
+            Rel::Aggregate {
+                input,
+                mut keys,
+                sets: None,
+                aggregates,
+            } if !keys.is_empty() => {
+                let (input, conditions) = self.rel(*input)?;
+                let (inner, conditions) = self.equalities(conditions, &input)?;
+                keys.extend(inner);
+                let rel = Rel::Aggregate {
+                    input: Box::new(input),
+                    keys,
+                    sets: None,
+                    aggregates,
+                };
+                Some((rel, conditions))
+            }
+            _ => None,
+        }
+    }
+
+    /// Columns of a relation that conditions refer to.
+    fn inner_columns(&self, conditions: &[Expr], rel: &Rel) -> Named {
+        let mut used = Named::new();
+        for e in conditions {
+            self.graph.used(e, &mut used);
+        }
+        let inner: Named = visible(rel).into_iter().collect();
+        used.retain(|id, _| inner.contains_key(id));
+        used
+    }
+
+    /// Conditions that are all `inner = outer`: the inner sides under new ids, and the equalities of
+    /// these. `rel`: what the inner sides are computed from.
+    fn equalities(&mut self, conditions: Vec<Expr>, rel: &Rel) -> Option<Equalities> {
+        let mut keys = Vec::new();
+        let mut equal = Vec::new();
+        for e in conditions {
+            let (l, r, exact) = match e {
+                Expr::Compare(CompareOp::Eq, l, r) => (*l, *r, false),
+                Expr::Same(l, r) => (*l, *r, true),
+                _ => return None,
+            };
+            let (inner, outer) = match (self.refers(&l), self.refers(&r)) {
+                (false, true) => (l, r),
+                (true, false) => (r, l),
+                _ => return None,
+            };
+            // The outer side must be a value of the row around alone.
+            if !self
+                .inner_columns(std::slice::from_ref(&outer), rel)
+                .is_empty()
+            {
+                return None;
+            }
+            let id = self.graph.fresh();
+            let key = Box::new(Expr::column(id, inner.data_type()));
+            keys.push((id, inner));
+            equal.push(match exact {
+                true => Expr::Same(key, Box::new(outer)),
+                false => Expr::Compare(CompareOp::Eq, key, Box::new(outer)),
+            });
+        }
+        Some((keys, equal))
+    }
+
+    /// `left` with the value of an aggregate without keys, below projections.
+    fn aggregate(&mut self, left: &Rel, right: &Rel, on: &Expr) -> Option<Rel> {
+        // Under any other condition the row of the aggregate may be missing.
+        on.constant()
+            .filter(|value| **value == nodedb_types::Value::Bool(true))?;
+        let mut projections = Vec::new();
+        let mut below = right.clone();
+        while let Rel::Project { input, expressions } = below {
+            projections.push(expressions);
+            below = *input;
+        }
+        let Rel::Aggregate {
+            input,
+            keys,
+            sets: None,
+            aggregates,
+        } = below
+        else {
+            return None;
+        };
+        if !keys.is_empty() {
+            return None;
+        }
+        let (input, conditions) = self.all(&input)?;
+        let (keys, equal) = self.equalities(conditions, &input)?;
+        let values: Columns = aggregates.iter().map(|(id, a)| (*id, a.returns)).collect();
+        let counts: Vec<ColumnId> = aggregates
+            .iter()
+            .filter(|(_, call)| is_count(call.kind))
+            .map(|(id, _)| *id)
+            .collect();
+        let grouped = Rel::Aggregate {
+            input: Box::new(input),
+            keys,
+            sets: None,
+            aggregates,
+        };
+        if !self.is_free(&grouped) {
+            return None;
+        }
+        let around = visible(left);
+        let mut rel = join(JoinKind::Left, left.clone(), grouped, equal);
+        let mut expressions = kept(&around);
+        expressions.extend(values.iter().map(|value| {
+            let e = match counts.contains(&value.0) {
+                true => count_or_zero(value),
+                false => column(value),
+            };
+            (value.0, e)
+        }));
+        rel = Rel::Project {
+            input: Box::new(rel),
+            expressions,
+        };
+        for shown in projections.into_iter().rev() {
+            let mut expressions = kept(&around);
+            let known = |id: &ColumnId| around.iter().any(|(known, _)| known == id);
+            expressions.extend(shown.into_iter().filter(|(id, _)| !known(id)));
+            let input = std::mem::replace(&mut rel, one_row());
+            rel = Rel::Project {
+                input: Box::new(input),
+                expressions,
+            };
+        }
+        Some(rel)
+    }
+}
+
+/// A limit that leaves a row where there is one.
+fn is_positive(limit: &Expr) -> bool {
+    match limit {
+        Expr::Constant(nodedb_types::Value::Int8(n), DataType::Int8) => *n > 0,
+        Expr::Constant(nodedb_types::Value::Null, _) => true,
+        _ => false,
+    }
+}

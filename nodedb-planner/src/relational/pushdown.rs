@@ -1,0 +1,426 @@
+//! Predicate pushdown, and the ordering of inner joins.
+//!
+//! A condition goes down as far as every column that it refers to is known and the answer stays the
+//! same: not into the side of an outer join that may be missing, not below a limit, below a grouping
+//! or window only when it is about their keys. An outer join whose missing rows a condition drops
+//! anyway becomes an inner one. Volatile conditions stay where they are, and only leakproof ones pass a
+//! security barrier.
+//!
+//! Neighbouring inner joins are taken apart and put together by [`super::order`].
+
+use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::{JoinKind, Rel};
+
+use super::graph::{Columns, Graph, Named, column, filter, join, one_row, visible};
+use super::{buckets, order, walk};
+
+pub(super) fn conditions(graph: &mut Graph) {
+    for part in 0..graph.parts.len() {
+        let rel = std::mem::replace(&mut graph.parts[part].rel, one_row());
+        graph.parts[part].rel = push_down(graph, rel, Vec::new());
+    }
+    let root = std::mem::replace(&mut graph.root, one_row());
+    graph.root = push_down(graph, root, Vec::new());
+}
+
+/// Moves the conditions on the left side of a join below it, if set-returning functions are in the join. A condition such
+/// as `jsonb_typeof(d) = 'array'` must keep rows from `jsonb_array_elements(d)`. After decorrelation that is too late:
+/// the function then reads all rows of the left side.
+pub(super) fn guard_set_functions(graph: &Graph, rel: &mut Rel) {
+    fn expands(rel: &Rel) -> bool {
+        matches!(rel, Rel::Expand { .. }) || rel.inputs().into_iter().any(expands)
+    }
+    let lower = |condition: &mut Expr, left: &mut Rel| {
+        if condition.is_volatile() {
+            return;
+        }
+        let terms = std::mem::replace(condition, Expr::bool(true)).conjuncts();
+        let (own, others) = sided(graph, terms, &visible(left));
+        *left = filter(std::mem::replace(left, one_row()), own);
+        *condition = Expr::all(others);
+    };
+    match rel {
+        Rel::Filter { input, predicate } => {
+            if let Rel::Join {
+                kind: JoinKind::Inner | JoinKind::Left,
+                left,
+                right,
+                ..
+            } = &mut **input
+                && (expands(right) || expands(left))
+            {
+                lower(predicate, left);
+            }
+        }
+        Rel::Join {
+            kind: JoinKind::Inner,
+            left,
+            right,
+            on,
+        } if expands(right) => lower(on, left),
+        _ => {}
+    }
+}
+
+/// What an expression refers to.
+fn used(graph: &Graph, e: &Expr) -> Named {
+    let mut used = Named::new();
+    graph.used(e, &mut used);
+    used
+}
+
+/// Whether everything that a condition refers to is among these columns.
+fn is_within(graph: &Graph, e: &Expr, columns: &Columns) -> bool {
+    let known = |id| columns.iter().any(|(c, _)| *c == id);
+    used(graph, e).into_keys().all(known)
+}
+
+/// Conditions that hold for only one side, and the rest.
+fn sided(graph: &Graph, terms: Vec<Expr>, side: &Columns) -> (Vec<Expr>, Vec<Expr>) {
+    terms
+        .into_iter()
+        .partition(|e| !e.is_volatile() && is_within(graph, e, side))
+}
+
+/// `(a AND b) OR (a AND c)` as `a`, `b OR c`.
+fn factored(e: Expr) -> Vec<Expr> {
+    let (Expr::Or(branches), false) = (&e, e.is_volatile()) else {
+        return vec![e];
+    };
+    let branches: Vec<Vec<Expr>> = branches.iter().map(|b| b.clone().conjuncts()).collect();
+    let Some((first, others)) = branches.split_first() else {
+        return vec![e];
+    };
+    let is_common = |term: &&Expr| others.iter().all(|branch| branch.contains(term));
+    let common: Vec<Expr> = first.iter().filter(is_common).cloned().collect();
+    if common.is_empty() {
+        return vec![e];
+    }
+    let rest: Vec<Expr> = branches
+        .into_iter()
+        .map(|branch| Expr::all(branch.into_iter().filter(|t| !common.contains(t)).collect()))
+        .collect();
+    let mut terms = common;
+    if !rest.iter().any(|e| e.constant().is_some()) {
+        terms.push(Expr::Or(rest));
+    }
+    terms
+}
+
+/// The relation under conditions, each of them as far down as it may go.
+fn push_down(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
+    match rel {
+        Rel::Filter { input, predicate } => {
+            let mut all = predicate.conjuncts();
+            all.extend(conditions);
+            let Some(first) = all.iter().position(Expr::is_volatile) else {
+                return push_down(graph, *input, all);
+            };
+            // A later condition that may fail stays where it is: the volatile one may be its guard.
+            let (safe, here) = all
+                .split_off(first)
+                .into_iter()
+                .partition::<Vec<_>, _>(|e| !e.may_fail());
+            all.extend(safe);
+            filter(push_down(graph, *input, all), here)
+        }
+        Rel::Project { input, expressions } => {
+            let (down, here): (Vec<Expr>, Vec<Expr>) = conditions.into_iter().partition(|e| {
+                used(graph, e).into_keys().all(|id| {
+                    let found = expressions.iter().find(|(known, _)| *known == id);
+                    found.is_some_and(|(_, e)| !e.is_volatile())
+                })
+            });
+            let meaning = |part: &Expr| match part {
+                Expr::Column { id, .. } => {
+                    let found = expressions.iter().find(|(known, _)| known == id);
+                    found.map(|(_, e)| e.clone())
+                }
+                _ => None,
+            };
+            let down = down.into_iter().map(|e| e.replace(&meaning)).collect();
+            let rel = Rel::Project {
+                input: Box::new(push_down(graph, *input, down)),
+                expressions,
+            };
+            filter(rel, here)
+        }
+        mut barrier if barrier.is_barrier() => {
+            let (mut down, here): (Vec<Expr>, Vec<Expr>) =
+                conditions.into_iter().partition(Expr::is_leakproof);
+            for slot in barrier.inputs_mut() {
+                let input = std::mem::replace(slot, one_row());
+                *slot = push_down(graph, input, std::mem::take(&mut down));
+            }
+            filter(barrier, here)
+        }
+        Rel::Sort { input, keys } => Rel::Sort {
+            input: Box::new(push_down(graph, *input, conditions)),
+            keys,
+        },
+        Rel::Distinct {
+            input,
+            on: None,
+            order,
+        } => Rel::Distinct {
+            input: Box::new(push_down(graph, *input, conditions)),
+            on: None,
+            order,
+        },
+        Rel::Aggregate {
+            input,
+            keys,
+            sets: None,
+            aggregates,
+        } if !keys.is_empty() => {
+            let of_keys = |id| keys.iter().any(|(key, _)| *key == id);
+            let (down, here): (Vec<Expr>, Vec<Expr>) = conditions
+                .into_iter()
+                .partition(|e| used(graph, e).into_keys().all(of_keys));
+            let meaning = |part: &Expr| match part {
+                Expr::Column { id, .. } => {
+                    let found = keys.iter().find(|(known, _)| known == id);
+                    found.map(|(_, e)| e.clone())
+                }
+                _ => None,
+            };
+            let down = down.into_iter().map(|e| e.replace(&meaning)).collect();
+            let rel = Rel::Aggregate {
+                input: Box::new(push_down(graph, *input, down)),
+                keys,
+                sets: None,
+                aggregates,
+            };
+            filter(rel, here)
+        }
+        Rel::Window { input, calls } => {
+            // All rows of a partition go or none does.
+            let is_key = |id| {
+                let column = |e: &Expr| matches!(e, Expr::Column { id: key, .. } if *key == id);
+                calls
+                    .iter()
+                    .all(|(_, call)| call.partition.iter().any(column))
+            };
+            let (down, here): (Vec<Expr>, Vec<Expr>) = conditions
+                .into_iter()
+                .partition(|e| used(graph, e).into_keys().all(is_key));
+            let rel = Rel::Window {
+                input: Box::new(push_down(graph, *input, down)),
+                calls,
+            };
+            filter(rel, here)
+        }
+        Rel::SetOperation {
+            kind,
+            all,
+            left,
+            right,
+            columns,
+        } => {
+            let to = |side: &Rel| -> Vec<Expr> {
+                let own = side.columns();
+                let meaning = |part: &Expr| match part {
+                    Expr::Column { id, .. } => {
+                        let at = columns.iter().position(|(known, _)| known == id)?;
+                        Some(column(&own[at]))
+                    }
+                    _ => None,
+                };
+                conditions
+                    .iter()
+                    .map(|e| e.clone().replace(&meaning))
+                    .collect()
+            };
+            let (of_left, of_right) = (to(&left), to(&right));
+            Rel::SetOperation {
+                kind,
+                all,
+                left: Box::new(push_down(graph, *left, of_left)),
+                right: Box::new(push_down(graph, *right, of_right)),
+                columns,
+            }
+        }
+        Rel::Join {
+            kind: JoinKind::Inner,
+            ..
+        } => inner(graph, rel, conditions),
+        Rel::Join {
+            kind,
+            left,
+            right,
+            on,
+        } => outer(graph, kind, *left, *right, on, conditions),
+        Rel::Mark {
+            left,
+            right,
+            column,
+            on,
+            compare,
+        } => {
+            let (to_left, here) = sided(graph, conditions, &visible(&left));
+            let (to_right, on) = sided(graph, on.conjuncts(), &visible(&right));
+            let rel = Rel::Mark {
+                left: Box::new(push_down(graph, *left, to_left)),
+                right: Box::new(push_down(graph, *right, to_right)),
+                column,
+                on: Expr::all(on),
+                compare,
+            };
+            filter(rel, here)
+        }
+        scan @ Rel::Scan(_) => {
+            let ranges = conditions.iter().filter_map(buckets::implied).flatten();
+            let mut all: Vec<Expr> = ranges.collect();
+            all.extend(conditions);
+            filter(scan, all)
+        }
+        mut other => {
+            for slot in other.inputs_mut() {
+                let input = std::mem::replace(slot, one_row());
+                *slot = push_down(graph, input, Vec::new());
+            }
+            filter(other, conditions)
+        }
+    }
+}
+
+fn outer(
+    graph: &mut Graph,
+    kind: JoinKind,
+    left: Rel,
+    right: Rel,
+    on: Expr,
+    conditions: Vec<Expr>,
+) -> Rel {
+    let (of_left, of_right) = (visible(&left), visible(&right));
+    let drops = |missing: &Columns| {
+        conditions
+            .iter()
+            .any(|e| !e.is_volatile() && is_never_true_of_nulls(e, missing))
+    };
+    let kind = match kind {
+        JoinKind::Left if drops(&of_right) => JoinKind::Inner,
+        JoinKind::Right if drops(&of_left) => JoinKind::Inner,
+        JoinKind::Full => match (drops(&of_left), drops(&of_right)) {
+            (true, true) => JoinKind::Inner,
+            (true, false) => JoinKind::Left,
+            (false, true) => JoinKind::Right,
+            (false, false) => JoinKind::Full,
+        },
+        other => other,
+    };
+    if kind == JoinKind::Inner {
+        return inner(graph, join(kind, left, right, on.conjuncts()), conditions);
+    }
+    let terms: Vec<Expr> = on.conjuncts().into_iter().flat_map(factored).collect();
+    let (to_left, to_right, on, here) = match kind {
+        JoinKind::Full | JoinKind::Inner => (Vec::new(), Vec::new(), terms, conditions),
+        JoinKind::Right => {
+            let (to_right, here) = sided(graph, conditions, &of_right);
+            let (to_left, on) = sided(graph, terms, &of_left);
+            (to_left, to_right, on, here)
+        }
+        JoinKind::Left | JoinKind::Single | JoinKind::Anti | JoinKind::Semi => {
+            let (mut to_left, here) = sided(graph, conditions, &of_left);
+            let (to_right, mut on) = sided(graph, terms, &of_right);
+            if kind == JoinKind::Semi {
+                let (more, rest) = sided(graph, on, &of_left);
+                to_left.extend(more);
+                on = rest;
+            }
+            (to_left, to_right, on, here)
+        }
+    };
+    let left = push_down(graph, left, to_left);
+    let right = push_down(graph, right, to_right);
+    filter(join(kind, left, right, on), here)
+}
+
+/// Whether a condition is false or unknown for every row in which these columns are NULL.
+fn is_never_true_of_nulls(e: &Expr, columns: &Columns) -> bool {
+    match e {
+        Expr::Compare(_, l, r) => is_null_of_nulls(l, columns) || is_null_of_nulls(r, columns),
+        Expr::And(terms) => terms.iter().any(|e| is_never_true_of_nulls(e, columns)),
+        Expr::Or(terms) => terms.iter().all(|e| is_never_true_of_nulls(e, columns)),
+        Expr::Not(inner) => match &**inner {
+            Expr::IsNull(e) => is_null_of_nulls(e, columns),
+            other => is_null_of_nulls(other, columns),
+        },
+        Expr::InList(operand, _) | Expr::InSet(operand, _) => is_null_of_nulls(operand, columns),
+        other => is_null_of_nulls(other, columns),
+    }
+}
+
+/// Whether an expression is NULL for every row in which these columns are NULL.
+fn is_null_of_nulls(e: &Expr, columns: &Columns) -> bool {
+    match e {
+        Expr::Column { id, .. } => columns.iter().any(|(known, _)| known == id),
+        Expr::Cast { operand, .. } => is_null_of_nulls(operand, columns),
+        Expr::Call {
+            function,
+            arguments,
+            ..
+        } => function.strict && arguments.iter().any(|e| is_null_of_nulls(e, columns)),
+        Expr::Compare(_, l, r) => is_null_of_nulls(l, columns) || is_null_of_nulls(r, columns),
+        Expr::Not(e) => is_null_of_nulls(e, columns),
+        _ => false,
+    }
+}
+
+/// Neighbouring inner joins with their conditions, in an order of their own.
+fn inner(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
+    let (mut relations, mut terms) = (Vec::new(), Vec::new());
+    // Those from below come first: among them are row policies.
+    gather(rel, &mut relations, &mut terms);
+    terms.extend(conditions);
+    if let Some(lifted) = walk::lift_projection(&mut relations) {
+        return push_down(graph, filter(lifted, terms), Vec::new());
+    }
+    let terms: Vec<Expr> = terms.into_iter().flat_map(factored).collect();
+    let (volatile, mut terms): (Vec<Expr>, Vec<Expr>) =
+        terms.into_iter().partition(Expr::is_volatile);
+    let mut placed = Vec::with_capacity(relations.len());
+    for relation in relations {
+        let columns = visible(&relation);
+        let (mut own, rest) = sided(graph, terms, &columns);
+        own.extend(rest.iter().filter_map(|e| implied(graph, e, &columns)));
+        terms = rest;
+        placed.push(push_down(graph, relation, own));
+    }
+    let placed = walk::seed(graph, placed, &mut terms);
+    filter(order::joins(graph, placed, terms), volatile)
+}
+
+/// What an OR over several relations says of one: `(a AND x) OR (b AND y)` implies `a OR b`. Terms that may
+/// fail are left out, since they would be computed for more rows.
+fn implied(graph: &Graph, e: &Expr, columns: &Columns) -> Option<Expr> {
+    let Expr::Or(branches) = e else {
+        return None;
+    };
+    let own = branches.iter().map(|branch| {
+        let mut terms = branch.clone().conjuncts();
+        terms.retain(|term| is_within(graph, term, columns) && term.is_leakproof());
+        (!terms.is_empty()).then(|| Expr::all(terms))
+    });
+    own.collect::<Option<_>>().map(Expr::Or)
+}
+
+fn gather(rel: Rel, relations: &mut Vec<Rel>, terms: &mut Vec<Expr>) {
+    match rel {
+        Rel::Join {
+            kind: JoinKind::Inner,
+            left,
+            right,
+            on,
+        } => {
+            gather(*left, relations, terms);
+            gather(*right, relations, terms);
+            terms.extend(on.conjuncts());
+        }
+        Rel::Filter { input, predicate } if !predicate.is_volatile() => {
+            gather(*input, relations, terms);
+            terms.extend(predicate.conjuncts());
+        }
+        other => relations.push(other),
+    }
+}

@@ -1,0 +1,112 @@
+//! Chooses which side of a join is kept in memory, from estimates of the rows that each side has under the key filters
+//! of the operators above it.
+
+use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::rel::{JoinKind, Rel};
+
+use super::Graph;
+use crate::access::lookup::{FEW_KEYS, Lookup};
+
+/// A guess at the rows that a key of a filter matches.
+const ROWS_PER_KEY: f64 = 10.0;
+
+/// A selective key filter that reaches a side of a join.
+pub struct KeyEstimate {
+    /// The estimated number of its keys.
+    pub keys: f64,
+    /// Whether the side finds the keys through an index.
+    pub is_looked_up: bool,
+}
+
+/// How a join treats its left and its right side.
+pub struct Sides {
+    /// The estimated rows of each.
+    pub rows: [f64; 2],
+    /// The left side is kept in memory, and not the right one.
+    pub swapped: bool,
+}
+
+impl Graph {
+    /// Estimates the sides of a join, and chooses the smaller one to be kept in memory.
+    pub fn sides(&self, kind: JoinKind, sides: [&Rel; 2], keys: &[Vec<KeyEstimate>; 2]) -> Sides {
+        let [left, mut right] = [0, 1].map(|at| self.rows_under(sides[at], &keys[at], kind));
+        // Without statistics, a subquery that an index answers is taken for much smaller than its estimate.
+        if kind == JoinKind::Semi && is_found_by_index(sides[1]) {
+            right = right.sqrt();
+        }
+        Sides {
+            rows: [left, right],
+            swapped: kind != JoinKind::Single && left * 2.0 < right,
+        }
+    }
+
+    /// A guess at the rows of a side. Inner joins were ordered without the filters, so there only a few keys that are
+    /// looked up count.
+    fn rows_under(&self, side: &Rel, filters: &[KeyEstimate], kind: JoinKind) -> f64 {
+        let is_outer = matches!(kind, JoinKind::Left | JoinKind::Single);
+        let counts = |filter: &&KeyEstimate| {
+            is_outer || filter.keys <= FEW_KEYS as f64 && filter.is_looked_up
+        };
+        let rows = filters
+            .iter()
+            .filter(counts)
+            .map(|filter| filter.keys * ROWS_PER_KEY);
+        let by_domain = is_outer.then(|| self.rows_by_domain(side)).flatten();
+        rows.chain(by_domain).fold(self.size(side), f64::min)
+    }
+
+    /// A guess at the rows of a subquery that is computed for the shared values of an outer query.
+    fn rows_by_domain(&self, rel: &Rel) -> Option<f64> {
+        match rel {
+            Rel::Shared { part, .. } => {
+                let part = &self.parts[*part].rel;
+                let rows = self.rows_by_domain(part);
+                rows.or_else(|| Some(self.size(part)))
+            }
+            Rel::Join {
+                kind: JoinKind::Inner,
+                left,
+                right,
+                ..
+            } => {
+                let rows = self.rows_by_domain(right);
+                Some(rows.or_else(|| self.rows_by_domain(left))? * ROWS_PER_KEY)
+            }
+            Rel::Join {
+                kind: JoinKind::Right | JoinKind::Full,
+                ..
+            }
+            | Rel::SetOperation { .. }
+            | Rel::Recursive { .. } => None,
+            other => self.rows_by_domain(other.inputs().first()?),
+        }
+    }
+}
+
+/// Whether a side with this many rows is small enough to be read first, so that its keys narrow the other side.
+pub fn is_small_beside(rows: f64, other_rows: f64) -> bool {
+    rows <= FEW_KEYS as f64 || rows * 2.0 < other_rows
+}
+
+/// Whether a chain over one table has a text search, or compares an indexed column with given values.
+fn is_found_by_index(rel: &Rel) -> bool {
+    match rel {
+        Rel::Filter { input, predicate } if let Rel::Scan(scan) = &**input => {
+            let is_indexed = |e: &Expr| {
+                let column = e.as_column().and_then(|id| scan.position(id));
+                column.is_some_and(|column| Lookup::of(scan, column).is_some())
+            };
+            predicate.clone().conjuncts().iter().any(|term| match term {
+                Expr::Compare(CompareOp::Eq, a, b) => {
+                    is_indexed(a) && b.constant().is_some()
+                        || is_indexed(b) && a.constant().is_some()
+                }
+                Expr::InList(operand, _) | Expr::InSet(operand, _) => is_indexed(operand),
+                Expr::Column { id, .. } => scan.extras.iter().any(|extra| extra.column == *id),
+                _ => false,
+            })
+        }
+        other => matches!(other.inputs()[..], [input] if is_found_by_index(input)),
+    }
+}

@@ -1,0 +1,743 @@
+//! Decorrelation: turns dependent joins, whose right side refers to the left side, into ordinary joins.
+//!
+//! Two ways, tried in this order:
+//!
+//! 1. **Pulling up** ([`super::pull`]): the conditions that refer to the left side move into the
+//!    join. Enough for most queries that people write.
+//! 2. **Pushing down** (this module), which works for every query: the right side is computed once
+//!    for each distinct combination of the values that it refers to (the *domain*) and joined on
+//!    these. The domain goes down through the right side's operators until nothing below refers to
+//!    it: a filter or a projection uses its columns, a grouping or a window has them as further keys,
+//!    a limit becomes a row number per combination. (T. Neumann, A. Kemper: Unnesting Arbitrary
+//!    Queries, BTW 2015.)
+//!
+//! Each join below `J` is done before `J`, so what is pushed through never has a dependent join. The
+//! domain is a part of the graph ([`Rel::Shared`]), and so is the left side that it is made of. NULL
+//! counts as a value of the domain.
+
+use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::function::resolve::resolve;
+use nodedb_expr::rel::{
+    AggregateCall, AggregateKind, JoinKind, Rel, SetCall, SetCallKind, SetKind, SortKey,
+    WindowCall, WindowKind,
+};
+use nodedb_types::{DataType, Failure, Result, Value};
+
+use super::graph::{
+    Columns, Graph, Named, Part, column, filter, join, kept, one_row, same, visible,
+};
+use super::pull::{self, Pulled};
+
+/// Rewrites every dependent join of the plan.
+pub(super) fn unnest(graph: &mut Graph) -> Result<()> {
+    // Parts that flattening made lie below joins of the tree; those made here are done already.
+    for part in 0..graph.parts.len() {
+        let rel = std::mem::replace(&mut graph.parts[part].rel, one_row());
+        graph.parts[part].rel = rewrite(graph, rel)?;
+    }
+    let root = std::mem::replace(&mut graph.root, one_row());
+    graph.root = rewrite(graph, root)?;
+    Ok(())
+}
+
+fn rewrite(graph: &mut Graph, mut rel: Rel) -> Result<Rel> {
+    super::pushdown::guard_set_functions(graph, &mut rel);
+    for slot in rel.inputs_mut() {
+        let input = std::mem::replace(slot, one_row());
+        *slot = rewrite(graph, input)?;
+    }
+    let outer = match &rel {
+        Rel::Join { left, right, .. } | Rel::Mark { left, right, .. } => {
+            let free = graph.free(right);
+            let mut outer = visible(left);
+            outer.retain(|(id, _)| free.contains_key(id));
+            outer
+        }
+        _ => return Ok(rel),
+    };
+    if outer.is_empty() {
+        return Ok(rel);
+    }
+    if rel
+        .inputs()
+        .last()
+        .is_some_and(|right| right.is_volatile() || right.calls_routine())
+    {
+        return by_row(graph, rel, outer);
+    }
+    // A condition that is pulled up could no longer choose the start of a walk.
+    let pulled = match rel.inputs().last().is_some_and(|right| right.has_walk()) {
+        true => Pulled::Not(rel),
+        false => pull::simple(graph, rel, &outer),
+    };
+    match pulled {
+        Pulled::Done(rel) => Ok(rel),
+        Pulled::Not(rel) if outer.iter().any(|(_, t)| has_equal_forms(*t)) => {
+            by_row(graph, rel, outer)
+        }
+        Pulled::Not(rel) => by_domain(graph, rel, &outer),
+    }
+}
+
+/// Whether equal values of a type can be told apart, as 1.0 and 1.00 can.
+fn has_equal_forms(data_type: DataType) -> bool {
+    data_type.has_normal_form()
+        || matches!(
+            data_type,
+            DataType::Numeric(None)
+                | DataType::Float4
+                | DataType::Float8
+                | DataType::Interval
+                | DataType::Jsonb
+                | DataType::Array(_)
+                | DataType::Record(_)
+        )
+}
+
+/// Evaluates the right side for each row of the left, also for equal ones: the domain has their numbers.
+fn by_row(graph: &mut Graph, mut rel: Rel, mut outer: Columns) -> Result<Rel> {
+    if let Rel::Join { left, .. } | Rel::Mark { left, .. } = &mut rel {
+        let number = graph.fresh();
+        **left = Rel::Window {
+            input: Box::new(std::mem::replace(&mut **left, one_row())),
+            calls: vec![(number, row_number(Vec::new(), Vec::new()))],
+        };
+        outer.push((number, DataType::Int8));
+    }
+    by_domain(graph, rel, &outer)
+}
+
+/// Joins on the domain of the values that the right side refers to.
+fn by_domain(graph: &mut Graph, rel: Rel, outer: &Columns) -> Result<Rel> {
+    match rel {
+        Rel::Join {
+            kind,
+            left,
+            right,
+            on,
+        } => {
+            let (left, right, pairs) = domain_sides(graph, *left, *right, outer)?;
+            let mut on = on.conjuncts();
+            on.extend(pairs);
+            Ok(join(kind, left, right, on))
+        }
+        Rel::Mark {
+            left,
+            right,
+            column,
+            on,
+            compare,
+        } => {
+            let (left, right, pairs) = domain_sides(graph, *left, *right, outer)?;
+            let mut on = on.conjuncts();
+            on.extend(pairs);
+            Ok(Rel::Mark {
+                left: Box::new(left),
+                right: Box::new(right),
+                column,
+                on: Expr::all(on),
+                compare,
+            })
+        }
+        _ => Err(Failure::internal("only joins are dependent")),
+    }
+}
+
+/// The sides of a join without the dependence, and the conditions that join them.
+fn domain_sides(
+    graph: &mut Graph,
+    left: Rel,
+    right: Rel,
+    outer: &Columns,
+) -> Result<(Rel, Rel, Vec<Expr>)> {
+    let part = graph.share(left);
+    let all = graph.parts[part].columns.clone();
+    let read = graph.fresh_for(&all);
+    let wanted = outer.iter().filter_map(|(id, _)| {
+        let at = all.iter().position(|(known, _)| known == id)?;
+        Some(read[at])
+    });
+    let wanted: Columns = wanted.collect();
+    let columns = graph.fresh_for(&wanted);
+    let distinct = Rel::Distinct {
+        input: Box::new(Rel::Project {
+            input: Box::new(Rel::Shared {
+                part,
+                columns: read,
+            }),
+            expressions: columns
+                .iter()
+                .zip(&wanted)
+                .map(|((id, _), from)| (*id, column(from)))
+                .collect(),
+        }),
+        on: None,
+        order: Vec::new(),
+    };
+    graph.parts.push(Part {
+        rel: distinct,
+        columns,
+        rows: None,
+    });
+    let mut push = Push {
+        domain: graph.parts.len() - 1,
+        graph,
+        outer: outer.clone(),
+        parts: Vec::new(),
+        working: Vec::new(),
+    };
+    let (right, given) = push.rel(right)?;
+    let pairs = same(outer, &given);
+    Ok((graph.read(part), right, pairs))
+}
+
+/// Pushes one domain down.
+struct Push<'g> {
+    graph: &'g mut Graph,
+    /// The part that holds the domain.
+    domain: usize,
+    /// The columns that its columns stand for.
+    outer: Columns,
+    /// Shared parts that have the domain's columns by now.
+    parts: Vec<usize>,
+    /// Recursions whose working rows have them.
+    working: Vec<String>,
+}
+
+/// A relation with the domain's columns, and their ids in it.
+type WithDomain = (Rel, Columns);
+
+impl Push<'_> {
+    /// Whether the domain must go into a relation.
+    fn is_met(&self, rel: &Rel) -> bool {
+        let free = self.graph.free(rel);
+        self.outer.iter().any(|(id, _)| free.contains_key(id)) || self.reads_domain(rel)
+    }
+
+    /// Whether a relation reads something that has the domain's columns already.
+    fn reads_domain(&self, rel: &Rel) -> bool {
+        match rel {
+            Rel::Working { name, .. } => self.working.contains(name),
+            Rel::Shared { part, .. } => {
+                self.parts.contains(part) || self.reads_domain(&self.graph.parts[*part].rel)
+            }
+            other => other.inputs().into_iter().any(|r| self.reads_domain(r)),
+        }
+    }
+
+    fn is_met_by(&self, e: &Expr) -> bool {
+        let mut used = Named::new();
+        self.graph.used(e, &mut used);
+        self.outer.iter().any(|(id, _)| used.contains_key(id))
+    }
+
+    /// A reading of the domain.
+    fn read(&mut self) -> WithDomain {
+        let columns = self.graph.parts[self.domain].columns.clone();
+        let columns = self.graph.fresh_for(&columns);
+        let rel = Rel::Shared {
+            part: self.domain,
+            columns: columns.clone(),
+        };
+        (rel, columns)
+    }
+
+    /// An expression in terms of the domain's columns.
+    fn bound(&self, e: Expr, domain: &Columns) -> Expr {
+        e.replace(&|part| match part {
+            Expr::Column { id, .. } => {
+                let at = self.outer.iter().position(|(known, _)| known == id)?;
+                Some(column(&domain[at]))
+            }
+            _ => None,
+        })
+    }
+
+    fn bind_all(&self, rel: &mut Rel, domain: &Columns) {
+        for slot in rel.expressions_mut() {
+            let taken = std::mem::replace(slot, Expr::bool(true));
+            *slot = self.bound(taken, domain);
+        }
+    }
+
+    fn rel(&mut self, rel: Rel) -> Result<WithDomain> {
+        if !self.is_met(&rel) {
+            let (domain, columns) = self.read();
+            return Ok((join(JoinKind::Inner, domain, rel, Vec::new()), columns));
+        }
+        match rel {
+            Rel::Filter { input, predicate } => {
+                let (input, domain) = self.rel(*input)?;
+                let predicate = self.bound(predicate, &domain);
+                Ok((filter(input, predicate.conjuncts()), domain))
+            }
+            Rel::Project {
+                input,
+                mut expressions,
+            } => {
+                let (input, domain) = self.rel(*input)?;
+                for (_, e) in &mut expressions {
+                    let taken = std::mem::replace(e, Expr::bool(true));
+                    *e = self.bound(taken, &domain);
+                }
+                expressions.extend(kept(&domain));
+                let rel = Rel::Project {
+                    input: Box::new(input),
+                    expressions,
+                };
+                Ok((rel, domain))
+            }
+            // An aggregate above may collect the rows in this order.
+            Rel::Sort { input, keys } => {
+                let (input, domain) = self.rel(*input)?;
+                let input = Box::new(input);
+                let mut rel = Rel::Sort { input, keys };
+                self.bind_all(&mut rel, &domain);
+                Ok((rel, domain))
+            }
+            Rel::Limit {
+                input,
+                limit,
+                offset,
+            } => self.limit(*input, limit, offset),
+            Rel::Distinct { input, on, order } => self.distinct(*input, on, order),
+            Rel::Window { input, mut calls } => {
+                let (input, domain) = self.rel(*input)?;
+                for (_, call) in &mut calls {
+                    call.partition.extend(domain.iter().map(column));
+                }
+                let mut rel = Rel::Window {
+                    input: Box::new(input),
+                    calls,
+                };
+                self.bind_all(&mut rel, &domain);
+                Ok((rel, domain))
+            }
+            Rel::Expand { input, calls } => {
+                let (input, domain) = self.rel(*input)?;
+                let mut rel = Rel::Expand {
+                    input: Box::new(input),
+                    calls,
+                };
+                self.bind_all(&mut rel, &domain);
+                Ok((rel, domain))
+            }
+            Rel::Aggregate {
+                input,
+                keys,
+                sets,
+                aggregates,
+            } => self.aggregate(*input, keys, sets, aggregates),
+            Rel::Join {
+                kind,
+                left,
+                right,
+                on,
+            } => self.join(kind, *left, *right, on),
+            Rel::Mark {
+                left,
+                right,
+                column: mark,
+                on,
+                compare,
+            } => {
+                let (left, domain) = self.rel(*left)?;
+                let mut on = on.conjuncts();
+                let right = match self.is_met(&right) {
+                    true => {
+                        let (right, other) = self.rel(*right)?;
+                        on.extend(same(&domain, &other));
+                        right
+                    }
+                    false => *right,
+                };
+                let mut rel = Rel::Mark {
+                    left: Box::new(left),
+                    right: Box::new(right),
+                    column: mark,
+                    on: Expr::all(on),
+                    compare,
+                };
+                self.bind_all(&mut rel, &domain);
+                Ok((rel, domain))
+            }
+            Rel::SetOperation {
+                kind,
+                all,
+                left,
+                right,
+                mut columns,
+            } => {
+                let (left, right) = (self.exact(*left)?, self.exact(*right)?);
+                let domain = self.more_columns();
+                columns.extend(domain.iter().copied());
+                let rel = Rel::SetOperation {
+                    kind,
+                    all,
+                    left: Box::new(left),
+                    right: Box::new(right),
+                    columns,
+                };
+                Ok((rel, domain))
+            }
+            Rel::Recursive {
+                name,
+                mut columns,
+                start,
+                step,
+                all,
+            } => {
+                let start = self.exact(*start)?;
+                self.working.push(name.clone());
+                let step = self.exact(*step);
+                self.working.pop();
+                let domain = self.more_columns();
+                columns.extend(domain.iter().copied());
+                let rel = Rel::Recursive {
+                    name,
+                    columns,
+                    start: Box::new(start),
+                    step: Box::new(step?),
+                    all,
+                };
+                Ok((rel, domain))
+            }
+            Rel::Working { name, mut columns } => {
+                let domain = self.more_columns();
+                columns.extend(domain.iter().copied());
+                Ok((Rel::Working { name, columns }, domain))
+            }
+            Rel::Shared { part, mut columns } => {
+                if !self.parts.contains(&part) {
+                    self.parts.push(part);
+                    let rel = std::mem::replace(&mut self.graph.parts[part].rel, one_row());
+                    let (rel, given) = self.rel(rel)?;
+                    self.graph.parts[part].rel = rel;
+                    self.graph.parts[part].columns.extend(given);
+                }
+                let domain = self.more_columns();
+                columns.extend(domain.iter().copied());
+                Ok((Rel::Shared { part, columns }, domain))
+            }
+            Rel::Values { columns, rows } => self.values(columns, rows),
+            Rel::Series {
+                column: id,
+                data_type,
+                arguments,
+            } => {
+                let call = SetCall {
+                    kind: SetCallKind::Series,
+                    arguments,
+                    returns: data_type,
+                };
+                let (input, domain) = self.read();
+                let mut rel = Rel::Expand {
+                    input: Box::new(input),
+                    calls: vec![(id, call)],
+                };
+                self.bind_all(&mut rel, &domain);
+                Ok((rel, domain))
+            }
+            Rel::Algorithm { .. } => Err(Failure::unsupported(
+                "a column of an outer query as an argument of a graph algorithm",
+            )),
+            Rel::Walk(_) => Err(Failure::unsupported(
+                "a column of an outer query in a quantified edge pattern",
+            )),
+            Rel::Scan(_) | Rel::Virtual { .. } => Err(Failure::unsupported(
+                "a text search for a column of an outer query",
+            )),
+        }
+    }
+
+    /// Ids for the domain's columns in one more relation that has them at its end.
+    fn more_columns(&mut self) -> Columns {
+        let columns = self.outer.clone();
+        self.graph.fresh_for(&columns)
+    }
+
+    /// The relation with exactly its own columns and then the domain's, as set operations want it.
+    fn exact(&mut self, rel: Rel) -> Result<Rel> {
+        let own = rel.columns();
+        let (rel, domain) = self.rel(rel)?;
+        let mut expressions = kept(&own);
+        expressions.extend(kept(&domain));
+        Ok(Rel::Project {
+            input: Box::new(rel),
+            expressions,
+        })
+    }
+
+    fn values(&mut self, columns: Columns, rows: Vec<Vec<Expr>>) -> Result<WithDomain> {
+        let mut all: Option<(Rel, Columns)> = None;
+        for row in rows {
+            let (input, domain) = self.read();
+            let mut shown = Columns::new();
+            let mut expressions = Vec::with_capacity(row.len() + domain.len());
+            for (e, (_, data_type)) in row.into_iter().zip(&columns) {
+                let id = self.graph.fresh();
+                shown.push((id, *data_type));
+                expressions.push((id, self.bound(e, &domain)));
+            }
+            shown.extend(domain.iter().copied());
+            expressions.extend(kept(&domain));
+            let row = Rel::Project {
+                input: Box::new(input),
+                expressions,
+            };
+            all = Some(match all {
+                None => (row, shown),
+                Some((before, _)) => {
+                    let columns = self.graph.fresh_for(&shown);
+                    let rel = Rel::SetOperation {
+                        kind: SetKind::Union,
+                        all: true,
+                        left: Box::new(before),
+                        right: Box::new(row),
+                        columns: columns.clone(),
+                    };
+                    (rel, columns)
+                }
+            });
+        }
+        let Some((rel, shown)) = all else {
+            return Err(Failure::internal("no rows refer to nothing"));
+        };
+        let (own, domain) = shown.split_at(columns.len());
+        let domain = domain.to_vec();
+        let renamed = columns.iter().zip(own);
+        let mut expressions: Vec<_> = renamed.map(|((id, _), from)| (*id, column(from))).collect();
+        expressions.extend(kept(&domain));
+        let rel = Rel::Project {
+            input: Box::new(rel),
+            expressions,
+        };
+        Ok((rel, domain))
+    }
+
+    fn limit(
+        &mut self,
+        input: Rel,
+        limit: Option<Expr>,
+        offset: Option<Expr>,
+    ) -> Result<WithDomain> {
+        for (count, what) in [(&limit, "LIMIT"), (&offset, "OFFSET")] {
+            if let Some(count) = count.as_ref().filter(|e| e.constant().is_some()) {
+                nodedb_expr::rel::row_count(count, what)?;
+            }
+        }
+        let (input, order) = match input {
+            Rel::Sort { input, keys } => (*input, keys),
+            other => (other, Vec::new()),
+        };
+        let (input, domain) = self.rel(input)?;
+        let order = order.into_iter().map(|key| SortKey {
+            expr: self.bound(key.expr, &domain),
+            ..key
+        });
+        let order: Vec<SortKey> = order.collect();
+        let id = self.graph.fresh();
+        let number = Expr::column(id, DataType::Int8);
+        let call = row_number(domain.iter().map(column).collect(), order);
+        let numbered = Rel::Window {
+            input: Box::new(input),
+            calls: vec![(id, call)],
+        };
+        let int = |n| Expr::Constant(Value::Int8(n), DataType::Int8);
+        let mut conditions = Vec::new();
+        let offset = offset.map(|e| self.bound(e, &domain));
+        let skipped = offset.map(|e| Expr::Coalesce(vec![e, int(0)], DataType::Int8));
+        let behind = match &skipped {
+            None => number,
+            Some(skipped) => {
+                conditions.push(Expr::Compare(
+                    CompareOp::Gt,
+                    Box::new(number.clone()),
+                    Box::new(skipped.clone()),
+                ));
+                minus(number, skipped.clone())?
+            }
+        };
+        if let Some(limit) = limit {
+            let limit = self.bound(limit, &domain);
+            let within = Expr::Compare(CompareOp::LtEq, Box::new(behind), Box::new(limit.clone()));
+            // LIMIT NULL is no limit.
+            conditions.push(match limit.constant() {
+                Some(Value::Null) => Expr::bool(true),
+                Some(_) => within,
+                None => Expr::Or(vec![Expr::IsNull(Box::new(limit)), within]),
+            });
+        }
+        Ok((filter(numbered, conditions), domain))
+    }
+
+    fn distinct(
+        &mut self,
+        input: Rel,
+        on: Option<Vec<Expr>>,
+        order: Vec<SortKey>,
+    ) -> Result<WithDomain> {
+        let own = input.columns();
+        let (input, domain) = self.rel(input)?;
+        // What is distinct are the columns that the query shows, with the domain's.
+        let mut expressions = kept(&own);
+        expressions.extend(kept(&domain));
+        let input = Rel::Project {
+            input: Box::new(input),
+            expressions,
+        };
+        let on = on.map(|mut on| {
+            on.extend(domain.iter().map(column));
+            on
+        });
+        let mut rel = Rel::Distinct {
+            input: Box::new(input),
+            on,
+            order,
+        };
+        self.bind_all(&mut rel, &domain);
+        Ok((rel, domain))
+    }
+
+    fn aggregate(
+        &mut self,
+        input: Rel,
+        mut keys: Vec<(ColumnId, Expr)>,
+        mut sets: Option<Vec<Vec<usize>>>,
+        aggregates: Vec<(ColumnId, AggregateCall)>,
+    ) -> Result<WithDomain> {
+        // A grouping without keys gives a row where it has none to group.
+        let empty_sets = match &sets {
+            None => usize::from(keys.is_empty()),
+            Some(sets) => sets.iter().filter(|set| set.is_empty()).count(),
+        };
+        if empty_sets > 1 {
+            return Err(Failure::unsupported(
+                "more than one empty grouping set in a correlated subquery",
+            ));
+        }
+        let own: Columns = keys.iter().map(|(id, e)| (*id, e.data_type())).collect();
+        let (input, domain) = self.rel(input)?;
+        let first = keys.len();
+        keys.extend(kept(&domain));
+        for set in sets.iter_mut().flatten() {
+            set.extend(first..first + domain.len());
+        }
+        let counts: Vec<ColumnId> = aggregates
+            .iter()
+            .filter(|(_, call)| is_count(call.kind))
+            .map(|(id, _)| *id)
+            .collect();
+        let values: Columns = aggregates.iter().map(|(id, a)| (*id, a.returns)).collect();
+        let mut grouped = Rel::Aggregate {
+            input: Box::new(input),
+            keys,
+            sets,
+            aggregates,
+        };
+        self.bind_all(&mut grouped, &domain);
+        if empty_sets == 0 {
+            return Ok((grouped, domain));
+        }
+        let (all, given) = self.read();
+        let joined = join(JoinKind::Left, all, grouped, same(&given, &domain));
+        let mut expressions = kept(&own);
+        expressions.extend(values.iter().map(|value| {
+            let e = match counts.contains(&value.0) {
+                true => count_or_zero(value),
+                false => column(value),
+            };
+            (value.0, e)
+        }));
+        expressions.extend(kept(&given));
+        let rel = Rel::Project {
+            input: Box::new(joined),
+            expressions,
+        };
+        Ok((rel, given))
+    }
+
+    fn join(&mut self, kind: JoinKind, left: Rel, right: Rel, on: Expr) -> Result<WithDomain> {
+        let (in_left, in_right) = (self.is_met(&left), self.is_met(&right));
+        let in_on = self.is_met_by(&on);
+        let must_left = !matches!(kind, JoinKind::Inner | JoinKind::Right);
+        let must_right = matches!(kind, JoinKind::Right | JoinKind::Full);
+        let to_left = in_left || must_left || (in_on && !in_right && !must_right);
+        let to_right = in_right || must_right;
+        let mut terms = on.conjuncts();
+        let (left, of_left) = match to_left {
+            true => self.rel(left).map(|(rel, domain)| (rel, Some(domain)))?,
+            false => (left, None),
+        };
+        let (right, of_right) = match to_right {
+            true => self.rel(right).map(|(rel, domain)| (rel, Some(domain)))?,
+            false => (right, None),
+        };
+        let domain = match (&of_left, &of_right) {
+            (Some(l), Some(r)) => {
+                terms.extend(same(l, r));
+                match kind {
+                    JoinKind::Right => r.clone(),
+                    _ => l.clone(),
+                }
+            }
+            (Some(one), None) | (None, Some(one)) => one.clone(),
+            (None, None) => return Err(Failure::internal("a join that is met nowhere")),
+        };
+        let on = terms.into_iter().map(|e| self.bound(e, &domain)).collect();
+        let shown = (kind == JoinKind::Full).then(|| {
+            let mut all = visible(&left);
+            all.extend(visible(&right));
+            all
+        });
+        let joined = join(kind, left, right, on);
+        let (Some(shown), Some(l), Some(r)) = (shown, of_left, of_right) else {
+            return Ok((joined, domain));
+        };
+        // Either side may be missing.
+        let either = self.more_columns();
+        let mut expressions = kept(&shown);
+        for (i, (id, data_type)) in either.iter().enumerate() {
+            let known = vec![column(&l[i]), column(&r[i])];
+            expressions.push((*id, Expr::Coalesce(known, *data_type)));
+        }
+        let rel = Rel::Project {
+            input: Box::new(joined),
+            expressions,
+        };
+        Ok((rel, either))
+    }
+}
+
+pub(super) fn is_count(kind: AggregateKind) -> bool {
+    kind.is_count()
+}
+
+/// A count that is NULL because there was nothing to count.
+pub(super) fn count_or_zero(value: &(ColumnId, DataType)) -> Expr {
+    let zero = Expr::Constant(Value::Int8(0), DataType::Int8);
+    Expr::Coalesce(vec![column(value), zero], DataType::Int8)
+}
+
+pub fn row_number(partition: Vec<Expr>, order: Vec<SortKey>) -> WindowCall {
+    WindowCall {
+        kind: WindowKind::RowNumber,
+        arguments: Vec::new(),
+        filter: None,
+        partition,
+        order,
+        frame: None,
+        returns: DataType::Int8,
+    }
+}
+
+/// `a - b` of two bigints.
+fn minus(a: Expr, b: Expr) -> Result<Expr> {
+    let resolved = resolve("-", &[Some(DataType::Int8), Some(DataType::Int8)])?;
+    Ok(Expr::Call {
+        function: resolved.function,
+        arguments: vec![a, b],
+        returns: resolved.returns,
+    })
+}
