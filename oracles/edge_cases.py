@@ -24,7 +24,7 @@ def constants(path):
 DECLARED = constants("nodedb-types/src/limits.rs")
 LIMITS = {
     **DECLARED,
-    "JSON_DEPTH_MAX": constants("nodedb-types/src/json.rs")["DEPTH_MAX"],
+    "JSON_DEPTH_MAX": constants("nodedb-types/src/value/json.rs")["DEPTH_MAX"],
     "TOKEN_BYTES_MAX": constants("nodedb-bridge/src/op/text/words.rs")["TOKEN_BYTES_MAX"],
     "INDEX_COLUMNS_MAX": 32,
     # Codecs often store a length in 16 bits.

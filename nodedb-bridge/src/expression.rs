@@ -1,4 +1,4 @@
-//! The traits by which a core evaluates expressions. `nodedb-query` implements them.
+//! The traits by which a core evaluates expressions. `nodedb-expr` and `nodedb-planner` implement them.
 //!
 //! The same code evaluates expressions everywhere. A core that needs one (a pushed-down filter,
 //! `SET n = n + 1`) calls it through its plan. Only cheap expressions reach a core; `now()`,

@@ -30,8 +30,8 @@ pub mod offload;
 pub mod op;
 pub mod plan;
 pub mod port;
-pub mod replica;
 pub mod reply;
+pub mod report;
 pub mod request;
 pub mod schedule;
 pub mod set_aside;
@@ -41,6 +41,8 @@ pub mod trace;
 pub mod upcall;
 pub mod wake;
 pub mod wiring;
+
+pub use wiring::replica;
 
 /// The atomics of [`flag`], which its tests replace.
 mod atomic {

@@ -30,6 +30,7 @@ use self::memory::Meter;
 use crate::account::Loan;
 use crate::flag::{Countdown, Queued, Waiting};
 use crate::plan::{LockWait, Locked, ScanReport, TextStatistics};
+use crate::report::CoreReport;
 use crate::wake::Wake;
 
 /// One message of a reply.
@@ -60,7 +61,7 @@ pub enum Frame {
     /// Transactions that wait for one another's locks.
     Waits(Vec<LockWait>),
     /// Free text about a core, such as its state after recovery.
-    Report(Box<crate::request::CoreReport>),
+    Report(Box<CoreReport>),
     /// How far a long work has come: done and total units.
     Progress { done: u64, total: u64 },
     /// The last frame of a stream that succeeded.

@@ -3,6 +3,8 @@
 //! There is one bounded request ring per (control worker, core), one doorbell ring per (core,
 //! worker), and one upcall ring and one event ring per core. No end is shared.
 
+pub mod replica;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -7,10 +7,11 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use nodedb_client::{Client, Row};
 use nodedb_server::backup::{self, Moment};
+use nodedb_server::data_dir::refuse_url;
 use nodedb_types::Value;
 use nodedb_types::datetime::format_timestamptz;
 
-use crate::shell::Exit;
+use crate::exit::Exit;
 
 #[derive(Args)]
 pub struct Backup {
@@ -42,7 +43,7 @@ pub struct Check {
 
 /// Asks a server for a backup.
 pub async fn make(client: &Client, backup: &Backup) -> Result<Exit> {
-    backup::refuse_url(&backup.directory)?;
+    refuse_url(&backup.directory)?;
     // The server has another working directory.
     let target = std::path::absolute(&backup.directory)
         .context("could not determine the working directory")?;

@@ -10,6 +10,7 @@ use clap::{Args, Subcommand};
 use comfy_table::{Table, presets};
 use nodedb_server::cluster::{self, NodeInfo};
 use nodedb_server::log;
+use nodedb_server::node::init_cluster;
 use nodedb_types::role::OWNER;
 
 use crate::login;
@@ -65,7 +66,7 @@ pub fn run(arguments: Cluster) -> Result<()> {
     let (dir, mut out) = (&arguments.data_dir, std::io::stdout());
     match arguments.action {
         Action::Local(options) => local::run(&options)?,
-        Action::Init { shards } => print_token(&cluster::init(dir, shards)?)?,
+        Action::Init { shards } => print_token(&init_cluster(dir, shards)?)?,
         Action::Token => writeln!(out, "{}", cluster::token(dir)?)?,
         Action::Status => writeln!(out, "{}", table(cluster::status(dir)?).trim_fmt())?,
         Action::Remove { node } => {

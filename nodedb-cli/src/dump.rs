@@ -34,8 +34,8 @@ use tokio_postgres::config::Host;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
+use crate::exit::Exit;
 use crate::login;
-use crate::shell::Exit;
 use schema::{Schema, Table};
 use script::Script;
 

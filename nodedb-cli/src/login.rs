@@ -13,7 +13,7 @@ use nodedb_types::quote::quoted;
 use nodedb_types::role::OWNER;
 use nodedb_types::scram::Verifier;
 
-use crate::shell::Exit;
+use crate::exit::Exit;
 use crate::{URL, not_connected};
 
 /// The environment variable with an access token.

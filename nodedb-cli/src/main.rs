@@ -8,6 +8,7 @@ mod demo;
 mod doctor;
 mod dump;
 mod embedded;
+mod exit;
 mod ffi;
 mod files;
 mod generate;
@@ -34,10 +35,11 @@ use nodedb_types::name::similar;
 use nodedb_types::yield_point;
 
 use embedded::Embedded;
+use exit::Exit;
 use load::source::{self, FileFormat};
 use load::watch::{Interrupted, Progress};
 use render::Format;
-use shell::{Exit, Shell};
+use shell::Shell;
 
 /// Where `ndb` alone and `ndb demo` keep their data.
 const DATA_DIR: &str = "./ndb-data";

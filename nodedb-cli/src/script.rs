@@ -10,7 +10,7 @@ use futures::SinkExt;
 use tokio_postgres::Client;
 
 use crate::dump::{URL, connect, told};
-use crate::shell::Exit;
+use crate::exit::Exit;
 use crate::split;
 
 /// Bytes of rows that are sent at a time.

@@ -3,6 +3,8 @@
 //! Requests are numbered and pipelined. Responses arrive in request order, so an unread response blocks those behind it
 //! once its small buffer is full.
 
+pub(crate) mod rows;
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,10 +15,11 @@ use nodedb_types::wire::{
 };
 use nodedb_types::{Failure, Result, SqlState, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::sync::mpsc::{self, error::TrySendError};
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::task::AbortHandle;
 
-use crate::rows::Rows;
+use self::rows::Rows;
 use crate::target::{Input, Output, Target};
 
 /// Pieces of one answer that wait for its reader.

@@ -58,7 +58,6 @@ mod copy;
 mod fetch;
 mod live;
 mod query;
-mod rows;
 mod search;
 mod servers;
 mod target;
@@ -72,6 +71,7 @@ use std::sync::Arc;
 pub use cell::Cell;
 pub use channel::Channel;
 pub use connection::Canceller;
+pub use connection::rows::{Row, Rows};
 pub use fetch::{Fetch, FromTree, FromValue, Tree};
 pub use live::{Change, Live};
 pub use nodedb_types::notice::{Level, Notice};
@@ -81,7 +81,6 @@ pub use query::{
     Filter, IntoValue, Query, between, call, eq, ge, gt, is_in, is_null, le, lt, ne, not,
     st_dwithin, text_match, text_match_in, text_search, text_search_in,
 };
-pub use rows::{Row, Rows};
 pub use search::{FacetValue, Ranking, Step};
 pub use target::Dialer;
 pub use topic::Message;

@@ -3,8 +3,6 @@
 use nodedb_types::Value;
 use nodedb_types::wire::{Argument, Order, SearchOptions, SetQuery, Term};
 
-use crate::Ranking;
-
 /// What can stand as a constant in a filter. Every plain Rust value that has one SQL type.
 pub trait IntoValue {
     fn into_value(self) -> Value;
@@ -152,22 +150,6 @@ impl Query {
             Some(before) => Term::And(vec![before, filter.0]),
         });
         self
-    }
-
-    /// Nearest rows first by pgvector's operators `<->`, `<=>`, `<#>` or `<+>`; the distance comes
-    /// back as a last column named `score`.
-    pub fn nearest(self, column: &str, operator: &str, to: Vec<f32>, score: &str) -> Query {
-        self.rank_by(Ranking::nearest(column, operator, to), score)
-    }
-
-    /// Best text matches first by BM25; the score comes back as a last column named `score`.
-    pub fn best_match(self, text: &str, score: &str) -> Query {
-        self.rank_by(Ranking::best_match(text), score)
-    }
-
-    /// The same for a query as [`text_search`] takes it.
-    pub fn best_search(self, text: &str, score: &str) -> Query {
-        self.rank_by(Ranking::best_search(text), score)
     }
 
     /// In the order of the primary key.

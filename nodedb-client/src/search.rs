@@ -207,3 +207,21 @@ impl Channel {
         steps.ok_or_else(|| Failure::new(SqlState::ProtocolViolation, message))
     }
 }
+
+impl Query {
+    /// Nearest rows first by pgvector's operators `<->`, `<=>`, `<#>` or `<+>`; the distance comes
+    /// back as a last column named `score`.
+    pub fn nearest(self, column: &str, operator: &str, to: Vec<f32>, score: &str) -> Query {
+        self.rank_by(Ranking::nearest(column, operator, to), score)
+    }
+
+    /// Best text matches first by BM25; the score comes back as a last column named `score`.
+    pub fn best_match(self, text: &str, score: &str) -> Query {
+        self.rank_by(Ranking::best_match(text), score)
+    }
+
+    /// The same for a query as [`text_search`] takes it.
+    pub fn best_search(self, text: &str, score: &str) -> Query {
+        self.rank_by(Ranking::best_search(text), score)
+    }
+}

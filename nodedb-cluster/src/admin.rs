@@ -15,14 +15,12 @@ use nodedb_types::{Failure, Result, SqlState};
 use openraft::{BasicNode, EntryPayload, Membership};
 
 use crate::FOLDER;
-use crate::identity::{self, Identity, Token, read_file, server_name};
+use crate::identity::{self, ADDRESS_FILE, Identity, Token, read_file, server_name};
 use crate::log::{self, RaftLog};
 use crate::node::{describe, failure, open_log};
 use crate::types::{Entry, LeaderId, LogId, Members, NodeId, Position, Vote};
 use crate::wire::{self, GREETING_BYTES_MAX, Hello, Purpose, Request, Response, within};
 
-/// Where the running node listens for other nodes.
-pub(crate) const ADDRESS_FILE: &str = "address";
 /// How long a request waits for a leader.
 const PATIENCE: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(50);

@@ -228,3 +228,6 @@ pub fn read_file<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
         None => Err(invalid(format!("{} is damaged", path.display()))),
     }
 }
+
+/// Where the running node listens for other nodes.
+pub(crate) const ADDRESS_FILE: &str = "address";

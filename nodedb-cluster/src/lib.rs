@@ -21,17 +21,17 @@ mod identity;
 mod lag;
 pub mod link;
 mod log;
-mod machine;
 mod monitor;
 mod node;
+mod raft;
 mod serve;
-mod shared;
-mod snapshot;
 mod staging;
 mod transport;
 mod types;
 mod watch;
 mod wire;
+
+use raft::{machine, shared, snapshot};
 
 pub use node::{Cluster, ClusterConfig, Handle};
 pub use shared::{Event, Host};

@@ -15,8 +15,6 @@ use nodedb_bridge::replica::{Delivery, Digest, FromCore, RaftEnds};
 use nodedb_types::CommitTs;
 use serde::{Deserialize, Serialize};
 
-pub use crate::types::Blob;
-
 /// An entry takes proposals until it has so many bytes.
 const ENTRY_BYTES: usize = 1 << 20;
 /// While an entry is in flight, the next one waits unless it has so many bytes. This is group commit.
@@ -454,5 +452,28 @@ impl Link {
             tenure.in_flight.push_back(counts);
         }
         Some(step)
+    }
+}
+
+/// Bytes that serde copies as a whole, and that clones share.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Blob(pub bytes::Bytes);
+
+impl std::fmt::Debug for Blob {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}
+
+impl Serialize for Blob {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Blob {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Blob, D::Error> {
+        let bytes = <&[u8]>::deserialize(deserializer)?;
+        Ok(Blob(bytes::Bytes::copy_from_slice(bytes)))
     }
 }

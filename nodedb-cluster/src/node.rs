@@ -16,7 +16,7 @@ use tokio::runtime;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::driver::{Driver, LEASE, Order};
-use crate::identity::{Identity, write_file};
+use crate::identity::{ADDRESS_FILE, Identity, write_file};
 use crate::link::{Faults, Link};
 use crate::log::RaftLog;
 use crate::machine::Machine;
@@ -24,7 +24,7 @@ use crate::shared::{Cores, Event, Host, Raft, Shared};
 use crate::transport::{Client, Network};
 use crate::types::{NodeId, lock};
 use crate::wire::{self, ClientAddresses, Hello, Member, Purpose, Request, Response, Stream};
-use crate::{admin, check, monitor, serve, snapshot};
+use crate::{check, monitor, serve, snapshot};
 
 /// openraft ticks five times as often. At 100 ms that costs an idle node 1 % of a processor.
 const HEARTBEAT_MS: u64 = 200;
@@ -126,7 +126,7 @@ fn open(config: &ClusterConfig, host: Box<dyn Host>) -> io::Result<Shared> {
         return Err(crate::types::invalid("its files are missing"));
     }
     // A full disk must not prevent a start. Only `ndb cluster` reads this.
-    let _ = write_file(&dir.join(admin::ADDRESS_FILE), &config.address);
+    let _ = write_file(&dir.join(ADDRESS_FILE), &config.address);
     Ok(Shared {
         view: Default::default(),
         tls: (identity.connector()?, identity.acceptor()?),
@@ -165,7 +165,7 @@ async fn start_tasks(shared: &Arc<Shared>, config: ClusterConfig) -> io::Result<
 }
 
 impl Cluster {
-    /// Starts Raft for a data directory that [`admin::init`] or [`admin::join`] has prepared. Fails with XX001 if its
+    /// Starts Raft for a data directory that [`crate::admin::init`] or [`crate::admin::join`] has prepared. Fails with XX001 if its
     /// log is damaged.
     pub fn start(config: ClusterConfig, host: Box<dyn Host>) -> Result<Cluster> {
         let start = || {

@@ -78,29 +78,6 @@ pub fn invalid(what: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_string())
 }
 
-/// Bytes that serde copies as a whole, and that clones share.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Blob(pub bytes::Bytes);
-
-impl std::fmt::Debug for Blob {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} bytes", self.0.len())
-    }
-}
-
-impl Serialize for Blob {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.0)
-    }
-}
-
-impl<'de> Deserialize<'de> for Blob {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Blob, D::Error> {
-        let bytes = <&[u8]>::deserialize(deserializer)?;
-        Ok(Blob(bytes::Bytes::copy_from_slice(bytes)))
-    }
-}
-
 /// Locks a mutex whose holders cannot leave it half changed.
 pub fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex

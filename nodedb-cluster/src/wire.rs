@@ -15,7 +15,8 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{TlsConnector, TlsStream};
 
 use crate::identity::Identity;
-use crate::types::{Blob, NodeId, Position, Types, Vote, decode, encode, invalid};
+use crate::link::Blob;
+use crate::types::{NodeId, Position, Types, Vote, decode, encode, invalid};
 
 const MAGIC: [u8; 4] = *b"NDBC";
 /// Nodes with the same version understand each other's messages and WAL records.

@@ -16,8 +16,6 @@ use std::path::{Path, PathBuf};
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::io::{Create, IoError, IoErrorKind, IoHandle, OpenMode};
-use crate::shard::manifest::Root;
-use crate::wal::{Chain, Position, segment_name};
 
 /// The inventory's folder in a data directory.
 pub const FOLDER: &str = "inventory";
@@ -134,25 +132,6 @@ pub async fn missing(io: &IoHandle, data_dir: &Path) -> Result<Vec<PathBuf>, IoE
         missing.retain(|file| still.contains(file));
     }
     Ok(missing)
-}
-
-/// The absent segments at which the replay of these checkpoints begins. They are found without an inventory.
-pub fn missing_for<'a>(
-    roots: impl Iterator<Item = &'a Root>,
-    chains: &[Chain],
-    wal: &Path,
-) -> Vec<PathBuf> {
-    let lacks = |root: &&Root| {
-        let has =
-            |chain: &Chain| chain.id == root.chain && chain.segments.contains(&root.from.segment());
-        // A later start removes a chain that has no frames.
-        let may_be_empty = root.from == Position::START
-            && chains.iter().any(|chain| chain.id.epoch > root.chain.epoch);
-        !may_be_empty && !chains.iter().any(has)
-    };
-    let path = |root: &Root| wal.join(segment_name(root.chain, root.from.segment()));
-    let missing: BTreeSet<PathBuf> = roots.filter(lacks).map(path).collect();
-    missing.into_iter().collect()
 }
 
 /// Fails with XX001 and names the files, if any are missing.

@@ -19,12 +19,12 @@ use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::json::Path;
 use nodedb_types::limits::{LARGE_READ_SPARE_WAIT_MS, LARGE_READ_WAIT_MS_MAX, ROW_BYTES_MAX};
 use nodedb_types::row::RowView;
-use nodedb_types::row::stub::{self, Cell, is_stub};
+use nodedb_types::row::stub::{self, Cell};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
 use crate::offload::{POLL_NS, Task};
 use crate::pace::Budget;
-use crate::set::Rows;
+use crate::rows::Rows;
 use crate::store::row_log::pieces::PIECE_BYTES;
 
 /// Units for copying a piece into new memory.
@@ -45,16 +45,6 @@ pub enum Purpose {
     Send,
     /// An expression makes copies of it, and it is released after that.
     Compute,
-}
-
-/// Whether a row is stored as it is.
-pub fn is_inline(row: &[u8]) -> bool {
-    row.len() <= ROW_BYTES_MAX && !is_stub(row)
-}
-
-/// Whether a pass over the array is too long for a turn.
-pub fn is_large(array: &ArrayRef) -> bool {
-    array.get_buffer_memory_size() > ROW_BYTES_MAX
 }
 
 /// A large buffer with its charge. The buffer is freed on another thread.

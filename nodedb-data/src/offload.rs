@@ -4,17 +4,18 @@
 //! ([`nodedb_bridge::offload`]) and polls for the result once a millisecond. The core serves other
 //! requests meanwhile.
 
+use std::pin::Pin;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use nodedb_bridge::expression::{BatchExpression, Rewrite, RowRewrite};
+use nodedb_bridge::offload::Offload;
 use nodedb_bridge::request::Statement;
+use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::row::stub::is_stub;
-use nodedb_types::{Result, budget};
+use nodedb_types::{CoreId, Failure, Result, SqlState, budget};
 
-use crate::core::reply::{cancelled, timed_out};
-use crate::large::{is_inline, is_large};
-use crate::set::Host;
+use crate::pace::Budget;
 
 /// Time between two looks for a result, nanoseconds.
 pub const POLL_NS: u64 = 1_000_000;
@@ -155,4 +156,53 @@ impl Rewriter {
     pub fn resolve(&mut self, current: Arc<[u8]>, result: Result<Rewrite>) {
         self.known = Some((current, result));
     }
+}
+
+/// Whether a row is stored as it is.
+pub fn is_inline(row: &[u8]) -> bool {
+    row.len() <= ROW_BYTES_MAX && !is_stub(row)
+}
+
+/// Whether a pass over the array is too long for a turn.
+pub fn is_large(array: &ArrayRef) -> bool {
+    array.get_buffer_memory_size() > ROW_BYTES_MAX
+}
+
+/// The core as its tasks see it.
+pub trait Host {
+    fn core(&self) -> CoreId;
+
+    fn budget(&self) -> &Budget;
+
+    /// As `TimeSource::monotonic_ns`.
+    fn monotonic_ns(&self) -> u64;
+
+    /// CPU time of this thread, nanoseconds.
+    fn cpu_ns(&self) -> u64;
+
+    /// Threads for computations that are too long for a turn; there are none in a simulation.
+    fn offload(&self) -> Option<&Offload> {
+        None
+    }
+
+    /// Ends at `at_ns` of [`Host::monotonic_ns`]. Only a host that offloads has to wait.
+    fn sleep_until(&self, _at_ns: u64) -> Pin<Box<dyn Future<Output = ()> + '_>> {
+        Box::pin(std::future::ready(()))
+    }
+}
+
+/// What a statement is told whose reader went away.
+pub fn cancelled() -> Failure {
+    Failure::new(
+        SqlState::QueryCanceled,
+        "canceling statement due to user request",
+    )
+}
+
+/// What a statement is told whose time is up.
+pub fn timed_out() -> Failure {
+    Failure::new(
+        SqlState::QueryCanceled,
+        "canceling statement due to statement timeout",
+    )
 }

@@ -14,7 +14,7 @@ use nodedb_types::limits::{LOAD_BYTES_MIN, STREAM_LOG_PAGE_BYTES, STREAM_PAGE_BY
 use nodedb_types::{CollectionId, CommitTs, Result, threshold};
 
 use crate::bus::{Next, batch_bytes};
-use crate::plane::{Counted, Shared};
+use crate::shared::{Counted, Shared};
 
 /// While other tables are written, a wait ends after this time, so that the consumer can record its progress.
 const PROGRESS_MS: u64 = 1000;

@@ -19,6 +19,7 @@ pub mod live;
 pub mod log;
 pub mod plane;
 pub mod schedule;
+pub mod shared;
 pub mod stream;
 mod watch;
 

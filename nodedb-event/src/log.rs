@@ -11,8 +11,7 @@ use futures::channel::oneshot;
 use nodedb_bridge::port::{EventLog, LogPage, LogQuery, OpenEventLog};
 use nodedb_types::limits::{STREAM_LOG_BYTES_PER_SECOND, STREAM_LOG_READERS_MAX};
 use nodedb_types::{Failure, Result, SqlState};
-
-use crate::plane::LogPermit;
+use tokio::sync::OwnedSemaphorePermit;
 
 type Answer = oneshot::Sender<Result<(LogPage, LogPermit)>>;
 type Job = (LogQuery, LogPermit, Answer);
@@ -117,6 +116,9 @@ impl LogServer {
 fn rest(bytes: u64) -> Duration {
     Duration::from_micros(bytes.saturating_mul(1_000_000) / STREAM_LOG_BYTES_PER_SECOND)
 }
+
+/// A read's permit to hold a page of the log: [`STREAM_LOG_READERS_MAX`] have one at a time.
+pub type LogPermit = OwnedSemaphorePermit;
 
 #[cfg(test)]
 mod tests {

@@ -21,16 +21,16 @@ use nodedb_bridge::share::{self, Permit, Shares};
 use nodedb_bridge::wake::Wake;
 use nodedb_bridge::wiring::EventEnds;
 use nodedb_types::limits::{
-    CONSUMER_FEEDS_MAX, STACK_BYTES, STREAM_LOG_READERS_MAX, STREAM_LOG_STALL_MS_MAX,
-    STREAM_READERS_MAX,
+    CONSUMER_FEEDS_MAX, STACK_BYTES, STREAM_LOG_READERS_MAX, STREAM_READERS_MAX,
 };
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc};
 
 use crate::bus::{Bus, BusLimits};
 use crate::live::{self, Router};
 use crate::log::LogClient;
 use crate::schedule::{Scheduler, SchedulerHandle};
+use crate::shared::{Demand, Shared};
 use crate::watch::watch;
 use crate::{feed, stream};
 
@@ -41,89 +41,11 @@ const FEED_DRAIN: Duration = Duration::from_millis(2);
 /// A consumer that has asked within this time is applying a batch, and will ask again.
 const FEED_RECENT_MS: u64 = 2000;
 
-/// What the readers of a plane share.
-pub struct Shared {
-    pub bus: RefCell<Bus>,
-    /// More is final than before.
-    pub news: Notify,
-    pub log: LogClient,
-    /// Permits to hold a page of the log.
-    permits: Arc<Semaphore>,
-    /// Reads that wait for a permit.
-    waiting: Cell<usize>,
-    /// One more waits.
-    wanted: Notify,
-    /// Requests of consumers that are being served.
-    pub(crate) feed_requests: Cell<usize>,
-    pub(crate) feed_requested_at: Cell<CommitTs>,
-    pub live: live::Demand,
-}
-
-/// A read's permit to hold a page of the log: [`STREAM_LOG_READERS_MAX`] have one at a time.
-pub type LogPermit = OwnedSemaphorePermit;
-
 /// The plane without its thread, so that tests and the simulation can step it.
 pub struct Plane {
     shared: Rc<Shared>,
     requests: mpsc::Receiver<Request>,
     readers: Shares,
-}
-
-impl Shared {
-    /// Takes what is in the rings and tells the readers; true when more is final than before.
-    pub fn drain(&self) -> bool {
-        let advanced = self.bus.borrow_mut().drain();
-        if advanced {
-            self.news.notify_waiters();
-        }
-        advanced
-    }
-
-    /// A permit to read back from the log, in the order of asking. Each read asks for one page at a
-    /// time and waits behind all others for the next, so all go on at the same pace however many
-    /// they are; their number is limited, and so is the time for which a permit is kept.
-    pub async fn permit(&self) -> LogPermit {
-        if let Ok(permit) = self.permits.clone().try_acquire_owned() {
-            return permit;
-        }
-        let _waits = Counted::new(&self.waiting);
-        self.wanted.notify_waiters();
-        let permit = self.permits.clone().acquire_owned().await;
-        permit.expect("nobody closes the permits")
-    }
-
-    /// Ready once others have waited for a permit for so long that one whose reader takes nothing
-    /// gives its own back.
-    pub async fn wanted(&self) {
-        loop {
-            // Taken before the look, so that one who comes in between is not missed.
-            let wanted = self.wanted.notified();
-            if self.waiting.get() == 0 {
-                wanted.await;
-            }
-            // reason: a reader on a slow line takes its piece within this time.
-            tokio::time::sleep(Duration::from_millis(STREAM_LOG_STALL_MS_MAX)).await;
-            if self.waiting.get() > 0 {
-                return;
-            }
-        }
-    }
-}
-
-/// Adds one to a count for as long as it lives.
-pub(crate) struct Counted<'a>(&'a Cell<usize>);
-
-impl<'a> Counted<'a> {
-    pub(crate) fn new(count: &'a Cell<usize>) -> Counted<'a> {
-        count.set(count.get() + 1);
-        Counted(count)
-    }
-}
-
-impl Drop for Counted<'_> {
-    fn drop(&mut self) {
-        self.0.set(self.0.get() - 1);
-    }
 }
 
 /// What control has asked for.
@@ -219,7 +141,7 @@ impl Plane {
                 wanted: Notify::new(),
                 feed_requests: Cell::new(0),
                 feed_requested_at: Cell::new(CommitTs(0)),
-                live: live::Demand::default(),
+                live: Demand::default(),
             }),
             requests,
             readers: streams.readers.clone(),

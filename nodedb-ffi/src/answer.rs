@@ -4,8 +4,10 @@
 //! outcome, also when its task is aborted ([`Unfinished`]).
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
+use std::io::Write;
 
 use arrow::array::RecordBatch;
 use nodedb_client::{Notice, Rows};
@@ -13,7 +15,6 @@ use nodedb_types::wire::Done;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use tokio::sync::Notify;
 
-use crate::connection::Notifier;
 use crate::{closed, lock};
 
 /// Batches that wait for their reader.
@@ -216,5 +217,18 @@ impl Answer {
             }
         }
         Ok(Some(state))
+    }
+}
+
+/// A socket that gets a byte whenever an answer has made progress.
+#[derive(Default)]
+pub struct Notifier(pub OnceLock<UnixStream>);
+
+impl Notifier {
+    pub fn notify(&self) {
+        if let Some(socket) = self.0.get() {
+            // If it is full, it is readable already. If it is closed, nobody waits.
+            let _ = (&*socket).write(&[0]);
+        }
     }
 }

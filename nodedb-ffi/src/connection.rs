@@ -5,12 +5,11 @@
 //! lack the transaction.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -19,7 +18,7 @@ use nodedb_types::wire::{Done, Request};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::task::JoinSet;
 
-use crate::answer::{Answer, Unfinished};
+use crate::answer::{Answer, Notifier, Unfinished};
 use crate::process::{Lease, on_own_thread};
 use crate::{cannot, closed, invalid, lock, panicked};
 
@@ -39,19 +38,6 @@ struct Running {
     lease: Lease,
     tasks: JoinSet<()>,
     current: Weak<Answer>,
-}
-
-/// A socket that gets a byte whenever an answer has made progress.
-#[derive(Default)]
-pub struct Notifier(OnceLock<UnixStream>);
-
-impl Notifier {
-    pub fn notify(&self) {
-        if let Some(socket) = self.0.get() {
-            // If it is full, it is readable already. If it is closed, nobody waits.
-            let _ = (&*socket).write(&[0]);
-        }
-    }
 }
 
 /// The session of a live query, which ends with its task.

@@ -3,6 +3,8 @@
 //! Each starts with its first connection and stops with its last. So a process without connections has no threads of the
 //! library, and can fork. A child of any other process lacks those threads, and all its calls are refused.
 
+mod ffi;
+
 use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
@@ -16,7 +18,7 @@ use nodedb_server::embedded::{EMBEDDED_SETTINGS, EmbeddedNode};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use crate::ffi::signals;
+use self::ffi as signals;
 use crate::{cannot, invalid, lock, panicked};
 
 /// The stack of the library's threads, bytes. That of a caller may be much smaller.

@@ -3,23 +3,23 @@
 //! A task on the first worker accepts connections and passes each to the least loaded worker. [`outbound`] is the
 //! HTTP client of webhooks and of the exporter of traces ([`otlp`]). [`text_file`] reads CSV and NDJSON. In a cluster, followers [`relay`] their clients to the leader.
 
-mod admission;
 pub mod buffers;
 mod client_certificate;
 pub mod client_schema;
 pub mod http;
 pub mod line;
-pub mod login;
+mod listener;
 pub mod native;
 pub mod otlp;
 pub mod outbound;
 pub mod pgwire;
-pub mod relay;
+pub mod relayed;
 pub mod resp;
-pub mod shared;
-pub mod stream;
 pub mod text_file;
 pub mod tls;
+
+use listener::admission;
+pub use listener::{login, relay, shared, stream};
 
 use std::rc::Rc;
 use std::sync::Arc;

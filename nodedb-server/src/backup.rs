@@ -6,7 +6,6 @@ use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Component, Path, PathBuf};
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -15,12 +14,11 @@ use nodedb_data::backup::check::{self, Findings};
 use nodedb_data::backup::make::{BackupWriter, Source};
 use nodedb_data::backup::mark::{self, Ends};
 use nodedb_data::backup::restore;
-use nodedb_data::core::run::{self, IoChoice};
-use nodedb_data::io::{IoHandle, drive};
+use nodedb_data::core::run::IoChoice;
 use nodedb_types::datetime::parse_timestamptz;
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
-use crate::data_dir::{self, Manifest};
+use crate::data_dir::{self, Manifest, refuse_url, with_io};
 
 /// Makes backups of a node of this process.
 pub(crate) struct NodeBackups {
@@ -34,16 +32,6 @@ struct Running {
     io: IoChoice,
     /// Of the directory that it goes to.
     _lock: File,
-}
-
-/// Does work on files with the calling thread.
-pub(crate) fn with_io<T>(
-    choice: IoChoice,
-    work: impl AsyncFnOnce(&Rc<IoHandle>) -> Result<T>,
-) -> Result<T> {
-    let io = IoHandle::new(run::open_io(choice, None)?);
-    let gone = || Failure::new(SqlState::IoError, "the disk is gone");
-    drive::run(&io, work(&io)).ok_or_else(gone)?
 }
 
 /// What the last backup has copied of a data directory's log.
@@ -92,23 +80,6 @@ impl Backup for Running {
 
 fn refused(message: String) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message)
-}
-
-/// Fails with 0A000 for a URL such as `s3://bucket/x`. As a path it would name a local folder `s3:`.
-pub fn refuse_url(place: &Path) -> Result<()> {
-    let text = place.to_string_lossy();
-    let in_scheme = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
-    match text.split_once(":/") {
-        Some((scheme, _))
-            if scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-                && scheme.chars().all(in_scheme) =>
-        {
-            // The rest of a URL may hold a password.
-            Err(Failure::unsupported(format!("a URL ({scheme}://) in place of a directory"))
-                .with_hint("Give a directory of this machine. Copy backups from and to other storage with its own tools."))
-        }
-        _ => Ok(()),
-    }
 }
 
 /// The directory of a backup, made if it is missing, and its lock.
@@ -195,7 +166,7 @@ impl Moment {
 pub fn restore(backup: &Path, data_dir: &Path, to: Moment) -> Result<CommitTs> {
     refuse_url(backup)?;
     refuse_url(data_dir)?;
-    let database = crate::planes::random_word()?;
+    let database = crate::data_dir::random_word()?;
     with_io(IoChoice::Threads, async |io| {
         let backup = restore::Backup::open(io, backup).await?;
         let until = to.commit(backup.range()?.1);

@@ -17,8 +17,7 @@ use nodedb_types::{Failure, Result, SqlState};
 use rcgen::{CertificateParams, DnType, KeyPair};
 
 use crate::config::Config;
-use crate::data_dir;
-use crate::planes::random_word;
+use crate::data_dir::{self, random_word};
 
 /// A certificate in use, and its files.
 pub(crate) struct Certificate {

@@ -10,7 +10,10 @@ use std::io::{ErrorKind, Read, Seek, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
+use nodedb_data::core::run::{self, IoChoice};
+use nodedb_data::io::{IoHandle, drive};
 use nodedb_data::store::ids::IdSpace;
 use nodedb_types::{Failure, Result, SqlState, limits};
 use serde::{Deserialize, Serialize};
@@ -182,7 +185,7 @@ fn make_folder(path: &Path) -> Result<()> {
     if path.exists() {
         return Ok(());
     }
-    crate::backup::refuse_url(path)?;
+    refuse_url(path)?;
     let mut make = fs::DirBuilder::new();
     let made = make.mode(0o700).recursive(true).create(path);
     made.map_err(|e| io("cannot make the data directory", path, &e))?;
@@ -391,6 +394,37 @@ pub(crate) fn sync_parent(path: &Path) -> Result<()> {
 
 pub(crate) mod convert;
 mod ffi;
+
+/// Does work on files with the calling thread.
+pub(crate) fn with_io<T>(
+    choice: IoChoice,
+    work: impl AsyncFnOnce(&Rc<IoHandle>) -> Result<T>,
+) -> Result<T> {
+    let io = IoHandle::new(run::open_io(choice, None)?);
+    let gone = || Failure::new(SqlState::IoError, "the disk is gone");
+    drive::run(&io, work(&io)).ok_or_else(gone)?
+}
+
+/// Fails with 0A000 for a URL such as `s3://bucket/x`. As a path it would name a local folder `s3:`.
+pub fn refuse_url(place: &Path) -> Result<()> {
+    let text = place.to_string_lossy();
+    let in_scheme = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
+    match text.split_once(":/") {
+        Some((scheme, _))
+            if scheme.starts_with(|c: char| c.is_ascii_alphabetic())
+                && scheme.chars().all(in_scheme) =>
+        {
+            // The rest of a URL may hold a password.
+            Err(Failure::unsupported(format!("a URL ({scheme}://) in place of a directory"))
+                .with_hint("Give a directory of this machine. Copy backups from and to other storage with its own tools."))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn random_word() -> Result<u64> {
+    nodedb_control::random::random().map(u64::from_le_bytes)
+}
 
 #[cfg(test)]
 mod tests {

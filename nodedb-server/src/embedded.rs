@@ -12,9 +12,10 @@ use nodedb_types::{Failure, Result};
 use tokio::io::DuplexStream;
 
 use crate::config::Config;
-use crate::data_dir::DataDir;
 use crate::data_dir::convert::convert;
-use crate::planes::{self, Planes, Setup, random_word};
+use crate::data_dir::{DataDir, random_word};
+use crate::planes::{Planes, Setup};
+use crate::sockets::cannot;
 use crate::time::MachineTime;
 
 /// Bytes that a connection buffers in each direction.
@@ -91,6 +92,6 @@ impl EmbeddedNode {
         let stopped = self.planes.stop();
         // A forked child shares the lock, and would keep it after this process has closed the file.
         let unlocked = self.lock.unlock();
-        stopped.and(unlocked.map_err(|e| planes::cannot("cannot unlock the data directory", &e)))
+        stopped.and(unlocked.map_err(|e| cannot("cannot unlock the data directory", &e)))
     }
 }

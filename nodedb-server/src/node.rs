@@ -3,8 +3,10 @@
 //! [`Node::open`] locks the data directory, binds the sockets and starts the planes. Only then does it accept clients
 //! and start the jobs. [`Node::stop`] does the reverse. Dropping a node stops it.
 
+use std::path::Path;
 use std::sync::Arc;
 
+use nodedb_cluster::admin::{self, is_member};
 use nodedb_expr::catalog::Files;
 use nodedb_protocol::shared::Listening;
 use nodedb_types::{Failure, Result};
@@ -12,9 +14,9 @@ use nodedb_types::{Failure, Result};
 use crate::certificate::Certificate;
 use crate::cluster::{self, Member};
 use crate::config::Config;
-use crate::data_dir::DataDir;
 use crate::data_dir::convert::convert;
-use crate::planes::{self, Planes, Setup, random_word};
+use crate::data_dir::{self, DataDir, random_word};
+use crate::planes::{self, Planes, Setup};
 use crate::sockets::{Addresses, Sockets};
 use crate::time::MachineTime;
 
@@ -152,4 +154,23 @@ impl Running {
         }
         end
     }
+}
+
+/// Makes a data directory the only node of a new cluster, and gives the join token. A missing one is created, with
+/// `shards`. Fails with 55006 while a server has it open, and with 55000 if it belongs to a cluster.
+pub fn init_cluster(data_dir: &Path, shards: Option<u16>) -> Result<String> {
+    if !is_member(data_dir) {
+        // This creates, converts or recovers it. Other nodes then copy a complete database.
+        let config = Config {
+            data_dir: data_dir.to_owned(),
+            shards,
+            pg_port: 0,
+            http_port: 0,
+            native_port: 0,
+            ..Config::default()
+        };
+        Node::open(&config)?.stop()?;
+    }
+    let _lock = data_dir::lock(data_dir)?;
+    admin::init(data_dir)
 }

@@ -4,7 +4,6 @@
 //! reads the catalog and makes the node ready to write. A single node does one after the other. A node of a cluster
 //! follows in between.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -38,7 +37,7 @@ use crate::backup::{self, NodeBackups};
 use crate::config::{Config, IoSetting};
 use crate::data_dir::DataDir;
 use crate::processors::{self, Pinning};
-use crate::sockets::Addresses;
+use crate::sockets::{Addresses, cannot, near};
 use crate::{jobs, log, memory, temporary};
 
 /// Relational statements that run at a time, each on a thread of its own; more wait.
@@ -78,10 +77,6 @@ pub(crate) struct Planes {
     /// Sends the last spans when it is dropped, after the cores have ended.
     _traces: Option<nodedb_protocol::otlp::Exporter>,
     data_dir: DataDir,
-}
-
-pub(crate) fn cannot(what: &str, error: &std::io::Error) -> Failure {
-    Failure::new(SqlState::IoError, format!("{what}: {error}"))
 }
 
 /// How many threads of each kind run, and whether they may spin.
@@ -359,16 +354,6 @@ pub(crate) fn log_start(config: &Config, layout: &Layout, addresses: Addresses) 
     );
 }
 
-/// An address by which this machine reaches a socket that listens on all.
-pub(crate) fn near(address: SocketAddr) -> SocketAddr {
-    let ip = match address {
-        SocketAddr::V4(v4) if v4.ip().is_unspecified() => Ipv4Addr::LOCALHOST.into(),
-        SocketAddr::V6(v6) if v6.ip().is_unspecified() => Ipv6Addr::LOCALHOST.into(),
-        known => known.ip(),
-    };
-    SocketAddr::new(ip, address.port())
-}
-
 /// Ends the process where going on could only make things worse. What was acknowledged is in the
 /// log, and the next start finds there what became of the rest.
 fn end_process(why: &str, failure: &Failure) {
@@ -378,10 +363,6 @@ fn end_process(why: &str, failure: &Failure) {
     tracing::error!(detail, "the server stops at once, {why}: {failure}");
     log::flush();
     std::process::abort();
-}
-
-pub(crate) fn random_word() -> Result<u64> {
-    nodedb_control::random::random().map(u64::from_le_bytes)
 }
 
 /// The memory of all statements together, in bytes.

@@ -1,6 +1,6 @@
 //! The sockets on which a node takes clients.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,10 +9,9 @@ use nodedb_control::node::Worker;
 use nodedb_control::worker::pool::Pool;
 use nodedb_protocol::stream::Stream;
 use nodedb_protocol::{http, line, native, pgwire, resp};
-use nodedb_types::Result;
+use nodedb_types::{Failure, Result, SqlState};
 
 use crate::config::Config;
-use crate::planes::cannot;
 
 /// Where clients reach a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +27,7 @@ pub struct Addresses {
 impl Addresses {
     /// The URL at which a browser on this machine reaches the console.
     pub fn console(&self) -> String {
-        let address = crate::planes::near(self.http);
+        let address = near(self.http);
         let scheme = if self.http.ip().is_loopback() {
             "http"
         } else {
@@ -143,4 +142,18 @@ where
             nodedb_protocol::accept(listener, workers, node, serve).await;
         })
     }))
+}
+
+pub(crate) fn cannot(what: &str, error: &std::io::Error) -> Failure {
+    Failure::new(SqlState::IoError, format!("{what}: {error}"))
+}
+
+/// An address by which this machine reaches a socket that listens on all.
+pub(crate) fn near(address: SocketAddr) -> SocketAddr {
+    let ip = match address {
+        SocketAddr::V4(v4) if v4.ip().is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+        SocketAddr::V6(v6) if v6.ip().is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+        known => known.ip(),
+    };
+    SocketAddr::new(ip, address.port())
 }

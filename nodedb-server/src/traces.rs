@@ -7,7 +7,7 @@ use nodedb_protocol::otlp::{Collector, Exporter};
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::config::TraceConfig;
-use crate::planes::cannot;
+use crate::sockets::cannot;
 
 pub(crate) fn start(config: &TraceConfig, node: &Node) -> Result<Option<Exporter>> {
     let Some(endpoint) = config.endpoint.clone() else {

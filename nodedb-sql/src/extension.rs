@@ -21,7 +21,9 @@
 //! | `GRAPH_TABLE (… MATCH …)` | the argument of a function in `FROM` | [`graph_table`] |
 //! | `FOR SYSTEM_TIME`, `FOR PORTION OF`, `DELETE HISTORY` | the version of a table | [`crate::temporal`] |
 
+pub mod graph_table;
 mod pattern;
+pub mod temporal;
 
 use sqlparser::ast::{
     self, ConflictTarget, Expr, FunctionArg, FunctionArgExpr, FunctionArgOperator, Ident,
@@ -35,9 +37,6 @@ pub use pattern::graph_table;
 pub(crate) use pattern::graph_table_argument;
 
 const TAG_QUOTE: char = '`';
-
-/// The words that stand behind the name of a table in place of `ONLY`.
-pub(crate) const ONLY: &str = "WITH ORDINALITY";
 
 /// Whether a table is named with `ONLY`.
 pub fn is_only(factor: &ast::TableFactor) -> bool {

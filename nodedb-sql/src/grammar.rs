@@ -133,12 +133,12 @@ pub(crate) trait Grammar: Sized {
         Ok((name, self.qualified_name()?))
     }
 
-    /// `[ONLY] name [*]`, and whether it has `ONLY`. After some words, that has become [`crate::extension::ONLY`].
+    /// `[ONLY] name [*]`, and whether it has `ONLY`. After some words, that has become [`ONLY`].
     fn table_name(&mut self) -> ParseResult<(ObjectName, bool)> {
         let is_only = self.eat("only");
         let name = self.qualified_name()?;
         self.eat("*");
-        Ok((name, self.eat(crate::extension::ONLY) || is_only))
+        Ok((name, self.eat(ONLY) || is_only))
     }
 
     fn string(&mut self) -> ParseResult<String> {
@@ -236,3 +236,6 @@ impl Grammar for Parser<'_> {
         Ok(self.parse_expr()?)
     }
 }
+
+/// The words that stand behind the name of a table in place of `ONLY`.
+pub(crate) const ONLY: &str = "WITH ORDINALITY";

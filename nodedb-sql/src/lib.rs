@@ -10,26 +10,27 @@
 //! This crate knows no catalog. Names and types are resolved by `nodedb-query`.
 
 mod backtracking;
-pub mod build;
 mod data_type;
 mod dialect;
 pub mod extension;
 mod grammar;
-pub mod graph_table;
 pub mod limits;
 pub mod name;
 pub mod normalize;
 mod object;
-pub mod parse;
 pub mod plpgsql;
 pub mod print;
 pub mod query;
 mod rewrite;
 pub mod statement;
-pub mod temporal;
+pub mod stored;
 mod tokens;
 mod unsupported;
 pub mod upgrade;
+
+pub use statement::{build, parse};
+
+pub use extension::{graph_table, temporal};
 
 #[cfg(test)]
 mod tests;

@@ -12,37 +12,30 @@ pub mod audit;
 pub mod budget;
 pub mod comment;
 pub mod database;
-pub mod datatype;
 pub mod datetime;
 pub mod delimited;
 pub mod failure;
 pub mod geo;
-pub mod history;
 pub mod id;
-pub mod json;
-pub mod key;
 pub mod limits;
 pub mod name;
 pub mod notice;
 pub mod numeric;
-pub mod partition;
-pub mod properties;
 pub mod quote;
 pub mod role;
-pub mod row;
 pub mod schema;
 pub mod scram;
 pub mod sequence;
 pub mod simd;
 pub mod sqlstate;
-pub mod text;
 mod threshold;
-pub mod trigger;
 pub mod value;
-pub mod vector;
-pub mod view;
 pub mod wire;
 pub mod yield_point;
+
+// These modules define each other, so each group has one folder.
+pub use schema::{history, partition, properties, trigger, view};
+pub use value::{datatype, json, key, row, text, vector};
 
 pub use failure::{Failure, Result};
 pub use id::{

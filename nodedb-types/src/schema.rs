@@ -1,10 +1,17 @@
 //! Schema objects as the catalog keeps them and cores receive them.
 
+pub mod history;
+pub mod partition;
+pub mod properties;
+pub mod trigger;
+pub mod view;
+
 use std::sync::Arc;
 
 use crate::access::{Access, Policies};
 use crate::comment::Comments;
-use crate::datatype::CatalogType;
+use crate::datatype::row_type::{RowType, in_order};
+use crate::datatype::{CatalogType, oid};
 use crate::failure::{Failure, Object, Result};
 use crate::id::{CollectionId, IndexId, NamespaceId, SchemaVersion, ShardId, StreamId};
 use crate::limits::COLUMNS_MAX;
@@ -786,5 +793,22 @@ impl Stream {
     /// The same for all tables of one stream.
     pub fn first_id(&self) -> StreamId {
         self.options.part_of.unwrap_or(self.id)
+    }
+}
+
+impl RowType {
+    /// The visible columns of a table.
+    pub fn of_table(table: &Collection) -> Result<RowType> {
+        let columns = table.shown().map(|(_, c)| (c.name.clone(), c.data_type));
+        RowType::registered(
+            oid::of_type(table.table_id()),
+            Some(&table.name),
+            in_order(columns),
+        )
+    }
+
+    pub fn of_view(view: &View) -> Result<RowType> {
+        let fields = in_order(view.columns.iter().cloned());
+        RowType::registered(oid::of_type(view.id), Some(&view.name), fields)
     }
 }

@@ -6,7 +6,13 @@
 
 mod array;
 mod coerce;
+pub mod datatype;
+pub mod json;
+pub mod key;
 mod record;
+pub mod row;
+pub mod text;
+pub mod vector;
 
 #[cfg(test)]
 pub(crate) use crate::datatype::ALL_TYPES;

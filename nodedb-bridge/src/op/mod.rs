@@ -4,8 +4,11 @@
 //! the contracts as a [`Call`], and uses the op that comes back. A comparison is a call that is
 //! named by its operator.
 
+pub(crate) mod hints;
 pub mod inverted;
 pub mod ordered;
+pub(crate) mod set_query;
+pub(crate) mod sorted_keys;
 pub mod spatial;
 pub mod text;
 pub mod vector;

@@ -8,8 +8,8 @@ use nodedb_types::numeric::Numeric;
 use nodedb_types::schema::{Collection, Index};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, key, threshold};
 
+use super::sorted_keys::SortedKeys;
 use super::{Argument, Call, Contract, IndexOp, IndexOptions, IndexRank, shown};
-use crate::plan::SortedKeys;
 
 /// A predicate over the first column of an index. Values have the column's type. Rows with NULL in it
 /// are unknown to all but [`Op::IsNull`] and [`Op::Leading`].

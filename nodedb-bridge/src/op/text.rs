@@ -22,8 +22,8 @@ use std::sync::Arc;
 use nodedb_types::schema::{Collection, Index};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
+use super::set_query::{SetQuery, TextStatistics};
 use super::{Argument, Call, Contract, IndexOp, IndexOptions, IndexRank};
-use crate::plan::{SetQuery, TextStatistics};
 
 pub use parse::{parse, parse_web};
 

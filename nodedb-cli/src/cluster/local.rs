@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use nodedb_server::cluster;
+use nodedb_server::node::init_cluster;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// How long the nodes may take to elect a leader and to catch up with it.
@@ -124,7 +125,7 @@ pub fn start(options: &Options) -> Result<Vec<Process>> {
     let first = folder(&options.dir, 1);
     let is_member = |number: &u8| cluster::is_member(&folder(&options.dir, *number));
     if !(1..=9).any(|number| is_member(&number)) {
-        cluster::init(&first, None)?;
+        init_cluster(&first, None)?;
     }
     // The nodes that exist come first, because a new one needs their majority.
     let members = (1..=9).filter(is_member);

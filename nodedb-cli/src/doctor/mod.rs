@@ -16,8 +16,8 @@ use indicatif::HumanBytes;
 use nodedb_server::config::IoSetting;
 use nodedb_server::{Config, data_dir, memory, processors};
 
+use crate::exit::Exit;
 use crate::serve::Settings;
-use crate::shell::Exit;
 
 /// 10,000 connections, and the server's own files.
 const OPEN_FILES_WANTED: u64 = 16_384;

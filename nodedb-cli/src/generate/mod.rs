@@ -19,7 +19,7 @@ use nodedb_server::client_schema::{Column, Table};
 use nodedb_types::wire::Request;
 
 use crate::embedded::Embedded;
-use crate::shell::Exit;
+use crate::exit::Exit;
 use crate::{URL, login, not_connected};
 
 /// The first line of the output, as a comment.

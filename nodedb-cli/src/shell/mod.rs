@@ -32,6 +32,7 @@ use nodedb_client::{Client, Failure, SqlState};
 use nodedb_types::text::Style;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use crate::exit::Exit;
 use crate::render::{self, Format};
 use crate::split;
 use input::Piece;
@@ -39,18 +40,6 @@ use output::Output;
 
 /// Files that may include each other.
 const INCLUDE_DEPTH_MAX: usize = 32;
-
-/// What the process ends with.
-#[repr(u8)]
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Exit {
-    Good = 0,
-    CommandFailed = 1,
-    ConnectionLost = 2,
-    StatementFailed = 3,
-    /// Of an import, by SIGINT.
-    Interrupted = crate::load::watch::INTERRUPTED,
-}
 
 /// Why the rest of an input does not run.
 enum Stop {

@@ -11,7 +11,8 @@ use nodedb_client::{Client, Failure, TransactionState};
 use super::complete::Catalog;
 use super::editor::Editor;
 use super::statement::texts;
-use super::{Exit, Outcome, Shell, Stop, input, interrupted, say, tell};
+use super::{Outcome, Shell, Stop, input, interrupted, say, tell};
+use crate::exit::Exit;
 use crate::{login, render, split};
 
 /// How long a server may be away before the prompt returns.

@@ -22,7 +22,7 @@ use std::path::Path;
 use anyhow::{Result, bail};
 
 use crate::embedded::Embedded;
-use crate::shell::Exit;
+use crate::exit::Exit;
 use digest::Fractions;
 use target::{Loader, Target};
 

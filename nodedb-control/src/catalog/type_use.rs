@@ -9,6 +9,7 @@ use std::sync::Arc;
 use nodedb_expr::routine::Routine;
 use nodedb_expr::user_type::{Body, Declared, UserType, is_built_in};
 use nodedb_sql::name::{ident, relation};
+use nodedb_sql::stored::stored_expression;
 use nodedb_sql::{parse, print};
 use nodedb_types::schema::View;
 use nodedb_types::trigger::Triggers;
@@ -63,7 +64,7 @@ pub fn qualified(catalog: &Snapshot, expression: &str) -> String {
 
 /// The same for a tree. One that needs no change keeps its positions in the statement.
 pub fn with_schemas(catalog: &Snapshot, expression: Expr) -> Result<Expr> {
-    let text = print::stored_expression(&expression)?;
+    let text = stored_expression(&expression)?;
     match qualified(catalog, &text) {
         same if same == text => Ok(expression),
         changed => parse::expression(&changed),

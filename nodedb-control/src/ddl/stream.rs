@@ -9,9 +9,9 @@ use std::sync::Arc;
 use nodedb_expr::catalog::similar;
 use nodedb_query::BindContext;
 use nodedb_sql::name::fold;
-use nodedb_sql::print;
 use nodedb_sql::statement::stream::StreamTable;
 use nodedb_sql::statement::transaction::Isolation;
+use nodedb_sql::stored::stored_expression;
 use nodedb_types::limits::{STREAM_RETENTION_BYTES, STREAM_TABLES_MAX};
 use nodedb_types::schema::{Stream, StreamOptions};
 use nodedb_types::{
@@ -161,7 +161,7 @@ fn shape(
         let (caller, node) = (&by.caller, &by.caller.worker.node);
         let text = type_use::qualified(
             &now.along(&caller.info.path, caller.info.role),
-            &print::stored_expression(condition)?,
+            &stored_expression(condition)?,
         );
         // `ALTER DOMAIN` could make the filter fail for events that are logged already.
         let is_domain = |id| {

@@ -4,8 +4,9 @@
 
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::{fold, ident};
+use nodedb_sql::sql;
 use nodedb_sql::statement::subscription::{Action, SubscribedTable, SubscriptionStatement};
-use nodedb_sql::{print, sql};
+use nodedb_sql::stored::stored_expression;
 use nodedb_sync::PULL_TABLES_MAX;
 use nodedb_types::properties::{Connection, Subscribed};
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
@@ -116,7 +117,7 @@ async fn create(
             condition: wanted
                 .condition
                 .as_ref()
-                .map(print::stored_expression)
+                .map(stored_expression)
                 .transpose()?,
         });
         ddl.replace(changed).await?;

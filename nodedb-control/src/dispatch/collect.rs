@@ -7,7 +7,7 @@ use arrow::array::RecordBatch;
 use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::plan::{LockWait, Locked, ScanReport, TextStatistics};
 use nodedb_bridge::reply::{Frame, ReplyReader};
-use nodedb_bridge::request::CoreReport;
+use nodedb_bridge::report::CoreReport;
 use nodedb_types::{CommitTs, Failure, Result, TxnId};
 
 use super::Dispatcher;

@@ -11,24 +11,23 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::SchemaStep;
-use nodedb_bridge::request::{CoreReport, Op};
+use nodedb_bridge::report::CoreReport;
+use nodedb_bridge::request::Op;
 use nodedb_sql::upgrade::upgrade;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::Stream;
 use nodedb_types::{
-    Collection, CollectionId, CommitTs, CoreId, Failure, IndexId, RelationName, Result, SqlState,
-    Value,
+    Collection, CollectionId, CommitTs, CoreId, DatabaseId, Failure, IndexId, NamespaceId,
+    RelationName, Result, SqlState, Value,
 };
-use nodedb_types::{DatabaseId, NamespaceId};
 
 use super::cores::{emit_step, sweep};
 use super::scope::Scope;
 use super::{audit, sequence, store, stream_history};
 use crate::catalog::consumer::AT_COMMIT;
-use crate::catalog::database;
 use crate::catalog::object::Object;
 use crate::catalog::snapshot::Snapshot;
-use crate::catalog::{namespace, role, serial, stream, system, trigger};
+use crate::catalog::{database, namespace, role, serial, stream, system, trigger};
 use crate::node::Worker;
 use crate::{runtime, shutdown};
 

@@ -12,8 +12,8 @@ use super::file::{self, Reader, compare};
 use super::{check_wanted, damaged};
 use crate::inventory;
 use crate::io::{AlignedBuf, IoError, IoErrorKind, IoHandle};
-use crate::recover::check_readable;
-use crate::shard::manifest::{Manifest, PageGroups, Root};
+use crate::shard::manifest::{Manifest, PageGroups, Root, missing_for};
+use crate::shard::payload::check_readable;
 use crate::shard::schema_codec::placeholder;
 use crate::store::extent::Extent;
 use crate::store::file::{OpenFile, path as shard_path};
@@ -198,7 +198,7 @@ pub async fn check_data(
     };
     let chains: Vec<Chain> = segments.into_iter().map(chain).collect();
     let mut missing = BTreeSet::from_iter(inventory::missing(io, data_dir).await?);
-    missing.extend(inventory::missing_for(roots.iter(), &chains, &wal));
+    missing.extend(missing_for(roots.iter(), &chains, &wal));
     for path in missing {
         findings.add(&path, vec!["the file is missing or empty".to_owned()]);
     }

@@ -17,11 +17,11 @@ use super::file::{self, NewFile, Reader};
 use super::log::{LogCopy, Target};
 use super::restore::stream_retention;
 use super::{check_wanted, damaged, mark};
-use crate::core::watermarks::{Hold, LogWatermarks};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
 use crate::store::extent::BLOCK_BYTES;
 use crate::store::file::{OpenFile, path as shard_path};
+use crate::wal::watermarks::{Hold, LogWatermarks};
 
 /// Space that a backup leaves on its disk, bytes: the node may write to the same one.
 const FREE_BYTES_MIN: u64 = 16 << 20;

@@ -2,9 +2,10 @@
 
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
-use super::executor::first_of;
-use super::reply::{Reply, cancelled};
+use super::reply::Reply;
 use super::state::State;
+use crate::executor::first_of;
+use crate::offload::cancelled;
 
 impl State {
     /// Answers `Op::Checkpoint`.

@@ -20,7 +20,8 @@ use nodedb_types::{CollectionId, CommitTs, DataType, Result, ShardId, Surrogate,
 use super::reply::Reply;
 use super::state::State;
 use crate::index::{Hashes, mix};
-use crate::set::{RowSet, Rows};
+use crate::row_set::RowSet;
+use crate::rows::Rows;
 use crate::shard::table::{Table, TableIndex};
 
 /// Rows or keys looked at in one piece.
@@ -159,7 +160,7 @@ impl State {
             self.spend(PIECE as u32 * 2).await;
             // Writers wait for this walk, which may read the whole key index from the disk.
             if reply.is_cancelled() {
-                return Err(super::reply::cancelled());
+                return Err(crate::offload::cancelled());
             }
         }
         if keys != table.rows() {
@@ -196,7 +197,7 @@ impl State {
                 self.spend(HASH_UNITS).await;
             }
             if reply.is_cancelled() {
-                return Err(super::reply::cancelled());
+                return Err(crate::offload::cancelled());
             }
         }
         Ok(())
@@ -213,7 +214,7 @@ impl State {
         let mut hash_scan = index.method.borrow().hash_scan();
         self.budget
             .drive(|turn| match reply.is_cancelled() {
-                true => Poll::Ready(Err(super::reply::cancelled())),
+                true => Poll::Ready(Err(crate::offload::cancelled())),
                 false => index
                     .method
                     .borrow()
@@ -246,7 +247,7 @@ impl State {
                 None => break,
             }
             if reply.is_cancelled() {
-                return Err(super::reply::cancelled());
+                return Err(crate::offload::cancelled());
             }
         }
         Ok(sums.into_keys().collect())

@@ -18,13 +18,14 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use nodedb_bridge::request::CheckpointReport;
+use nodedb_bridge::report::CheckpointReport;
 use nodedb_bridge::upcall::Upcall;
 use nodedb_types::{Failure, Result, ShardId, SqlState, TxnId};
 
-use super::executor::{Signal, first_of};
-use super::reply::{Reply, cancelled};
+use super::reply::Reply;
 use super::state::State;
+use crate::executor::{Signal, first_of};
+use crate::offload::cancelled;
 use crate::shard::Shard;
 use crate::shard::checkpoint::{CheckpointInfo, ShardSnapshot};
 use crate::wal::{Chain, Position};

@@ -9,8 +9,8 @@ use std::rc::Rc;
 
 use nodedb_types::{CollectionId, CommitTs, Result, ShardId};
 
-use super::executor::{first_of, next_turn};
 use super::state::State;
+use crate::executor::{first_of, next_turn};
 use crate::pace::UNITS_PER_TURN;
 use crate::shard::Shard;
 use crate::shard::columnar::{Conversion, RangeAction};

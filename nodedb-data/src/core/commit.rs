@@ -18,10 +18,10 @@ use nodedb_types::{
 };
 
 use super::config::PanicIn;
-use super::executor::{Signal, first_of};
 use super::read_only::outcome_unknown;
 use super::state::State;
 use super::transaction::Transaction;
+use crate::executor::{Signal, first_of};
 use crate::shard::apply::{Commit, units_of};
 use crate::shard::effect::RowEffect;
 use crate::shard::hints::PREFETCHED_MAX;
@@ -113,7 +113,7 @@ impl Draft {
         if !cfg!(debug_assertions) && self.kind != RecordKind::Schema {
             return Ok(());
         }
-        crate::recover::check_readable(self.kind, &self.payload).map_err(|failure| {
+        crate::shard::payload::check_readable(self.kind, &self.payload).map_err(|failure| {
             Failure::internal("the change was refused because its log record cannot be read back")
                 .with_detail(format!("The reader says: {}.", failure.message()))
         })

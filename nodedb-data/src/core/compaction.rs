@@ -10,8 +10,8 @@ use std::rc::Rc;
 
 use nodedb_types::Result;
 
-use super::executor::next_turn;
 use super::state::State;
+use crate::executor::next_turn;
 use crate::pace::{ROW_READ, UNITS_PER_TURN};
 use crate::shard::Shard;
 

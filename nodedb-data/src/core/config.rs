@@ -6,6 +6,7 @@ use std::sync::Arc;
 use nodedb_bridge::offload::Offload;
 use nodedb_types::{CoreId, ShardId, threshold};
 
+use crate::index::fault::IndexFault;
 use crate::store::ids::IdSpace;
 
 /// A quarter of a second at 100 ns a unit. As much again may be applied while a checkpoint is
@@ -32,15 +33,6 @@ pub struct Faults {
     pub panics_in: Option<PanicIn>,
     /// Indexes cannot apply an update of their columns. They can still be built.
     pub in_index: Option<IndexFault>,
-}
-
-/// How an index method fails on purpose.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct IndexFault {
-    /// Its name, such as `gin`. `None` stands for all methods.
-    pub method: Option<&'static str>,
-    /// It panics instead of returning an error.
-    pub panics: bool,
 }
 
 /// Where a core panics on purpose.

@@ -10,7 +10,6 @@ use std::rc::Rc;
 use nodedb_bridge::expression::Rewrite;
 use nodedb_bridge::plan::{LoadRow, RowList, at_line};
 use nodedb_bridge::request::Statement;
-use nodedb_types::datatype::Physical;
 use nodedb_types::history::room_to_end;
 use nodedb_types::limits::{ROW_BYTES_MAX, VERSION_END_BYTES};
 use nodedb_types::row::{RowView, stub};
@@ -36,11 +35,8 @@ const KEPT_BYTES: usize = 8 << 10;
 fn candidates(table: &Table, row: &RowView<'_>, keeps_indexed: bool) -> Result<Vec<usize>> {
     let (indexes, mut all) = (table.indexes(), Vec::new());
     for (at, column) in table.collection().columns.iter().enumerate() {
-        let physical = column.data_type.physical();
-        if matches!(
-            physical,
-            Physical::Text | Physical::Jsonb | Physical::Bytea | Physical::Array(_)
-        ) && let Some(value) = row.column_bytes(at)?
+        if column.data_type.can_be_out_of_line()
+            && let Some(value) = row.column_bytes(at)?
         {
             let is_indexed = indexes
                 .iter()

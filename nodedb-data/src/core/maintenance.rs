@@ -9,14 +9,13 @@ use std::rc::Rc;
 
 use nodedb_types::{CommitTs, Result};
 
-use super::executor::Signal;
 use super::state::State;
+use crate::executor::Signal;
 use crate::index::SharedIndex;
 use crate::index::step::Stop;
 use crate::pace::{Budget, UNITS_PER_TURN};
 use crate::shard::table::Table;
-use crate::store::buffer_pool::PageMiss;
-use crate::store::buffer_pool::SWEEP_UNITS;
+use crate::store::buffer_pool::{PageMiss, SWEEP_UNITS};
 
 /// What each of the pieces that are counted beforehand may take of a turn. They run before merging
 /// and dismantling, which take what is left.

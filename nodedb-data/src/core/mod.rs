@@ -5,7 +5,7 @@
 //! blocks. [`run`] puts a thread around it; a simulation steps the cores in any order.
 //!
 //! Each request is a task, and the tasks share [`state`]. Before the first request, the shards are
-//! loaded and the log is replayed (`crate::recover`).
+//! loaded and the log is replayed (`recover`).
 //!
 //! * Reads: [`read`].
 //! * Writes: [`write`], [`open`], [`transaction`], [`key_operation`], and then [`commit`].
@@ -20,7 +20,6 @@ mod columnar;
 pub mod commit;
 mod compaction;
 pub mod config;
-pub mod executor;
 mod ffi;
 mod gather;
 mod invalid;
@@ -34,8 +33,10 @@ mod output;
 mod queue;
 mod read;
 pub mod read_only;
+pub mod recover;
 pub mod replica;
 pub mod reply;
+pub mod retention;
 pub mod run;
 pub mod schema;
 mod set_aside;
@@ -44,7 +45,6 @@ mod trace;
 pub mod transaction;
 mod turns;
 mod validate;
-pub mod watermarks;
 mod write;
 
 #[cfg(test)]
@@ -58,29 +58,30 @@ use std::sync::Arc;
 
 use nodedb_bridge::clock::{Clock, Snapshots};
 use nodedb_bridge::reply::Frame;
-use nodedb_bridge::request::{CoreReport, MemoryReport, Op, PageReport, Request};
+use nodedb_bridge::report::{CoreReport, MemoryReport, PageReport};
+use nodedb_bridge::request::{Op, Request};
 use nodedb_bridge::wake::Wake;
 use nodedb_bridge::wiring::CoreEnds;
 use nodedb_types::schema::Collection;
 use nodedb_types::{CollectionId, Failure, Result};
 
-pub use config::{CoreConfig, Faults, IndexFault, PanicIn};
-use executor::{Executor, LocalFuture, TaskKind};
-pub use ffi::thread_cpu_ns;
-pub use read_only::ReadOnlyFlag;
-use reply::Reply;
-use state::State;
-use turns::{Meter, Turns};
-pub use watermarks::LogWatermarks;
-
+use self::retention::Retention;
 use crate::emit::Emitter;
-use crate::emit::retention::Retention;
+use crate::executor::{Executor, LocalFuture, TaskKind};
 use crate::io::{Io, IoHandle};
 use crate::pace::{Budget, LOOK_UNITS, UNITS_PER_TURN};
-use crate::recover;
 use crate::shard::Shard;
 use crate::store::buffer_pool::{BufferPool, PageKind};
 use crate::store::ids::ShardIds;
+use reply::Reply;
+use state::State;
+use turns::{Meter, Turns};
+
+pub use crate::index::fault::IndexFault;
+pub use crate::wal::watermarks::LogWatermarks;
+pub use config::{CoreConfig, Faults, PanicIn};
+pub use ffi::thread_cpu_ns;
+pub use read_only::ReadOnlyFlag;
 
 /// Requests taken per turn at the most.
 const REQUESTS_PER_TURN: usize = 128;
@@ -171,7 +172,7 @@ impl Core {
             io: IoHandle::new(io),
             budget,
             buffer_pool,
-            timers: executor::Timers::default(),
+            timers: crate::executor::Timers::default(),
             spawner: executor.spawner(),
             waiters: Rc::default(),
             doorbells: Rc::new(RefCell::new(ends.doorbells)),
@@ -185,8 +186,8 @@ impl Core {
             set_aside: ends.set_aside,
             wal: OnceCell::new(),
             to_apply: RefCell::default(),
-            to_apply_signal: executor::Signal::default(),
-            changed: executor::Signal::default(),
+            to_apply_signal: crate::executor::Signal::default(),
+            changed: crate::executor::Signal::default(),
             active: RefCell::default(),
             transactions: RefCell::default(),
             open: RefCell::default(),
@@ -198,7 +199,7 @@ impl Core {
             loads_applied: Cell::new(0),
             fixed_memory: memory::FixedMemory::default(),
             apply_held: Cell::new(0),
-            apply_released: executor::Signal::default(),
+            apply_released: crate::executor::Signal::default(),
             cpu_clock,
             broken: RefCell::default(),
             recovered: Cell::new(false),

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
-use super::executor::Signal;
+use crate::executor::Signal;
 
 #[derive(Default)]
 pub struct Queue {

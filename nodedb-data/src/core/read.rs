@@ -9,15 +9,16 @@ use nodedb_bridge::plan::{Get, GetRow, ScanReport, SetQuery};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
 use nodedb_types::limits::EXPRESSION_ROWS_MAX;
-use nodedb_types::row::RowView;
 use nodedb_types::row::stub::is_stub;
-use nodedb_types::{CollectionId, CommitTs, IndexId, Result, ShardId, Surrogate, row};
+use nodedb_types::row::{self, RowView};
+use nodedb_types::{CollectionId, CommitTs, IndexId, Result, ShardId, Surrogate};
 
 use super::output::{Output, OutputRow, filter};
 use super::reply::Reply;
 use super::state::State;
 use crate::pace::ROW_READ;
-use crate::set::{self, Context, Rows};
+use crate::rows::Rows;
+use crate::set::{self, Context};
 use crate::shard::table::Table;
 
 /// Bytes of rows that a filter is evaluated over in one piece.

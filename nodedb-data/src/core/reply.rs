@@ -12,9 +12,9 @@ use std::task::{Context, Poll, Waker};
 
 use nodedb_bridge::plan::ScanReport;
 use nodedb_bridge::reply::{Doorbell, Frame, ReplyWriter, Sent};
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Failure, Result};
 
-use crate::offload::Requester;
+use crate::offload::{Requester, cancelled};
 use crate::set::Sink;
 
 /// Entries looked at per turn.
@@ -236,22 +236,6 @@ impl Drop for Reply {
             let _ = self.stream.try_send(Frame::Failed(failure));
         }
     }
-}
-
-/// What a statement is told whose reader went away.
-pub fn cancelled() -> Failure {
-    Failure::new(
-        SqlState::QueryCanceled,
-        "canceling statement due to user request",
-    )
-}
-
-/// What a statement is told whose time is up.
-pub fn timed_out() -> Failure {
-    Failure::new(
-        SqlState::QueryCanceled,
-        "canceling statement due to statement timeout",
-    )
 }
 
 struct ReplySink {

@@ -18,9 +18,9 @@ use nodedb_bridge::wiring::CoreEnds;
 use nodedb_types::Failure;
 use nodedb_types::limits::{CORE_BUFFER_BYTES, STACK_BYTES};
 
-use super::executor::message_of;
 use super::ffi::{pin_to, thread_cpu_ns};
 use super::{Core, CoreConfig, Progress, Shared, panicked};
+use crate::executor::message_of;
 use crate::io::Io;
 use crate::io::threads::ThreadIo;
 use crate::io::uring::UringIo;

@@ -19,12 +19,13 @@ use nodedb_types::{
 };
 
 use super::commit::{Draft, RECORDS_BYTES_MAX, WorkKind};
-use super::executor::first_of;
-use super::reply::{Reply, cancelled};
+use super::reply::Reply;
 use super::state::{State, stale_schema};
+use crate::executor::first_of;
 use crate::index;
 use crate::index::pages::Pages;
 use crate::index::step::{Step, Stop};
+use crate::offload::cancelled;
 use crate::pace::Turn;
 use crate::shard::intent::Phase;
 use crate::shard::schema_codec::{SchemaRecord, encode_step};
@@ -271,7 +272,7 @@ impl State {
                 self.measure(table);
                 self.check_build(table)?;
                 if reply.is_cancelled() {
-                    return Err(super::reply::cancelled());
+                    return Err(crate::offload::cancelled());
                 }
                 if done % PROGRESS_ROWS < BUILD_ROWS as u64 {
                     reply

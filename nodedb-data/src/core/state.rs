@@ -22,28 +22,28 @@ use nodedb_types::{
 use super::checkpoint::Checkpoint;
 use super::commit::{Ticket, Work};
 use super::config::CoreConfig;
-use super::executor::{Signal, Spawner, Timers, first_of};
 use super::lock_waits::LockWaits;
 use super::maintenance::Maintenance;
 use super::memory::FixedMemory;
 use super::queue::Queue;
 use super::read_only::ReadOnlyFlag;
+use super::recover::InDoubt;
 use super::replica::Replication;
-use super::reply::{Doorbells, Reply, Waiters, cancelled, timed_out};
+use super::reply::{Doorbells, Reply, Waiters};
+use super::retention::Retention;
 use super::transaction::Transaction;
-use super::watermarks::LogWatermarks;
 use crate::emit::Emitter;
-use crate::emit::retention::Retention;
+use crate::executor::{Signal, Spawner, Timers, first_of};
 use crate::io::IoHandle;
+use crate::offload::{Host, cancelled, timed_out};
 use crate::pace::{Budget, Turn, UNITS_PER_TURN};
-use crate::recover::InDoubt;
-use crate::set::Host;
 use crate::shard::Shard;
 use crate::shard::hints::KeyHints;
 use crate::shard::intent::IntentOwner;
 use crate::shard::table::Table;
 use crate::store::buffer_pool::BufferPool;
 use crate::wal::Wal;
+use crate::wal::watermarks::LogWatermarks;
 
 pub struct State {
     pub config: CoreConfig,

@@ -6,9 +6,9 @@ use std::rc::Rc;
 use nodedb_bridge::request::Op;
 use nodedb_bridge::trace::{Parent, Span, SpanKind};
 
-use super::executor::LocalFuture;
 use super::state::State;
-use crate::set::Host;
+use crate::executor::LocalFuture;
+use crate::offload::Host;
 
 impl State {
     /// Begins when the core takes the request from its ring.

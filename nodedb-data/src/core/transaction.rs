@@ -35,24 +35,24 @@ use nodedb_types::{
 
 use super::commit::{Draft, Part, Ticket, WorkKind};
 use super::config::PanicIn;
-use super::executor::{Critical, Signal};
 use super::gather::CheckedRow;
 use super::memory::Growth;
 use super::reply::Reply;
 use super::state::{State, stale_schema};
 use super::write::{check_key, row_effect};
 use crate::chunks::{Chunks, SplitMap};
+use crate::executor::{Critical, Signal};
 use crate::shard::effect::RowEffect;
 use crate::shard::intent::{
     Dependencies, IntentOwner, IntentRow, KeyState, NewestVersion, Phase, WritableRow,
 };
 use crate::shard::own::{OwnRows, Undone};
+use crate::shard::payload::PreparedAt;
 use crate::shard::table::Table;
 use crate::store::row_log::pieces::Reservation;
 use crate::wal::{ChainId, Position, RecordKind};
 use load::LoadState;
 use recheck::IndexesSeen;
-pub use record::{PreparedAt, participants};
 use record::{fits_a_frame, put_participants};
 
 /// Units for checking a staged row.

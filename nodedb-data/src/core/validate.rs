@@ -18,7 +18,8 @@ use nodedb_types::{CommitTs, Failure, Result, SqlState, TxnId};
 
 use super::reply::Reply;
 use super::state::State;
-use crate::set::{self, Context, Rows};
+use crate::rows::Rows;
+use crate::set::{self, Context};
 use crate::shard::intent::Phase;
 use crate::shard::table::Table;
 

@@ -24,13 +24,13 @@ use nodedb_types::row::stub::is_stub;
 use nodedb_types::{CommitTs, Failure, Result, SchemaVersion, ShardId, SqlState, Surrogate};
 
 use super::commit::{Draft, Part, Ticket, WorkKind};
-use super::executor::Critical;
 use super::gather::CheckedRow;
 use super::output::{Output, OutputRow};
 use super::reply::Reply;
 use super::state::{State, stale_schema};
 use super::transaction::{check_before_images, locked};
 use crate::chunks::SplitMap;
+use crate::executor::Critical;
 use crate::offload::Rewriter;
 use crate::shard::effect::RowEffect;
 use crate::shard::intent::{

@@ -7,8 +7,8 @@ use nodedb_types::Result;
 use nodedb_types::row::RowView;
 use nodedb_types::row::stub::{Cell, header_of, is_stub};
 
+use crate::fields::malformed;
 use crate::shard::effect::Piece;
-use crate::shard::fields::malformed;
 
 /// The length of an image with its out-of-line values; 0 unless it is a stub.
 pub fn large_bytes(image: &[u8]) -> Result<usize> {

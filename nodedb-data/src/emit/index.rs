@@ -18,8 +18,8 @@ use std::rc::Rc;
 
 use nodedb_types::{CommitTs, Result};
 
-use crate::core::transaction::PreparedAt;
 use crate::io::IoHandle;
+use crate::shard::payload::PreparedAt;
 use crate::wal::{
     Chain, ChainId, ChainReader, Frame, Position, RecordHeader, RecordKind, all_logged_ends,
     list_segments,

@@ -34,10 +34,10 @@ use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState};
 
 use super::assembly::{Assembly, large_bytes};
 use super::index::{Block, LogIndex, is_event};
-use crate::core::transaction::{PreparedAt, participants};
+use crate::fields::{Fields, malformed};
 use crate::io::{Io, IoHandle, drive};
 use crate::shard::effect::{self, Piece, RowEffect};
-use crate::shard::fields::{Fields, malformed};
+use crate::shard::payload::{PreparedAt, participants};
 use crate::wal::{ChainId, Frame, Position, Record, RecordHeader, RecordKind};
 
 /// Bytes of log that one page reads at the most, but for one block.

@@ -7,7 +7,6 @@
 mod assembly;
 pub mod index;
 pub mod log;
-pub mod retention;
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;

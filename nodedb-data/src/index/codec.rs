@@ -12,11 +12,11 @@
 
 use std::collections::BTreeMap;
 
-use nodedb_types::{Result, limits::BLOCK_IDS};
+use nodedb_types::Result;
+use nodedb_types::limits::BLOCK_IDS;
 
 use super::snapshot::{SnapshotPart, malformed};
-
-use crate::set::{BlockBuilder, BlockSet, RowSet};
+use crate::row_set::{BlockBuilder, BlockSet, RowSet};
 
 /// More ids than this stand as a bitmap.
 const LIST_MAX: usize = 4096;

@@ -2,7 +2,7 @@
 
 use nodedb_types::arrow_map::BatchBuilder;
 
-use crate::set::{RowSet, RowSetBuilder};
+use crate::row_set::{RowSet, RowSetBuilder};
 
 /// Cells of one batch, bytes.
 const BATCH_BYTES_MAX: usize = 64 << 10;

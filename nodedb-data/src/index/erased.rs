@@ -24,9 +24,9 @@ use super::{
     EntrySink, Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, OrderPosition, Ranked,
     SharedIndex, Truth,
 };
-use crate::core::executor::message_of;
+use crate::executor::message_of;
 use crate::pace::{Budget, Turn};
-use crate::set::{BlockSet, RowSet};
+use crate::row_set::{BlockSet, RowSet};
 
 /// A prepared predicate of some index method.
 pub struct Source(Box<dyn Any>);

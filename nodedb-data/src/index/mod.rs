@@ -24,6 +24,7 @@ mod codec;
 mod directory;
 mod entries;
 pub(crate) mod erased;
+pub mod fault;
 pub mod ordered;
 pub mod pages;
 pub mod snapshot;
@@ -48,14 +49,14 @@ use nodedb_types::row::RowView;
 use nodedb_types::row::stub::OutOfLine;
 use nodedb_types::{Collection, Failure, Index, Result, SqlState, Surrogate};
 
-pub use entries::EntrySink;
-pub use erased::{DynIndexMethod, HashScan, Ranking, Source};
-pub use snapshot::{IndexSnapshot, LoadedPart, SnapshotPart};
-
 use self::pages::Pages;
 use self::step::Step;
 use crate::pace::{Budget, Turn};
-use crate::set::{BlockSet, RowSet};
+use crate::row_set::{BlockSet, RowSet};
+
+pub use entries::EntrySink;
+pub use erased::{DynIndexMethod, HashScan, Ranking, Source};
+pub use snapshot::{IndexSnapshot, LoadedPart, SnapshotPart};
 
 /// An index as shards and queries share it.
 pub type SharedIndex = Rc<RefCell<dyn DynIndexMethod>>;

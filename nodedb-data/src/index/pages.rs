@@ -21,10 +21,11 @@ use super::codec::Reader;
 use super::snapshot::malformed;
 use super::step::{Step, pay};
 use crate::pace::Budget;
-use crate::set::RowSet;
+use crate::row_set::RowSet;
 use crate::store::buffer_pool::{BufferPool, PageKind, PageMiss};
-pub use crate::store::key_page::PageId;
 use crate::store::page_table::{PageTable, Pageable};
+
+pub use crate::store::key_page::PageId;
 
 /// Units for freeing a page.
 const FREE_UNITS: u32 = 10;

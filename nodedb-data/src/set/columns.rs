@@ -12,8 +12,8 @@ use nodedb_types::{Collection, DataType, Failure, Result};
 
 use super::context::Context;
 use super::part::Part;
-use super::rows::Version;
 use crate::large::Purpose;
+use crate::rows::Version;
 use crate::store::buffer_pool::PendingRead;
 use crate::store::columns::scan::ScanColumn;
 

@@ -9,36 +9,12 @@ use std::task::{Context as TaskContext, Poll};
 
 use arrow::array::{ArrayRef, RecordBatch};
 use nodedb_bridge::expression::BatchExpression;
-use nodedb_bridge::offload::Offload;
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
 use nodedb_types::{CommitTs, CoreId, Failure, Result, SqlState};
 
-use crate::offload::{Requester, Task};
+use crate::offload::{Host, Requester, Task};
 use crate::pace::{Budget, Turn};
-
-/// The core as its tasks see it.
-pub trait Host {
-    fn core(&self) -> CoreId;
-
-    fn budget(&self) -> &Budget;
-
-    /// As `TimeSource::monotonic_ns`.
-    fn monotonic_ns(&self) -> u64;
-
-    /// CPU time of this thread, nanoseconds.
-    fn cpu_ns(&self) -> u64;
-
-    /// Threads for computations that are too long for a turn; there are none in a simulation.
-    fn offload(&self) -> Option<&Offload> {
-        None
-    }
-
-    /// Ends at `at_ns` of [`Host::monotonic_ns`]. Only a host that offloads has to wait.
-    fn sleep_until(&self, _at_ns: u64) -> Pin<Box<dyn Future<Output = ()> + '_>> {
-        Box::pin(std::future::ready(()))
-    }
-}
 
 /// Where the frames of one reply go.
 pub trait Sink {

@@ -12,9 +12,9 @@ use nodedb_types::{Failure, Result, Surrogate, threshold};
 
 use super::context::Context;
 use super::part::{Form, Part};
-use super::rows::Version;
 use crate::index::step;
 use crate::pace::ROW_READ;
+use crate::rows::Version;
 use crate::store::buffer_pool::PendingRead;
 
 /// Changed rows that are judged; of more, the set itself is made.

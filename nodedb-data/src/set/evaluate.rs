@@ -18,11 +18,11 @@ use std::pin::Pin;
 use nodedb_bridge::plan::SetExpr;
 use nodedb_types::Result;
 
-use super::block::BlockSet;
 use super::context::Context;
 use super::part::{Form, Leaf, Part};
 use crate::index::Truth;
 use crate::pace::{BLOCK_OPERATION, ROW_READ};
+use crate::row_set::BlockSet;
 
 /// Which state the leaves are asked about.
 #[derive(Clone, Copy)]

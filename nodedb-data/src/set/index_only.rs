@@ -15,14 +15,13 @@ use nodedb_bridge::plan::{SetExpr, SetQuery, Source};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{Failure, Result};
 
-use super::changes::Mark;
 use super::columns::{Columns, named};
 use super::context::Context;
 use super::part::{Form, Leaf, Part};
-use super::row_set::{RowSet, RowSetBuilder};
-use super::rows::Rows;
 use crate::index::{self, EntrySink, SharedIndex, step};
 use crate::pace::{BLOCK_OPERATION, INDEX_STEP};
+use crate::row_set::{RowSet, RowSetBuilder};
+use crate::rows::{Mark, Rows};
 
 /// The query on each shard, with its index source alone as the set, if that index has all that the query reads. The
 /// other sources are expressions, which the caller tests.

@@ -14,11 +14,10 @@ use nodedb_bridge::op::ordered::Op;
 use nodedb_bridge::plan::{Direction, SortedCursor, SortedKeys};
 use nodedb_types::{Failure, Result, Value, key};
 
-use super::block::BlockSet;
-use super::row_set::{RowSet, RowSetBuilder};
-use super::rows::{KeyCursor, Rows};
 use crate::index::{Estimate, Truth};
 use crate::pace::{BLOCK_OPERATION, INDEX_STEP, Turn};
+use crate::row_set::{BlockSet, RowSet, RowSetBuilder};
+use crate::rows::{KeyCursor, Rows};
 
 /// Entries asked for at a time, at the most.
 const PIECE: usize = 64;

@@ -6,8 +6,6 @@
 //! after the snapshot, the answer is `(E(latest) − U) ∪ { r ∈ U : the visible version satisfies the
 //! whole predicate }`. U is taken after the block's last set was read.
 
-mod block;
-mod changes;
 mod columns;
 mod context;
 mod count;
@@ -20,8 +18,6 @@ mod output;
 mod part;
 mod rank;
 mod recall;
-mod row_set;
-mod rows;
 mod run;
 mod scan;
 mod send;
@@ -32,11 +28,6 @@ mod statistics;
 mod tests;
 mod walk;
 
-pub use block::{BlockBuilder, BlockSet, Ids};
-pub use changes::{Changes, Mark};
-pub use context::{Context, Host, Sink};
-pub use row_set::{RowSet, RowSetBuilder};
-pub(crate) use rows::poll_next;
-pub use rows::{KeyCursor, Rows, Version};
+pub use context::{Context, Sink};
 pub use run::{has_changed, run};
 pub use statistics::statistics;

@@ -10,13 +10,13 @@ use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::plan::Direction;
 use nodedb_types::{IndexId, Result};
 
-use super::block::BlockSet;
 use super::context::Context;
 use super::part::{Part, index_of};
 use super::scan::Scan;
 use super::send::{MemoryCharge, Sender};
 use super::sorter::{Sorted, Sorter};
 use super::walk;
+use crate::row_set::BlockSet;
 
 /// What orders rows.
 #[derive(Clone, Copy)]

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use arrow::array::RecordBatch;
 use nodedb_bridge::expression::Input;
 use nodedb_bridge::plan::OutputColumn;
 use nodedb_types::arrow_map::BatchBuilder;
@@ -9,12 +10,10 @@ use nodedb_types::limits::FRAME_BYTES_MAX;
 use nodedb_types::row::{RowView, ValueRef};
 use nodedb_types::{Collection, DataType, Failure, Result, ShardId};
 
-use arrow::array::RecordBatch;
-
 use super::context::Context;
 use super::part::{Expression, truth_at};
-use super::rows::{Rows, Version};
 use crate::large::Purpose;
+use crate::rows::{Rows, Version};
 
 /// What a cell is filled from.
 enum Cell {

@@ -16,14 +16,14 @@ use nodedb_types::limits::{EXPRESSION_ROWS_MAX, STATEMENT_DEPTH_MAX};
 use nodedb_types::row::RowView;
 use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Surrogate};
 
-use super::block::BlockSet;
 use super::columns::{Columns, ROWS_MAX, named};
 use super::context::Context;
 use super::keys::Keys;
-use super::rows::{Rows, Version};
 use crate::index::{Estimate, SharedIndex, Source, Truth};
 use crate::large::Purpose;
 use crate::pace::{EXPRESSION_CALL, EXPRESSION_ROW, ROW_READ, ROWS_PER_UNIT, UNITS_PER_TURN};
+use crate::row_set::BlockSet;
+use crate::rows::{Rows, Version};
 use crate::store::buffer_pool::PendingRead;
 
 /// Rows of a set that a source after it goes on with for a unit.

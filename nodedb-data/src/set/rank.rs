@@ -23,16 +23,16 @@ use nodedb_types::simd::distance::bytes_of;
 use nodedb_types::vector::{Probe, check_dimensions};
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState};
 
-use super::changes::Mark;
 use super::context::Context;
 use super::ordered::finish;
 use super::part::{Form, Part, index_of};
-use super::row_set::RowSet;
 use super::scan::Scan;
 use super::send::{MemoryCharge, Sender};
 use super::sorter::Sorter;
 use crate::index::{Ranked, Ranking, SharedIndex, Walked, smallest_first};
 use crate::pace::BLOCK_OPERATION;
+use crate::row_set::RowSet;
+use crate::rows::Mark;
 
 /// Memory of a row in a sort by key, beside the key's bytes.
 const ENTRY_BYTES: usize = 64;

@@ -9,10 +9,10 @@ use nodedb_types::{IndexId, Result};
 
 use super::context::Context;
 use super::part::{Part, index_of};
-use super::row_set::RowSet;
 use super::scan::Scan;
 use super::send::MemoryCharge;
 use crate::index::{Ranked, SharedIndex};
+use crate::row_set::RowSet;
 
 /// The sample of this core's shards for a query that wants `k` rows.
 pub(super) async fn sample(

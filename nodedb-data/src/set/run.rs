@@ -17,11 +17,11 @@ use super::columns::ROWS_MAX;
 use super::context::Context;
 use super::group::{Conditions, GroupInputs, Groups};
 use super::part::Part;
-use super::rows::Rows;
 use super::scan::Scan;
 use super::send::Sender;
 use super::{index_only, ordered, rank, recall};
 use crate::pace::{EXPRESSION_CALL, ROWS_PER_UNIT};
+use crate::rows::Rows;
 
 /// What is known at the end beside the rows.
 #[derive(Default)]

@@ -8,12 +8,11 @@
 use nodedb_bridge::plan::SetExpr;
 use nodedb_types::Result;
 
-use super::block::BlockSet;
 use super::context::Context;
 use super::evaluate::{EvaluatedState, Scope};
 use super::part::{Form, Part};
-use super::row_set::RowSet;
 use crate::pace::BLOCK_OPERATION;
+use crate::row_set::{BlockSet, RowSet};
 
 /// Ids of a first piece where rows are evaluated one by one and few may be enough.
 const PIECE_MIN: u32 = 1024;

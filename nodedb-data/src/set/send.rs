@@ -11,8 +11,8 @@ use super::columns::{Columns, ROWS_MAX};
 use super::context::Context;
 use super::output::Batcher;
 use super::part::{Form, Part};
-use super::rows::Version;
 use crate::pace::ROW_READ;
+use crate::rows::Version;
 use crate::store::buffer_pool::PendingRead;
 
 /// Fewer neighbouring rows are gathered with others before they are sent, unless they are stored in columns.

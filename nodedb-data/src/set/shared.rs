@@ -8,7 +8,7 @@ use nodedb_types::CommitTs;
 
 use super::context::Context;
 use super::part::Part;
-use super::row_set::RowSet;
+use crate::row_set::RowSet;
 
 struct Stored {
     rows: RowSet,

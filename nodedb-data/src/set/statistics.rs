@@ -13,10 +13,10 @@ use nodedb_types::{IndexId, Result, Surrogate};
 
 use super::context::Context;
 use super::part::{Part, index_of};
-use super::row_set::RowSet;
-use super::rows::{Rows, Version};
 use super::scan::Scan;
 use crate::pace::ROW_READ;
+use crate::row_set::RowSet;
+use crate::rows::{Rows, Version};
 use crate::store::buffer_pool::PendingRead;
 
 /// The part of this core's shards.

@@ -11,19 +11,16 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use nodedb_bridge::plan::{Direction, SetExpr};
-use nodedb_types::Result;
-use nodedb_types::threshold;
+use nodedb_types::{Result, threshold};
 
-use super::block::BlockSet;
-use super::changes::Mark;
 use super::context::Context;
 use super::evaluate::{EvaluatedState, Scope};
 use super::keys::Keys;
 use super::ordered::{Gather, OrderSource};
 use super::part::{Form, Part, index_of};
-use super::row_set::RowSet;
-use super::rows::KeyCursor;
 use crate::index::{OrderPosition, SharedIndex, Source};
+use crate::row_set::{BlockSet, RowSet};
+use crate::rows::{KeyCursor, Mark};
 
 /// Largest limit for which a walk is thought of.
 const LIMIT_MAX: u64 = 1024;

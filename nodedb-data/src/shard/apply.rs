@@ -15,9 +15,9 @@ use nodedb_types::schema::IndexState;
 use nodedb_types::{ActorId, CommitTs, Result, SchemaVersion, Surrogate};
 
 use super::effect::RowEffect;
-use super::fields::malformed;
 use super::table::{Table, TableIndex};
-use crate::core::executor::Critical;
+use crate::executor::Critical;
+use crate::fields::malformed;
 use crate::index::DynIndexMethod;
 use crate::store::buffer_pool::PageMiss;
 use crate::store::history::{Entry, Tombstone};

@@ -20,7 +20,7 @@ use super::manifest::{
 };
 use super::set_aside::is_of_table;
 use super::table::{Table, TableIndex};
-use crate::core::executor::Signal;
+use crate::executor::Signal;
 use crate::index::pages::Page;
 use crate::index::snapshot::{SNAPSHOT_HEADER_BYTES_MAX, invalid_cause};
 use crate::index::{IndexSnapshot, LoadedPart, SnapshotPart, step};

@@ -18,7 +18,7 @@ use nodedb_types::{Collection, CommitTs, Result, Surrogate, threshold};
 use smallvec::SmallVec;
 
 use super::table::{LoadedVersion, Table};
-use crate::core::executor::Critical;
+use crate::executor::Critical;
 use crate::store::buffer_pool::PageMiss;
 use crate::store::columns::build::{Encoder, RowGroupBuilder};
 use crate::store::columns::column::PUSHED_MAX;

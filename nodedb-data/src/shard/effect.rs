@@ -37,7 +37,7 @@ use nodedb_types::limits::{KEY_BYTES_MAX, LARGE_ROW_BYTES_MAX, ROW_BYTES_MAX};
 use nodedb_types::row::stub::is_stub;
 use nodedb_types::{CommitTs, Result, Surrogate};
 
-use super::fields::{Fields, malformed};
+use crate::fields::{Fields, malformed};
 use crate::store::row_log::pieces::PIECE_BYTES;
 
 const HAS_BEFORE: u8 = 0x10;

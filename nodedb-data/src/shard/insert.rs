@@ -12,7 +12,7 @@ use nodedb_types::Surrogate;
 use super::apply::Commit;
 use super::effect::{self, RowEffect};
 use super::table::Table;
-use crate::core::executor::Critical;
+use crate::executor::Critical;
 use crate::store::buffer_pool::PageMiss;
 use crate::store::ids::IdRun;
 use crate::store::row_log::{Location, Version};

@@ -34,8 +34,8 @@ use smallvec::{SmallVec, smallvec};
 
 use super::load::Loads;
 use crate::chunks::SplitMap;
-use crate::core::executor::Signal;
-use crate::set::RowSet;
+use crate::executor::Signal;
+use crate::row_set::RowSet;
 
 /// The phase of a statement or transaction that holds write intents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

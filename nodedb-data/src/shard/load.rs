@@ -12,7 +12,7 @@ use nodedb_types::{CommitTs, Surrogate};
 
 use super::intent::IntentOwner;
 use crate::chunks::{Chunks, SplitMap};
-use crate::set::RowSet;
+use crate::row_set::RowSet;
 use crate::store::ids::IdRun;
 use crate::store::node::compare;
 

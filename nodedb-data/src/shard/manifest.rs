@@ -3,15 +3,17 @@
 //! The byte tables are in `docs/format/store.md`. Every length is checked against the bytes that
 //! exist, and invalid bytes give XX001.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nodedb_types::{Collection, CommitTs, CoreId, Index, Lsn, Result, ShardId, TxnId};
 
-use super::fields::{Fields, malformed, put_text};
 use super::schema_codec::{SchemaRecord, decode_step, encode_step, placeholder};
+use crate::fields::{Fields, malformed, put_text};
 use crate::store::extent::{BLOCK_BYTES, Extent};
-use crate::wal::{ChainId, Position};
+use crate::wal::{Chain, ChainId, Position, segment_name};
 
 const MAGIC: [u8; 8] = *b"NDBSTORE";
 pub const VERSION: u32 = 5;
@@ -460,6 +462,25 @@ pub fn as_previous(root: &mut [u8]) {
     root[8..12].copy_from_slice(&OLDEST.to_le_bytes());
     let crc = root_crc(root);
     root[12..16].copy_from_slice(&crc.to_le_bytes());
+}
+
+/// The absent segments at which the replay of these checkpoints begins. They are found without an inventory.
+pub fn missing_for<'a>(
+    roots: impl Iterator<Item = &'a Root>,
+    chains: &[Chain],
+    wal: &Path,
+) -> Vec<PathBuf> {
+    let lacks = |root: &&Root| {
+        let has =
+            |chain: &Chain| chain.id == root.chain && chain.segments.contains(&root.from.segment());
+        // A later start removes a chain that has no frames.
+        let may_be_empty = root.from == Position::START
+            && chains.iter().any(|chain| chain.id.epoch > root.chain.epoch);
+        !may_be_empty && !chains.iter().any(has)
+    };
+    let path = |root: &Root| wal.join(segment_name(root.chain, root.from.segment()));
+    let missing: BTreeSet<PathBuf> = roots.filter(lacks).map(path).collect();
+    missing.into_iter().collect()
 }
 
 #[cfg(test)]

@@ -21,7 +21,8 @@ use super::table::Table;
 use crate::chunks::{Chunks, SplitMap};
 use crate::index::SharedIndex;
 use crate::pace::{ROW_SCANNED, Turn};
-use crate::set::{BlockSet, KeyCursor, Mark, RowSet, Rows, Version, poll_next};
+use crate::row_set::{BlockSet, RowSet};
+use crate::rows::{KeyCursor, Mark, Rows, Version, poll_next};
 use crate::store::buffer_pool::PendingRead;
 use crate::store::row_log::RowLog;
 

@@ -12,7 +12,8 @@ use nodedb_types::{Collection, CommitTs, IndexId, Result, ShardId, Surrogate, ro
 use super::table::Table;
 use crate::index::SharedIndex;
 use crate::pace::{BLOCK_OPERATION, CELLS_PER_UNIT, INDEX_STEP, ROW_SCANNED, Turn};
-use crate::set::{BlockSet, KeyCursor, Mark, RowSet, Rows, Version, poll_next};
+use crate::row_set::{BlockSet, RowSet};
+use crate::rows::{KeyCursor, Mark, Rows, Version, poll_next};
 use crate::store::buffer_pool::PendingRead;
 use crate::store::columns::scan::{ColumnBatch, ScanColumn};
 use crate::store::row_log::{Location, RowLog};

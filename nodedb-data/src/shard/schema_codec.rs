@@ -18,7 +18,7 @@ use nodedb_types::{
     Result, SchemaVersion, SqlState,
 };
 
-use super::fields::{Fields, malformed, put_text};
+use crate::fields::{Fields, malformed, put_text};
 
 /// A step as a shard's log holds it: what `SchemaStep` asks for, without the work of a build.
 #[derive(Clone, Debug, PartialEq)]

@@ -11,19 +11,20 @@ use std::sync::Arc;
 
 use nodedb_types::failure::Object;
 use nodedb_types::limits::ROW_BYTES_MAX;
-use nodedb_types::row::RowView;
+use nodedb_types::row::{self, RowView};
 use nodedb_types::schema::IndexState;
 use nodedb_types::{
     ActorId, Collection, CollectionId, CommitTs, Failure, Index, IndexId, Result, SchemaVersion,
-    ShardId, SqlState, Surrogate, row,
+    ShardId, SqlState, Surrogate,
 };
 
 use super::intent::{IntentOwner, KeyState, NewestVersion, WritableRow, WriteIntents};
 use super::set_aside::SetAside;
-use crate::core::IndexFault;
+use crate::index::fault::IndexFault;
 use crate::index::pages::Pages;
 use crate::index::{self, SharedIndex};
-use crate::set::{Changes, RowSet};
+use crate::row_set::RowSet;
+use crate::rows::Changes;
 use crate::store::buffer_pool::{BufferPool, PageKind, PageMiss};
 use crate::store::columns::{self, Columns};
 use crate::store::history::History;

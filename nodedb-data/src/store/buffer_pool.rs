@@ -30,7 +30,7 @@ use nodedb_types::Result;
 use super::extent::{Extent, PendingFreeList};
 use super::file::{damaged, spend_extent};
 use super::row_log::Location;
-use crate::core::executor::{LocalFuture, next_turn};
+use crate::executor::{LocalFuture, next_turn};
 use crate::pace::Budget;
 
 /// Bytes of clean pages that are kept whatever the limit: the longest version of a row and the

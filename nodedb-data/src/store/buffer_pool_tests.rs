@@ -13,7 +13,7 @@ use super::buffer_pool::{BufferPool, Fetch, PageKind};
 use super::file::{ExtentWriter, StoreFile};
 use super::page_table::PageTable;
 use super::page_table::tests::BYTES;
-use crate::core::executor::LocalFuture;
+use crate::executor::LocalFuture;
 use crate::io::sim::SimDisk;
 use crate::io::{IoHandle, drive};
 use crate::pace::Budget;

@@ -27,7 +27,7 @@ use std::ops::{Range, RangeInclusive};
 use nodedb_types::limits::{CHUNK_IDS, IDS_PER_RANGE};
 use nodedb_types::{ShardId, Surrogate};
 
-use crate::set::BlockSet;
+use crate::row_set::BlockSet;
 
 /// How the ids of each collection are divided among the shards. Fixed for the life of a data
 /// directory.

@@ -33,6 +33,7 @@ mod reader;
 mod segment;
 mod signal;
 mod space;
+pub mod watermarks;
 mod writer;
 
 pub use chain::{

@@ -9,7 +9,6 @@
 mod index;
 mod intervals;
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -19,41 +18,16 @@ use nodedb_bridge::event::{EventOp, WriteEvent};
 use nodedb_bridge::live::{Inbox, LiveRouter, QueryId, RowChange, Watch, WatchId};
 use nodedb_types::limits::LIVE_QUERIES_MAX;
 use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::bus::Bus;
-use crate::plane::Shared;
+use crate::shared::Shared;
 use index::Index;
 
 /// Events and deliveries after which a step ends at the next commit, so that the plane's other tasks run.
 const STEP_WORK: usize = 1024;
 /// The same within a commit. Beyond it, all queries of the tables that the commit has changed are marked as stale.
 const STEP_WORK_MAX: usize = 100_000;
-
-/// Whether the plane must be woken by each commit.
-#[derive(Default)]
-pub struct Demand {
-    exists: Cell<bool>,
-    begun: Notify,
-}
-
-impl Demand {
-    /// Whether there is a watch.
-    pub fn exists(&self) -> bool {
-        self.exists.get()
-    }
-
-    /// Completes when the first watch is registered.
-    pub async fn begun(&self) {
-        self.begun.notified().await;
-    }
-
-    fn set(&self, exists: bool) {
-        if !self.exists.replace(exists) && exists {
-            self.begun.notify_one();
-        }
-    }
-}
 
 pub enum Command {
     Watch(WatchId, Watch, OwnedSemaphorePermit),

@@ -28,7 +28,8 @@ use nodedb_types::limits::{STREAM_LOG_PAGE_BYTES, STREAM_PAGE_BYTES};
 use nodedb_types::{CommitTs, Result};
 
 use crate::bus::{Next, position};
-use crate::plane::{LogPermit, Shared};
+use crate::log::LogPermit;
+use crate::shared::Shared;
 use render::{Piece, Render};
 
 /// Serves one read until it ends, fails, or its reader goes away.

@@ -4,5 +4,4 @@ mod allocator;
 mod api;
 mod arguments;
 mod export;
-pub mod signals;
 mod types;

@@ -8,8 +8,6 @@ use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use nodedb_control::node::activity::Origin;
 use nodedb_control::node::{Node, cluster};
 use nodedb_control::persist::follower;
@@ -20,7 +18,7 @@ use nodedb_types::{DatabaseId, Failure, SqlState, access_token};
 use super::listener::Certified;
 use super::{DATABASE_HEADER, Server, failed, problem, routes, sessions};
 use crate::admission::Admission;
-use crate::login::{self, Admitted, Demand};
+use crate::login::{self, Admitted, Credentials, Demand};
 
 /// What a client has shown.
 #[derive(Clone, Copy)]
@@ -206,45 +204,6 @@ const CHALLENGES: [&str; 2] = [
     "Basic realm=\"nodedb\", charset=\"UTF-8\"",
     "Bearer realm=\"nodedb\"",
 ];
-
-/// What an `Authorization` header holds.
-#[derive(PartialEq)]
-pub(crate) enum Credentials {
-    /// `Basic`
-    Password { user: String, password: String },
-    /// `Bearer`
-    Token(String),
-}
-
-impl Credentials {
-    /// `None` for a header that is not understood.
-    pub(crate) fn read(header: &[u8]) -> Option<Credentials> {
-        let (scheme, credentials) = std::str::from_utf8(header).ok()?.split_once(' ')?;
-        let credentials = credentials.trim();
-        if scheme.eq_ignore_ascii_case("bearer") {
-            return Some(Credentials::Token(credentials.to_owned()));
-        }
-        // Clients of InfluxDB send a token, or a user and a password.
-        if scheme.eq_ignore_ascii_case("token") {
-            return Some(match credentials.split_once(':') {
-                Some((user, password)) => Credentials::Password {
-                    user: user.to_owned(),
-                    password: password.to_owned(),
-                },
-                None => Credentials::Token(credentials.to_owned()),
-            });
-        }
-        if !scheme.eq_ignore_ascii_case("basic") {
-            return None;
-        }
-        let credentials = String::from_utf8(STANDARD.decode(credentials).ok()?).ok()?;
-        let (user, password) = credentials.split_once(':')?;
-        Some(Credentials::Password {
-            user: user.to_owned(),
-            password: password.to_owned(),
-        })
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -4,13 +4,13 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
 use nodedb_bridge::replica::NodeInfo;
-use nodedb_bridge::request::{CoreReport, Op};
-use nodedb_types::Result;
-
+use nodedb_bridge::report::CoreReport;
+use nodedb_bridge::request::Op;
 use nodedb_control::node::Worker;
 use nodedb_control::node::cluster::Cluster;
 use nodedb_control::node::consumers::Progress;
 use nodedb_control::node::live::Live;
+use nodedb_types::Result;
 
 /// Upper bounds of the classes of `CoreReport::turns_cpu` and of `Polls`, in seconds.
 const TURN_BOUNDS: [&str; 5] = ["0.0001", "0.00025", "0.0005", "0.001", "0.002"];

@@ -53,7 +53,6 @@ use tokio::sync::mpsc;
 
 use crate::shared::Listening;
 use answer::answer;
-pub(crate) use authenticate::Credentials;
 pub use body::failure_json;
 use body::{Begun, Body as Reply, Refusal, Shape};
 use listener::{Listener, NODE_PATHS, Scope};

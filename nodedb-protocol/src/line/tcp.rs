@@ -12,20 +12,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nodedb_control::node::activity::{Origin, Protocol};
+use nodedb_control::node::{Node, Worker};
+use nodedb_control::session::Session;
 use nodedb_types::role::{OWNER, Role};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::io::AsyncReadExt;
 
 use super::{Precision, Target, complete};
-use crate::http::Credentials;
-use crate::line;
-use crate::login::{self, Demand};
-use crate::relay;
+use crate::login::{self, Credentials, Demand};
 use crate::shared::Listening;
 use crate::stream::Stream;
-use nodedb_control::node::activity::{Origin, Protocol};
-use nodedb_control::node::{Node, Worker};
-use nodedb_control::session::Session;
+use crate::{line, relay};
 
 /// What the first line begins with when the client logs in.
 const LOGIN: &[u8] = b"authorization:";

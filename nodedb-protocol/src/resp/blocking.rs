@@ -15,11 +15,11 @@ use super::keys::{Answer, Halt, Kind, fail};
 use super::multi_key::{self, ask_for};
 use super::reply::{Reply, Version};
 use super::request::Words;
+use super::shared::Shared;
 use super::streams::{self, Id};
 use super::waiters::Waiter;
 use super::words::{exact_integer, float, integer, is, syntax};
 use super::{large_streams, together};
-use crate::shared::Listening;
 
 /// The commands, with their number of words.
 pub const COMMANDS: &[(&str, i32)] = &[
@@ -196,7 +196,7 @@ pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result
 
 impl Blocked {
     pub fn register(&self, client: &Client) -> Waiter {
-        let waiters = &client.worker.node.shared().waiters;
+        let waiters = &Shared::of(&client.worker.node).waiters;
         waiters.register(client.database, &self.request.keys, self.request.kind)
     }
 

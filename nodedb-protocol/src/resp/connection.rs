@@ -6,6 +6,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use nodedb_control::node::Worker;
+use nodedb_control::node::activity::Origin;
+use nodedb_control::session::Session;
+use nodedb_control::write::batch::Outcome;
 use nodedb_types::role::OWNER;
 use nodedb_types::{Failure, SqlState, budget};
 
@@ -19,15 +23,12 @@ use super::query::Query;
 use super::reply::{OK, Reply, Version};
 use super::request::Words;
 use super::server::{self, REDIS_VERSION, unknown_part};
+use super::shared::Shared;
 use super::words::{Call, Seeds, exact_integer, is};
 use super::{large, multi_key, parts, scan, together};
 use crate::admission::Admission;
 use crate::login::{self, Demand};
 use crate::shared::Listening;
-use nodedb_control::node::Worker;
-use nodedb_control::node::activity::Origin;
-use nodedb_control::session::Session;
-use nodedb_control::write::batch::Outcome;
 
 /// The longest name that a client may give itself.
 const NAME_BYTES_MAX: usize = 4096;
@@ -247,7 +248,9 @@ impl Client {
         database: usize,
         commands: impl IntoIterator<Item = &'a [Bytes]>,
     ) {
-        self.worker.node.shared().waiters.signal(database, commands);
+        Shared::of(&self.worker.node)
+            .waiters
+            .signal(database, commands);
     }
 
     /// The row of a key without a string's value, or an error reply. In a transaction it locks the key.

@@ -4,16 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use nodedb_bridge::key_operation::{KeyOperation, PlacedOperation, Stop};
-use nodedb_types::{Failure, Result, SqlState};
-
-use super::command::{NoRows, Step, Unit};
-use super::generic;
-use super::keys::{DROPPED_COLUMNS, Entry, ITEM_COLUMNS, KEY_COLUMNS, SCORE_COLUMNS};
-use super::query::{SCHEMA, Table};
-use super::reply::{Reply, Version};
-use super::watch::MissingKey;
-use super::words::Call;
-use crate::shared::Listening;
 use nodedb_control::node::activity::now_us;
 use nodedb_control::session::Session;
 use nodedb_control::session::key_operation::{Shape, Tables};
@@ -21,6 +11,16 @@ use nodedb_control::write::batch::Outcome;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::Modes;
+use nodedb_types::{Failure, Result, SqlState};
+
+use super::command::{NoRows, Step, Unit};
+use super::generic;
+use super::keys::{DROPPED_COLUMNS, Entry, ITEM_COLUMNS, KEY_COLUMNS, SCORE_COLUMNS};
+use super::query::{SCHEMA, Table};
+use super::reply::{Reply, Version};
+use super::shared::Shared;
+use super::watch::MissingKey;
+use super::words::Call;
 
 pub const DATABASES: usize = 16;
 /// Times that commands are tried again when the schema has changed, or a transaction was in the way.
@@ -320,7 +320,7 @@ impl Databases {
         command: &Arc<str>,
     ) -> Result<Watched> {
         // Registered first, so that no write comes between the read and the registration.
-        let watches = &session.worker.node.shared().watches;
+        let watches = &Shared::of(&session.worker.node).watches;
         let place = super::keys::place(key).ok();
         let missing = place.map(|place| watches.watch(database, &place));
         let version = self.version(session, database, key, command).await?;
@@ -367,7 +367,7 @@ fn placed(
 ) -> PlacedOperation {
     // The key operation itself refuses a key that is too long.
     let place = step.first_key().unwrap_or_default();
-    let watches = &session.worker.node.shared().watches;
+    let watches = &Shared::of(&session.worker.node).watches;
     session.placed(
         tables,
         place,

@@ -47,6 +47,7 @@ mod request;
 pub mod scan;
 mod server;
 mod sets;
+mod shared;
 mod sorted;
 mod streams;
 mod strings;

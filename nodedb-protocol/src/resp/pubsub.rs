@@ -15,8 +15,8 @@ use tokio::sync::Notify;
 use super::connection::Client;
 use super::reply::{Reply, Version};
 use super::server::unknown_part;
+use super::shared::Shared;
 use super::words::{is, matches};
-use crate::shared::Listening;
 
 /// The commands, with their number of words.
 pub const COMMANDS: &[(&str, i32)] = &[
@@ -295,7 +295,7 @@ pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result
         let text = "ERR the channel or pattern is too long, the limit is 1024 bytes";
         return Ok(Reply::error(text));
     }
-    let broker = client.worker.node.shared().broker.clone();
+    let broker = Shared::of(&client.worker.node).broker.clone();
     Ok(match name {
         b"publish" => {
             let deliveries = broker.address(&words[1], &words[2]).await;

@@ -13,8 +13,8 @@ use super::connection::Client;
 use super::database::DATABASES;
 use super::query::{Query, Table};
 use super::reply::{OK, Reply};
+use super::shared::Shared;
 use super::words::{exact_integer, is, matches};
-use crate::shared::Listening;
 
 /// Scans that may be under way. Beyond that the role with the most loses its oldest.
 const CURSORS_MAX: u64 = 10_000;
@@ -203,7 +203,7 @@ async fn scan(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
         }
     }
     let role = client.session()?.claimant();
-    let cursors = &client.worker.node.shared().scans;
+    let cursors = &Shared::of(&client.worker.node).scans;
     let from = match cursor {
         0 => None,
         cursor => match cursors.find(role, cursor) {
@@ -241,7 +241,7 @@ async fn scan(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
     });
     let next = match keys.last() {
         Some(last) if keys.len() as i64 == count => {
-            client.worker.node.shared().scans.remember(role, last)
+            Shared::of(&client.worker.node).scans.remember(role, last)
         }
         _ => 0,
     };

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use nodedb_expr::catalog::SessionInfo;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{ColumnId, Rel, Scan};
-use nodedb_sql::{parse, print};
+use nodedb_sql::parse;
+use nodedb_sql::stored::stored_expression;
 use nodedb_types::access::Condition;
 use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::datatype::table::timetz::TIMETZ;
@@ -70,7 +71,7 @@ pub fn policy_condition(
     written: &ast::Expr,
     context: &BindContext<'_>,
 ) -> Result<Condition> {
-    print::stored_expression(written)?;
+    stored_expression(written)?;
     // The table's own columns need their table's name only in subqueries.
     for qualifies_from in [Some(2), None] {
         let mut binder = Binder::new(context, &[]);

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use nodedb_expr::name::PG_CATALOG;
 use nodedb_expr::rel::{Query, Rel};
-use nodedb_sql::{parse, print};
+use nodedb_sql::parse;
+use nodedb_sql::stored::stored_query;
 use nodedb_types::schema::View;
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast;
@@ -28,7 +29,7 @@ pub fn view_of(
         let mut binder = Binder::recording(context);
         binder.resolver = Some(Resolver::qualifying(qualifies_from));
         let columns = columns_of(&mut binder, query, names)?;
-        print::stored_query(query)?;
+        stored_query(query)?;
         let view = Arc::new(View {
             id: CollectionId(0),
             name: name.clone(),

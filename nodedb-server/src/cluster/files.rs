@@ -13,9 +13,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use nodedb_cluster::link::Blob;
 use nodedb_cluster::{FilePiece, SnapshotFiles};
 use nodedb_data::backup::make::{Source, put_root};
-use nodedb_data::core::watermarks::Hold;
 use nodedb_data::shard::manifest::Root;
 use nodedb_data::store::extent::BLOCK_BYTES;
+use nodedb_data::wal::watermarks::Hold;
 use nodedb_data::wal::{Position, parse_segment_name};
 use nodedb_types::ShardId;
 

@@ -22,7 +22,6 @@ use nodedb_control::shutdown::Stage;
 use nodedb_control::worker::pool::Pool;
 use nodedb_data::backup::make::Source;
 use nodedb_data::backup::mark::MARK;
-use nodedb_protocol::relay;
 use nodedb_protocol::shared::Listening;
 use nodedb_types::{Failure, Result};
 use tokio::sync::watch;
@@ -32,9 +31,9 @@ use super::ports::Port;
 use super::{PeerSocket, advertised};
 use crate::data_dir::DataDir;
 use crate::data_dir::convert::convert;
-use crate::planes::{self, Planes, Setup, cannot};
+use crate::planes::{self, Planes, Setup};
 use crate::planted;
-use crate::sockets::Sockets;
+use crate::sockets::{Sockets, cannot};
 
 /// Pause between two looks at cores that are being promoted.
 const PROMOTION_POLL: Duration = Duration::from_millis(1);
@@ -75,7 +74,7 @@ impl Host for Server {
         let _ = open.pool.submit(Box::new(move |worker| {
             Box::pin(async move {
                 if let Ok(socket) = tokio::net::TcpStream::from_std(socket) {
-                    relay::serve(socket, worker, opening, evicted).await;
+                    nodedb_protocol::relayed::serve(socket, worker, opening, evicted).await;
                 }
             })
         }));

@@ -9,36 +9,19 @@ use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
-pub use nodedb_bridge::replica::NodeInfo;
 use nodedb_cluster::admin;
-pub use nodedb_cluster::admin::{
-    is_member, node_id, remove, set_password, status, token, transfer,
-};
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::config::Config;
-use crate::{Node, data_dir, sockets};
+use crate::{data_dir, sockets};
+
+pub use nodedb_bridge::replica::NodeInfo;
+pub use nodedb_cluster::admin::{
+    is_member, node_id, remove, set_password, status, token, transfer,
+};
+
 pub use ffi::terminate;
 pub(crate) use member::Member;
-
-/// Makes a data directory the only node of a new cluster, and gives the join token. A missing one is created, with
-/// `shards`. Fails with 55006 while a server has it open, and with 55000 if it belongs to a cluster.
-pub fn init(data_dir: &Path, shards: Option<u16>) -> Result<String> {
-    if !is_member(data_dir) {
-        // This creates, converts or recovers it. Other nodes then copy a complete database.
-        let config = Config {
-            data_dir: data_dir.to_owned(),
-            shards,
-            pg_port: 0,
-            http_port: 0,
-            native_port: 0,
-            ..Config::default()
-        };
-        Node::open(&config)?.stop()?;
-    }
-    let _lock = data_dir::lock(data_dir)?;
-    admin::init(data_dir)
-}
 
 /// Makes a stopped node the only one of a new cluster, after its own has lost the majority. Gives the new join token.
 pub fn recover(data_dir: &Path) -> Result<String> {

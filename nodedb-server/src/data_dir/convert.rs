@@ -9,8 +9,7 @@ use nodedb_data::core::run::IoChoice;
 use nodedb_data::shard::convert::convert as convert_store;
 use nodedb_types::{Result, SqlState};
 
-use super::{DataDir, FORMAT, write_manifest};
-use crate::backup::with_io;
+use super::{DataDir, FORMAT, with_io, write_manifest};
 
 /// Converts a data directory, unless it has this format.
 pub(crate) fn convert(dir: &mut DataDir) -> Result<()> {

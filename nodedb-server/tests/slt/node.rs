@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use nodedb_server::{Config, Node, cluster};
+use nodedb_server::node::init_cluster;
+use nodedb_server::{Config, Node};
 
 pub struct Served {
     pub pg: SocketAddr,
@@ -38,7 +39,7 @@ impl Served {
         // Left behind by a process of the same number, if at all.
         let _ = std::fs::remove_dir_all(&folder);
         let first = folder.join("first");
-        let token = is_follower().then(|| cluster::init(&first, Some(4)).expect("a cluster"));
+        let token = is_follower().then(|| init_cluster(&first, Some(4)).expect("a cluster"));
         let mut nodes = vec![open(&first, cores, &[])];
         if let (Some(token), Some((_, leader))) = (&token, nodes[0].membership()) {
             let join = [("join", leader), ("join_token", token)];

@@ -7,18 +7,17 @@
 //! The printer adds no parentheses. Those of the text are nodes of the tree.
 
 mod expression;
+mod graph_table;
 mod query;
 mod write;
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
-use nodedb_types::{Failure, Result};
 use sqlparser::ast::{self, Expr, Ident, ObjectName, ObjectNamePart};
 use sqlparser::tokenizer::Location;
 
 use crate::name::ident;
-use crate::parse;
 
 /// The text of a tree, for people and for keys of caches.
 pub fn text(tree: &(impl Print + ?Sized)) -> String {
@@ -38,34 +37,6 @@ pub fn with_type_names(
     };
     tree.print(&mut printer);
     printer.text
-}
-
-/// An expression as the catalog stores it. Fails with 0A000 unless the text is parsed to the same tree.
-pub fn stored_expression(expression: &Expr) -> Result<String> {
-    verified(expression, parse::expression)
-}
-
-/// The query of a view as the catalog stores it. Fails like [`stored_expression`].
-pub fn stored_query(query: &ast::Query) -> Result<String> {
-    verified(query, parse::query)
-}
-
-/// The statement of a schedule as the catalog stores it. Fails like [`stored_expression`].
-pub fn stored_statement(statement: &parse::Statement) -> Result<String> {
-    verified(statement, |text| {
-        match <[_; 1]>::try_from(parse::parse(text)?) {
-            Ok([only]) => Ok(only.statement),
-            Err(_) => Err(Failure::internal("the text is not one statement")),
-        }
-    })
-}
-
-fn verified<T: Print + PartialEq>(tree: &T, parse: fn(&str) -> Result<T>) -> Result<String> {
-    let text = text(tree);
-    match parse(&text) {
-        Ok(again) if again == *tree => Ok(text),
-        _ => Err(Failure::unsupported(format!("\"{text}\" in a definition"))),
-    }
 }
 
 /// What is printed in place of parts of a tree, by the position at which they were parsed. This is how a definition gets

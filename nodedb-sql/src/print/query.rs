@@ -1,7 +1,7 @@
 //! Prints queries.
 
 use sqlparser::ast::{
-    self, Distinct, GroupByExpr, JoinConstraint, JoinOperator, LimitClause, NamedWindowExpr,
+    self, Distinct, GroupByExpr, Ident, JoinConstraint, JoinOperator, LimitClause, NamedWindowExpr,
     OrderByKind, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, SetQuantifier, Spanned,
     TableFactor,
 };
@@ -9,6 +9,7 @@ use sqlparser::ast::{
 use super::expression::starred;
 use super::{Print, Printer, Spaced, Words, clause, items, when};
 use crate::extension::{self, LockStrength};
+use crate::name::ident;
 use crate::temporal::Temporal;
 
 impl Print for ast::Query {
@@ -317,5 +318,23 @@ impl Print for ast::TableAlias {
 impl Print for ast::TableAliasColumnDef {
     fn print(&self, out: &mut Printer<'_>) {
         out.put((&self.name, clause(" ", &self.data_type)));
+    }
+}
+
+/// The clause is printed with a blank before it.
+impl Print for Temporal {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
+            Temporal::AsOf(at) => out.put((" FOR SYSTEM_TIME AS OF ", at)),
+            Temporal::AsOfExcept(a, b) => out.put((" FOR SYSTEM_TIME AS OF ", a, " EXCEPT ", b)),
+            Temporal::Between(a, b) => out.put((" FOR SYSTEM_TIME BETWEEN ", a, " AND ", b)),
+            Temporal::FromTo(a, b) => out.put((" FOR SYSTEM_TIME FROM ", a, " TO ", b)),
+            Temporal::All => out.put(" FOR SYSTEM_TIME ALL"),
+            Temporal::History(before) => out.put(clause(" BEFORE SYSTEM_TIME ", before)),
+            Temporal::Portion(period, a, b) => {
+                let period: Ident = ident(period);
+                out.put((" FOR PORTION OF ", &period, (" FROM ", a, " TO ", b)));
+            }
+        }
     }
 }

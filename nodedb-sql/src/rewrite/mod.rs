@@ -188,7 +188,7 @@ fn only(tokens: &mut Tokens) {
         }
         tokens.insert(
             end.min(tokens.input.len()),
-            phrase(crate::extension::ONLY, span),
+            phrase(crate::grammar::ONLY, span),
         );
     }
 }

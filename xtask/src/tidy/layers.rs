@@ -1,53 +1,120 @@
-//! The layers of the control plane: a module imports only those that come before it in [`ORDER`], so no import cycle
-//! crosses a folder.
+//! The order of modules in each crate: a top-level module imports only those that come before it in [`ORDERS`]. So no
+//! import cycle crosses a top-level module.
 //!
-//! The rule reads every path that starts with `crate` or `super`: in `use` trees and inline, in tests too.
+//! The rule reads every path of product code that starts with `crate` or `super`, in `use` trees and inline. A name that
+//! the crate's root re-exports counts as its module. Modules that define each other, such as values and their types, share
+//! one top-level module.
+
+use std::collections::BTreeMap;
 
 use super::Problem;
 use super::lexer::is_word;
-use super::tree::{File, Tree};
+use super::tree::{File, Tree, is_test_file};
 
-const SOURCE: &str = "nodedb-control/src/";
-
-/// The top-level modules, lowest first.
-const ORDER: &[&str] = &[
-    "random",
-    "runtime",
-    "shutdown",
-    "dispatch",
-    "catalog",
-    "node",
-    "background",
-    "persist",
-    "transaction",
-    "execute",
-    "write",
-    "ddl",
-    "session",
-    "expiry",
-    "worker",
+/// Each crate with its top-level modules, lowest first.
+const ORDERS: &[(&str, &str)] = &[
+    (
+        "nodedb-bridge",
+        "clock expression ffi flag key_operation report schedule set_aside share upcall account \
+         descriptors op threads trace wake event live offload plan port reply request wiring",
+    ),
+    (
+        "nodedb-cli",
+        "allocator ffi load render split exit files backup login serve cluster config doctor dump \
+         embedded shell demo generate manual script transfer",
+    ),
+    (
+        "nodedb-client",
+        "address query target connection live servers channel cell copy fetch search topic \
+         transaction typed",
+    ),
+    (
+        "nodedb-cluster",
+        "lag link watch types catch_up identity log wire staging raft check driver transport \
+         monitor serve node admin",
+    ),
+    (
+        "nodedb-control",
+        "random runtime shutdown dispatch catalog node background persist transaction execute \
+         write ddl session expiry worker",
+    ),
+    (
+        "nodedb-data",
+        "chunks fields pace row_set executor offload io inventory store wal index rows large \
+         shard backup emit set core",
+    ),
+    (
+        "nodedb-event",
+        "bus log schedule watch shared feed live stream plane",
+    ),
+    ("nodedb-executor", "ledger run explain"),
+    (
+        "nodedb-expr",
+        "size volatility name oid coercion type_name sketch collation spatial text_search \
+         algorithm array routine property_graph extension user_type catalog batch function \
+         aggregate expr",
+    ),
+    (
+        "nodedb-ffi",
+        "answer process search connection reader handles ffi",
+    ),
+    ("nodedb-planner", "plan access relational live"),
+    (
+        "nodedb-protocol",
+        "buffers client_certificate client_schema text_file tls listener outbound line otlp \
+         pgwire resp http native relayed",
+    ),
+    ("nodedb-query", "context catalog_tables bind"),
+    (
+        "nodedb-server",
+        "data_dir local_models planted time backup log processors config certificate jobs memory \
+         sockets temporary traces planes cluster embedded node",
+    ),
+    (
+        "nodedb-sql",
+        "backtracking grammar limits name normalize data_type extension unsupported print rewrite \
+         query object dialect tokens statement upgrade plpgsql stored",
+    ),
+    ("nodedb-sync", "digest ledger merge message replica"),
+    (
+        "nodedb-types",
+        "comment id limits name quote simd sqlstate threshold yield_point access failure acl \
+         budget database datetime delimited notice scram access_token geo numeric role value \
+         arrow_map audit schema sequence wire",
+    ),
+    ("xtask", "dist header soak tidy"),
 ];
 
 pub(crate) fn check(tree: &Tree) -> Vec<Problem> {
-    let layer_of = |name: &str| ORDER.iter().position(|known| *known == name);
     let mut problems = Vec::new();
-    for (path, file) in tree.rust() {
-        let Some(inside) = path.strip_prefix(SOURCE).filter(|p| *p != "lib.rs") else {
+    let mut exports = BTreeMap::new();
+    for (path, file) in tree.rust().filter(|(path, _)| !is_test_file(path)) {
+        let Some((package, inside)) = path.split_once("/src/") else {
             continue;
         };
+        if package.contains('/') || ROOTS.contains(&inside) {
+            continue;
+        }
+        let order = ORDERS.iter().find(|(name, _)| *name == package);
+        let order = order.map_or("", |(_, order)| order);
+        let layer_of = |name: &str| order.split_whitespace().position(|known| known == name);
         let inside = inside.trim_end_matches(".rs").trim_end_matches("/mod");
         let module: Vec<&str> = inside.split('/').collect();
         let Some(own) = layer_of(module[0]) else {
-            let what = format!("`{}` belongs to no layer", module[0]);
-            let fix = "add it to `ORDER` in xtask/src/tidy/layers.rs and to the table in lib.rs";
+            let what = format!("`{}` has no place in the order of {package}", module[0]);
+            let fix = "add it to `ORDERS` in xtask/src/tidy/layers.rs";
             problems.push(Problem::new(path, 0, what, fix));
             continue;
         };
+        let exports = exports
+            .entry(package)
+            .or_insert_with(|| re_exports(tree, package));
         for (line, name) in top_level_names(file, module.len()) {
-            // A name that is no module is a glob, an alias or an item of lib.rs. Each could hide a higher layer.
-            if layer_of(name).is_none_or(|layer| layer > own) {
-                let what = format!("`{}` imports `{name}`, which is no lower layer", module[0]);
-                let fix = "move the item down, or declare a trait in the lower layer";
+            let layer = layer_of(name).or_else(|| layer_of(exports.get(name)?));
+            // A glob could hide a higher module. Any other name without a module is an item of the root.
+            if name == "*" || layer.is_some_and(|layer| layer > own) {
+                let what = format!("`{}` imports `{name}`, which is no lower module", module[0]);
+                let fix = "move the item down, or declare a trait in the lower module";
                 problems.push(Problem::new(path, line, what, fix));
             }
         }
@@ -55,10 +122,31 @@ pub(crate) fn check(tree: &Tree) -> Vec<Problem> {
     problems
 }
 
-/// Words and single punctuation marks, each with its line number.
+const ROOTS: [&str; 2] = ["lib.rs", "main.rs"];
+
+/// The words in the `use` declarations of a crate's root, each with the first word of its path.
+fn re_exports<'a>(tree: &'a Tree, package: &str) -> BTreeMap<&'a str, &'a str> {
+    let root = ROOTS
+        .iter()
+        .find_map(|root| tree.get(&format!("{package}/src/{root}")));
+    let tokens = root.map(tokens).unwrap_or_default();
+    let mut all = BTreeMap::new();
+    for declaration in tokens.split(|(_, token)| *token == ";") {
+        let words = declaration.iter().map(|(_, token)| *token);
+        let words = words.skip_while(|word| *word != "use").skip(1);
+        let mut words =
+            words.filter(|word| word.starts_with(is_word) && !["crate", "self"].contains(word));
+        if let Some(module) = words.next() {
+            all.extend(words.map(|name| (name, module)));
+        }
+    }
+    all
+}
+
+/// The words and single punctuation marks of product code, each with its line number.
 fn tokens(file: &File) -> Vec<(usize, &str)> {
     let mut tokens = Vec::new();
-    for (at, line) in file.lines.iter().enumerate() {
+    for (at, line) in file.lines.iter().enumerate().filter(|(_, line)| !line.test) {
         let mut rest = line.code.trim_start();
         while let Some(first) = rest.chars().next() {
             let word = rest.find(|c| !is_word(c)).unwrap_or(rest.len());
@@ -135,7 +223,11 @@ mod tests {
 
     /// The lines with problems in a file of the control plane.
     fn found(path: &str, text: &str) -> Vec<usize> {
-        let tree = Tree::of(&[(&format!("{SOURCE}{path}"), text)]);
+        let root = "pub use session::{Session, copy::Copy as Load};\npub struct Own;";
+        let tree = Tree::of(&[
+            ("nodedb-control/src/lib.rs", root),
+            (&format!("nodedb-control/src/{path}"), text),
+        ]);
         check(&tree).iter().map(|problem| problem.line).collect()
     }
 
@@ -145,11 +237,13 @@ mod tests {
             "use crate::session::Session;",
             "use crate::{catalog::{a, b as c}, session};",
             "use crate::*;",
+            "use crate::Session;",
+            "use crate::{Own, Load};",
             "use super::super::ddl;",
             "use super::{sibling, super::{ddl::change}};",
             "pub(crate) fn f() { crate::session::word(); }",
             "fn f() { g::<super::super::ddl::X>(); }",
-            "mod tests { use super::super::super::session; }",
+            "mod inner { use super::super::super::session; }",
         ] {
             assert_eq!(found("write/a.rs", text), [1], "{text}");
         }
@@ -165,6 +259,8 @@ mod tests {
         for text in [
             "use crate::{catalog::session, write::{self, ddl}};",
             "use super::session;",
+            "use crate::Own;",
+            "#[cfg(test)]\nuse crate::session;",
             "mod tests { use super::super::session; }",
             "pub(super) fn session() {} // crate::session",
             "const A: &str = \"crate::session\";",
@@ -176,6 +272,6 @@ mod tests {
     #[test]
     fn a_new_module_needs_a_layer() {
         assert_eq!(found("graph/mod.rs", ""), [0]);
-        assert!(found("lib.rs", "pub use crate::session::Session;").is_empty());
+        assert!(found("graph/tests.rs", "use crate::session;").is_empty());
     }
 }

@@ -61,7 +61,7 @@ const RULES: &[(&str, Rule)] = &[
     ("headers", modules::headers),
     ("doc examples", modules::doc_examples),
     ("file names and sizes", modules::names_and_sizes),
-    ("layers of control", layers::check),
+    ("order of modules", layers::check),
     ("banned calls", calls::check),
     ("SQL from text", sql_text::check),
     ("unsafe code", unsafety::check),

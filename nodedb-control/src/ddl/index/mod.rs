@@ -11,10 +11,10 @@ mod inverted;
 pub(super) mod placeholder;
 pub mod reindex;
 
-use super::table::create::refuse;
 use nodedb_bridge::op;
-use nodedb_sql::print::stored_expression;
+use nodedb_sql::name::{fold, relation};
 use nodedb_sql::statement::index::CreateIndex;
+use nodedb_sql::stored::stored_expression;
 use nodedb_types::datatype::table::network::{CIDR, INET};
 use nodedb_types::datatype::table::range::Kind;
 use nodedb_types::properties::Exclusion;
@@ -26,8 +26,8 @@ use nodedb_types::{
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{CaseWhen, Expr, Value};
 
+use super::table::create::refuse;
 use crate::catalog::Snapshot;
-use nodedb_sql::name::{fold, relation};
 
 /// An index that is to be made.
 #[derive(Debug)]

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use nodedb_bridge::plan::SchemaStep;
-use nodedb_types::datatype::Physical;
 use nodedb_types::schema::IndexState;
 use nodedb_types::{Collection, Failure, Index, IndexId, Result, SqlState};
 
@@ -22,13 +21,7 @@ pub(in crate::ddl) async fn during(
     target: &Collection,
     copy: impl Future<Output = Result<()>>,
 ) -> Result<()> {
-    let can_move = |at: &usize| {
-        let physical = target.columns[*at].data_type.physical();
-        matches!(
-            physical,
-            Physical::Text | Physical::Jsonb | Physical::Bytea | Physical::Array(_)
-        )
-    };
+    let can_move = |at: &usize| target.columns[*at].data_type.can_be_out_of_line();
     let mut placeholders = Vec::new();
     for index in indexes {
         if index.columns.iter().any(can_move) {

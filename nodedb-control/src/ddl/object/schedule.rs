@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use nodedb_sql::print;
 use nodedb_sql::statement::schedule::{CreateSchedule, Recurrence, ScheduleStatement};
+use nodedb_sql::stored::stored_statement;
 use nodedb_types::access::Access;
 use nodedb_types::datetime::parse_interval;
 use nodedb_types::limits::{SCHEDULE_HISTORY, SCHEDULE_HISTORY_MAX};
@@ -99,7 +99,7 @@ fn define(ddl: &DdlContext, name: RelationName, new: &CreateSchedule) -> Result<
         timeout_us: None,
         history: SCHEDULE_HISTORY,
         search_path: path.join(", "),
-        statement: print::stored_statement(&new.statement)?,
+        statement: stored_statement(&new.statement)?,
     };
     for (name, value) in &new.options {
         set_option(ddl, &mut schedule, name, value)?;

@@ -7,12 +7,12 @@ use nodedb_expr::array::{
 };
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::fold;
-use nodedb_sql::print::stored_expression;
 use nodedb_sql::sql;
 use nodedb_sql::statement::alter_table::{ColumnChange, Operation};
 use nodedb_sql::statement::array::{BOUNDS, TILE_EXTENTS};
 use nodedb_sql::statement::index::CreateIndex;
 use nodedb_sql::statement::table::ConstraintKind;
+use nodedb_sql::stored::stored_expression;
 use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::schema::IndexState;
 use nodedb_types::{

@@ -6,12 +6,12 @@ use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::user_type::Declared;
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::fold;
-use nodedb_sql::print::stored_expression;
 use nodedb_sql::query::names_in;
 use nodedb_sql::sql;
 use nodedb_sql::statement::table::{
     ColumnClause, ColumnDefinition, Constraint, ConstraintKind, CreateTable,
 };
+use nodedb_sql::stored::stored_expression;
 use nodedb_types::datatype::{CatalogType, Registry};
 use nodedb_types::properties::TableProperties;
 use nodedb_types::schema::{AtCommit, Check, DOCUMENT, check_width};

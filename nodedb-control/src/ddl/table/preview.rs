@@ -5,24 +5,22 @@
 
 use std::sync::Arc;
 
-use super::options;
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
 use futures::StreamExt;
 use nodedb_query::Trial;
 use nodedb_sql::build::Sql;
-use nodedb_sql::name;
-use nodedb_sql::statement::alter_table::TemporalChange;
-use nodedb_sql::statement::alter_table::{ColumnChange, Operation};
+use nodedb_sql::statement::alter_table::{ColumnChange, Operation, TemporalChange};
 use nodedb_sql::statement::table::{ColumnDefinition, Constraint, ConstraintKind};
-use nodedb_sql::{print, sql};
+use nodedb_sql::stored::stored_expression;
+use nodedb_sql::{name, print, sql};
 use nodedb_types::schema::{Check, Reference};
 use nodedb_types::{Collection, Failure, RelationName, Result};
 use sqlparser::ast::{DataType as SqlType, Expr};
 
 use super::alter::orphans;
 use super::columns::{require, violates_not_null};
-use super::{constraint, create, definition};
+use super::{constraint, create, definition, options};
 use crate::ddl::change::DdlContext;
 use crate::execute::nested::RunAs;
 use crate::execute::read;
@@ -357,9 +355,7 @@ impl Subject<'_> {
         let mut changed = Collection::clone(collection);
         changed.columns[at].data_type = to;
         let value = match using {
-            Some(using) => {
-                print::stored_expression(&self.ddl.catalog().with_routine_schemas(using)?)?
-            }
+            Some(using) => stored_expression(&self.ddl.catalog().with_routine_schemas(using)?)?,
             None => print::text(&name::ident(&collection.columns[at].name)),
         };
         ddl.bind(|context| nodedb_query::check_transform(collection, &value, context))?;

@@ -3,10 +3,10 @@
 //! As in PostgreSQL they are columns of an integer type that are NOT NULL, with a default that calls the
 //! sequence. [`expand`] writes that out before the table is understood.
 
-use nodedb_sql::print::stored_expression;
 use nodedb_sql::sql;
 use nodedb_sql::statement::sequence::Options;
 use nodedb_sql::statement::table::{ColumnClause, ColumnDefinition, CreateTable};
+use nodedb_sql::stored::stored_expression;
 use nodedb_types::schema::Identity;
 use nodedb_types::sequence::{Owner, Sequence};
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};

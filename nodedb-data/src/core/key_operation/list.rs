@@ -8,7 +8,7 @@ use nodedb_bridge::key_operation::{KeyRow, LISTED_MAX, ListedRow};
 use nodedb_types::{CommitTs, Failure, Result, Surrogate};
 
 use super::rows::{judged, written_now};
-use crate::set::Rows;
+use crate::rows::Rows;
 use crate::shard::table::Table;
 use crate::store::buffer_pool::PageMiss;
 

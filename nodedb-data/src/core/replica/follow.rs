@@ -12,9 +12,9 @@ use nodedb_types::{CommitTs, IndexId, Lsn, Result};
 
 use super::{OUTCOME_LSN_BYTES, Replication, followed, is_outcome};
 use crate::core::commit::FRAME_RECORDS_BYTES_MAX;
+use crate::core::recover::gap;
 use crate::core::state::State;
-use crate::recover::gap;
-use crate::shard::fields::{Fields, malformed};
+use crate::fields::{Fields, malformed};
 use crate::shard::schema_codec::{SchemaRecord, decode_step};
 use crate::wal::codec::{decode_record, records_of};
 use crate::wal::{Position, Record, RecordHeader, RecordKind};

@@ -24,8 +24,8 @@ use nodedb_types::limits::REPLICA_UNAPPLIED_BYTES_MAX;
 use nodedb_types::{CommitTs, CoreId, Failure, Result, SqlState, TxnId};
 
 use super::commit::{Work, WorkKind};
-use super::executor::Signal;
 use super::state::State;
+use crate::executor::Signal;
 use crate::wal::codec::{encode_records, records_of};
 use crate::wal::{Record, RecordKind};
 
@@ -259,7 +259,7 @@ impl State {
     /// Ends the start. Its records are proposals, so this runs beside [`State::replicate`].
     async fn promote(self: Rc<State>) {
         let replication = self.replication.as_ref().expect("a cluster node");
-        match crate::recover::resolve(&self).await {
+        match super::recover::resolve(&self).await {
             // The next leader does it again.
             _ if replication.is_closed.get() => {}
             Ok(()) => {

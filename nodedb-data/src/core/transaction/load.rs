@@ -28,13 +28,14 @@ use nodedb_types::{ActorId, CollectionId, Failure, Result, ShardId, SqlState, Tx
 
 use super::{Stage, Transaction};
 use crate::core::commit::Part;
-use crate::core::executor::first_of;
 use crate::core::memory::Growth;
 use crate::core::open::{BusyGuard, ROW_BYTES as OPEN_ROW_BYTES, Writer};
 use crate::core::queue::Queue;
-use crate::core::reply::{Reply, cancelled};
+use crate::core::reply::Reply;
 use crate::core::state::State;
 use crate::core::write::check_key;
+use crate::executor::first_of;
+use crate::offload::cancelled;
 use crate::shard::insert::{Inserts, RUN_ROWS_MAX};
 use crate::shard::intent::{Dependencies, IntentOwner, KeyState, WritableRow};
 use crate::shard::table::Table;

@@ -10,13 +10,14 @@ use nodedb_types::{CollectionId, Result, ShardId};
 
 use super::large::{Incoming, LargeRows};
 use super::record::{fitting, put_participants, room_for_effects};
-use super::{Transaction, locked, participants};
+use super::{Transaction, locked};
 use crate::core::commit::{Draft, Part, WorkKind};
 use crate::core::state::State;
+use crate::fields::{Fields, malformed};
 use crate::shard::effect::{self, EFFECT_OVERHEAD, Piece, RowEffect};
-use crate::shard::fields::{Fields, malformed};
 use crate::shard::insert::{Inserts, RUN_ROWS_MAX};
 use crate::shard::intent::{Dependencies, DependencyState};
+use crate::shard::payload::participants;
 use crate::store::ids::IdRun;
 use crate::wal::{Chain, ChainReader, RecordKind};
 

@@ -7,7 +7,7 @@ use super::postings::Postings;
 use super::values::{ListWalk, Values, Visit};
 use crate::index::step::{Step, Stop, pay};
 use crate::pace::{BLOCK_OPERATION, Budget, INDEX_STEP};
-use crate::set::{RowSet, RowSetBuilder};
+use crate::row_set::{RowSet, RowSetBuilder};
 
 /// Finding one value among many.
 pub(super) const LOOKUP: u32 = 3 * INDEX_STEP;

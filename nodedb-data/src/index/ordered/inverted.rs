@@ -19,7 +19,7 @@ use crate::index::snapshot::read_header;
 use crate::index::step::{self, Step};
 use crate::index::{Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, Truth};
 use crate::pace::{Budget, Turn};
-use crate::set::BlockSet;
+use crate::row_set::BlockSet;
 
 /// Version 2 had only the elements of JSON arrays.
 const VERSION: u16 = 3;

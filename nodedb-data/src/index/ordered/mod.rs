@@ -23,10 +23,6 @@ use nodedb_types::row::RowView;
 use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate, Value, key};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub use self::inverted::Inverted;
-
-pub use self::composite::Composite;
-pub use self::source::OrderedSource;
 use self::values::{LEAF_BYTES, Values};
 use super::codec::{Sets, read_set_entry, sets_part};
 use super::pages::Pages;
@@ -34,7 +30,12 @@ use super::snapshot::read_header;
 use super::step::{self, Step, Stop, pay};
 use super::{Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, OrderPosition, Truth, mix};
 use crate::pace::{Budget, INDEX_STEP, Turn};
-use crate::set::{BlockSet, RowSet};
+use crate::row_set::{BlockSet, RowSet};
+
+pub use self::inverted::Inverted;
+
+pub use self::composite::Composite;
+pub use self::source::OrderedSource;
 
 const VERSION: u16 = 2;
 /// Bytes of a branch that are read for a unit.

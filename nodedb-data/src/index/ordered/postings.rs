@@ -4,7 +4,7 @@
 use nodedb_types::Result;
 
 use crate::index::codec::{Reader, read_ids, write_block, write_list};
-use crate::set::BlockSet;
+use crate::row_set::BlockSet;
 
 #[derive(Clone, Debug)]
 pub(super) enum Postings {

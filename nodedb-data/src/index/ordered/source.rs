@@ -5,7 +5,8 @@
 
 use std::ops::Bound;
 
-use nodedb_bridge::op::{IndexOp, ordered::Op};
+use nodedb_bridge::op::IndexOp;
+use nodedb_bridge::op::ordered::Op;
 use nodedb_bridge::plan::SortedKeys;
 use nodedb_types::{Failure, Result, Value, key, threshold};
 
@@ -16,7 +17,7 @@ use super::{Order, Ordered};
 use crate::index::step::Step;
 use crate::index::{Estimate, Truth};
 use crate::pace::{BLOCK_OPERATION, Budget, INDEX_STEP};
-use crate::set::{BlockSet, RowSet};
+use crate::row_set::{BlockSet, RowSet};
 
 /// Up to this many values are looked up anew in each block.
 const LOOKUPS_MAX: usize = 16;

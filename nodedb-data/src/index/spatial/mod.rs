@@ -33,10 +33,7 @@ use nodedb_types::row::RowView;
 use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate, threshold};
 
 use self::bounds::World;
-pub use self::hash_scan::SpatialHashScan;
 use self::predicate::Predicate;
-pub use self::ranking::SpatialRanking;
-pub use self::source::SpatialSource;
 use self::store::{SpatialValue, Store};
 use self::tree::Tree;
 use super::codec::Sets;
@@ -45,7 +42,11 @@ use super::snapshot::{malformed, read_header};
 use super::step::{self, Step};
 use super::{Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, Ranked, Truth};
 use crate::pace::{Budget, Turn};
-use crate::set::{BlockSet, RowSet};
+use crate::row_set::{BlockSet, RowSet};
+
+pub use self::hash_scan::SpatialHashScan;
+pub use self::ranking::SpatialRanking;
+pub use self::source::SpatialSource;
 
 const VERSION: u16 = 2;
 /// With more runs, writers help to merge them.

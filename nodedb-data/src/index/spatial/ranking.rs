@@ -31,7 +31,7 @@ use crate::index::candidate::Candidate;
 use crate::index::step::{Step, paced, pay};
 use crate::index::top::Top;
 use crate::pace::{BLOCK_OPERATION, Turn};
-use crate::set::RowSet;
+use crate::row_set::RowSet;
 
 /// Up to so many allowed rows are measured without a search.
 pub(super) const FEW: u64 = 64;

@@ -21,7 +21,7 @@ use crate::index::codec::Reader;
 use crate::index::pages::{Content, PageList, Pages};
 use crate::index::snapshot::{SnapshotPart, malformed};
 use crate::index::step::Step;
-use crate::set::RowSet;
+use crate::row_set::RowSet;
 
 const FANOUT_BITS: usize = 4;
 const FANOUT: usize = 1 << FANOUT_BITS;

@@ -11,9 +11,8 @@
 //! points near its edge, and other shapes, are tested one by one.
 
 use nodedb_types::geo::geography::Prepared;
-use nodedb_types::threshold;
-
 use nodedb_types::simd::bands::{Points, ROW};
+use nodedb_types::threshold;
 
 use super::SpatialIndex;
 use super::points::{PointPage, chunk_of};
@@ -23,7 +22,7 @@ use super::tree::Walk;
 use crate::index::step::{Step, pay};
 use crate::index::{Estimate, Truth};
 use crate::pace::{BLOCK_OPERATION, Budget};
-use crate::set::{BlockBuilder, BlockSet, RowSet, RowSetBuilder};
+use crate::row_set::{BlockBuilder, BlockSet, RowSet, RowSetBuilder};
 
 /// From so many rows of a block on, it pays to make asking cheaper.
 pub(super) const PREPARE_MIN: usize = 300;

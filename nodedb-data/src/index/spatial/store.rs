@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use nodedb_types::geo::{Kind, SRID_WGS84, bbox, kind_of, point_of};
-
 use nodedb_types::{Failure, Result, SqlState};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -20,7 +19,7 @@ use crate::index::pages::Pages;
 use crate::index::snapshot::{LoadedPart, SnapshotPart};
 use crate::index::step::Step;
 use crate::pace::Budget;
-use crate::set::{BlockSet, RowSet};
+use crate::row_set::{BlockSet, RowSet};
 
 /// Coordinates above this may be too large to measure on the plane; those rows are asked singly.
 pub(super) const LARGE: f64 = 1e100;

@@ -17,7 +17,7 @@ use crate::index::pages::{Content, Pages};
 use crate::index::snapshot::{LoadedPart, SnapshotPart};
 use crate::index::step::{Step, pay};
 use crate::pace::Budget;
-use crate::set::RowSet;
+use crate::row_set::RowSet;
 
 /// Entries of the tail before it is sealed: as many as can be sorted within a commit.
 pub(super) const TAIL_MAX: usize = 512;

@@ -8,9 +8,10 @@
 //!    maintenance.
 //! 3. Runs of similar size are merged, and a run that is half deleted is rewritten.
 
-use nodedb_types::threshold;
 use std::cell::RefMut;
 use std::rc::Rc;
+
+use nodedb_types::threshold;
 
 use super::document::Document;
 use super::merge::Merge;
@@ -22,7 +23,7 @@ use crate::index::pages::Pages;
 use crate::index::snapshot::SnapshotPart;
 use crate::index::step::{Step, pay};
 use crate::pace::Budget;
-use crate::set::RowSet;
+use crate::row_set::RowSet;
 
 /// When the tail is full, how runs grow, how long a write may take.
 #[derive(Clone, Copy, Debug)]

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use nodedb_bridge::op::text::analyze::{Analyzer, Positions};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use super::corpus::Corpus;
@@ -20,8 +21,7 @@ use super::table::Record;
 use crate::index::step::{Step, pay};
 use crate::index::{Hashes, mix};
 use crate::pace::Budget;
-use crate::set::RowSet;
-use nodedb_bridge::op::text::analyze::{Analyzer, Positions};
+use crate::row_set::RowSet;
 
 /// What a hash is of.
 const NULL: &[u8] = b"null";

@@ -29,7 +29,7 @@ use super::table::Record;
 use crate::index::step::{Step, pay};
 use crate::index::top::Top;
 use crate::pace::{BLOCK_OPERATION, Budget};
-use crate::set::RowSet;
+use crate::row_set::RowSet;
 
 /// Bounds and exact scores are rounded differently, by far less than this part.
 const MARGIN: f64 = 1e-9;

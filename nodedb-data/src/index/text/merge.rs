@@ -17,7 +17,7 @@ use crate::index::codec::write_block;
 use crate::index::pages::Pages;
 use crate::index::step::{Step, pay};
 use crate::pace::Budget;
-use crate::set::RowSet;
+use crate::row_set::RowSet;
 
 /// Units for a record of an input.
 const RECORD_UNITS: u32 = 4;

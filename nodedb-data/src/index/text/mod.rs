@@ -56,16 +56,17 @@ use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState, Surro
 
 use self::backlog::Backlog;
 use self::corpus::{Corpus, Limits};
-pub use self::hash_scan::TextHashScan;
 use self::load::Loader;
 use self::prepared::Prepared;
-pub use self::rank::TextRanking;
-pub use self::source::TextSource;
 use super::pages::Pages;
 use super::step::{self, Step};
 use super::{Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, Ranked, Truth};
 use crate::pace::{Budget, Turn};
-use crate::set::{BlockSet, RowSet};
+use crate::row_set::{BlockSet, RowSet};
+
+pub use self::hash_scan::TextHashScan;
+pub use self::rank::TextRanking;
+pub use self::source::TextSource;
 
 /// Bytes of text that may wait before [`IndexMethod::poll_ready`] holds writers back.
 const BACKLOG_BYTES: usize = 1 << 20;

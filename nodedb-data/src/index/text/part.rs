@@ -18,7 +18,7 @@ use super::table::Record;
 use super::tail::Tail;
 use crate::index::snapshot::malformed;
 use crate::index::step::Step;
-use crate::set::RowSet;
+use crate::row_set::RowSet;
 
 /// Units for finding a record of postings.
 const FIND_UNITS: u32 = 3;

@@ -18,7 +18,7 @@ use nodedb_types::Result;
 
 use super::stems;
 use crate::index::snapshot::malformed;
-use crate::set::RowSet;
+use crate::row_set::RowSet;
 
 const WINDOW_BITS: u32 = 14;
 pub(super) const WINDOW_ROWS: usize = 1 << WINDOW_BITS;

@@ -21,7 +21,7 @@ use super::terms::Terms;
 use crate::index::Ranked;
 use crate::index::step::{Step, paced, pay};
 use crate::pace::{BLOCK_OPERATION, Budget, Turn};
-use crate::set::{BlockSet, RowSet};
+use crate::row_set::{BlockSet, RowSet};
 
 /// Units for finding one term in a document.
 const TERM_UNITS: u32 = 1;

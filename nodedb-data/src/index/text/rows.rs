@@ -2,7 +2,7 @@
 
 use super::postings::{self, Posting};
 use crate::index::codec::write_block;
-use crate::set::{BlockSet, RowSet};
+use crate::row_set::{BlockSet, RowSet};
 
 /// Postings that a new list has room for.
 const MANY_MIN: usize = 4;

@@ -13,7 +13,7 @@ use super::table::Table;
 use crate::index::codec::{Reader, ids_bytes, read_block_head, read_ids};
 use crate::index::pages::Pages;
 use crate::index::snapshot::malformed;
-use crate::set::RowSet;
+use crate::row_set::RowSet;
 
 /// Up to so many rows of a block are taken one by one.
 const FEW: usize = 8;

@@ -5,15 +5,16 @@
 
 use std::rc::Rc;
 
+use nodedb_bridge::op::text::compiled::{Compiled, Leaf, Node, Phrase, Step, Term, keep_followed};
+use nodedb_bridge::op::text::slop::SlopSearch;
+
 use super::corpus::Corpus;
 use super::prepared::Prepared;
 use super::terms::{Terms, estimate_rows};
 use crate::index::step::{self, Stop};
 use crate::index::{Estimate, Truth};
 use crate::pace::{BLOCK_OPERATION, Turn};
-use crate::set::BlockSet;
-use nodedb_bridge::op::text::compiled::{Compiled, Leaf, Node, Phrase, Step, Term, keep_followed};
-use nodedb_bridge::op::text::slop::SlopSearch;
+use crate::row_set::BlockSet;
 
 /// Units for looking at one row for a phrase, and positions that cost another.
 const PHRASE_ROW_UNITS: u32 = 2;

@@ -12,7 +12,7 @@ use super::table::Record;
 use super::terms::Terms;
 use crate::index::step::{Step, pay};
 use crate::pace::{BLOCK_OPERATION, Budget};
-use crate::set::RowSet;
+use crate::row_set::RowSet;
 
 /// Units for finding a document.
 pub(super) const ROW_UNITS: u32 = 3;

@@ -6,6 +6,9 @@ use std::cell::RefCell;
 use std::ops::{Bound, Range};
 use std::rc::Rc;
 
+use nodedb_bridge::op::text::analyze::Analyzer;
+use nodedb_bridge::op::text::compiled::Term;
+
 use super::corpus::Corpus;
 use super::document::Document;
 use super::part::{Body, Part, part_of};
@@ -15,9 +18,7 @@ use super::table::Record;
 use super::tail::Tail;
 use crate::index::step::{Step, pay};
 use crate::pace::{BLOCK_OPERATION, Budget};
-use crate::set::{BlockSet, RowSet};
-use nodedb_bridge::op::text::analyze::Analyzer;
-use nodedb_bridge::op::text::compiled::Term;
+use crate::row_set::{BlockSet, RowSet};
 
 /// Units for finding a term in a part.
 const FIND_UNITS: u32 = 3;

@@ -25,7 +25,7 @@ use crate::index::pages::Pages;
 use crate::index::snapshot::{LoadedPart, SnapshotPart};
 use crate::index::step::Step;
 use crate::pace::{BLOCK_OPERATION, Budget};
-use crate::set::RowSet;
+use crate::row_set::RowSet;
 
 /// Levels of a graph. The highest has one node in a million if `m` is 16.
 pub(super) const LEVELS: usize = 6;

@@ -41,14 +41,15 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use self::graph::Graph;
 use self::linker::Linker;
 use self::points::{Points, SCALE};
-pub use self::ranking::VectorRanking;
 use self::records::Records;
 use super::pages::Pages;
 use super::snapshot::{malformed, read_header};
 use super::step::{self, Step, pay};
 use super::{Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, Ranked, Truth, mix};
 use crate::pace::{Budget, Turn};
-use crate::set::{BlockSet, RowSet};
+use crate::row_set::{BlockSet, RowSet};
+
+pub use self::ranking::VectorRanking;
 
 const VERSION: u16 = 3;
 /// Pages of codes are so much larger. They are scanned, and finding a page costs as much as several codes.

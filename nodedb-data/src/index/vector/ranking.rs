@@ -17,7 +17,7 @@ use super::walk::{Goal, Walk};
 use crate::index::step::{Step, pay};
 use crate::index::{Ranked, Walked};
 use crate::pace::Turn;
-use crate::set::RowSet;
+use crate::row_set::RowSet;
 
 /// Rows that a scan passes in the time in which a walk visits a node. A scan reads its codes in order.
 /// Measured with 384 dimensions.

@@ -19,7 +19,7 @@ use crate::index::pages::{Content, Pages};
 use crate::index::snapshot::{LoadedPart, SnapshotPart, malformed};
 use crate::index::step::Step;
 use crate::pace::Budget;
-use crate::set::RowSet;
+use crate::row_set::RowSet;
 
 /// Rows of a page at the most.
 const PAGE_ROWS_MAX: usize = 1024;

@@ -19,12 +19,11 @@ use nodedb_types::vector::code::{CodeProbe, Scale, half_bytes};
 
 use super::points::{COARSE, FINE, Points, SCALE};
 use super::records::RecordPage;
-use crate::index::Ranked;
-use crate::index::candidate;
 use crate::index::step::{Step, paced, pay};
 use crate::index::top::Top;
+use crate::index::{Ranked, candidate};
 use crate::pace::Turn;
-use crate::set::RowSet;
+use crate::row_set::RowSet;
 
 /// Rows whose coarse bounds are taken before the nearest of them are scored.
 const BATCH: usize = 2048;

@@ -16,7 +16,7 @@ use super::points::{Points, Ruler};
 use super::selection::Selection;
 use crate::index::step::{Step, pay};
 use crate::pace::Budget;
-use crate::set::{RowSet, RowSetBuilder};
+use crate::row_set::{RowSet, RowSetBuilder};
 
 /// Units of looking at a list of links.
 const LIST_UNITS: u32 = 3;

@@ -26,9 +26,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{Completion, Io, IoOp, Token};
-use crate::core::executor;
-pub use disk::SECTOR;
+use crate::executor;
 use disk::{Disk, Opened};
+
+pub use disk::SECTOR;
 pub use rng::Rng;
 
 /// What a crash leaves of the writes and names that were not synced.

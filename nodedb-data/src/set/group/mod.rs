@@ -23,13 +23,13 @@ use nodedb_types::limits::EXPRESSION_ROWS_MAX;
 use nodedb_types::{Failure, Result, threshold};
 
 use self::set::GroupingSet;
-use super::block::BlockSet;
 use super::columns::{Columns, ROWS_MAX};
 use super::context::Context;
 use super::part::Part;
 use super::send::MemoryCharge;
-use crate::large::is_large;
+use crate::offload::is_large;
 use crate::pace::{EXPRESSION_CALL, ROWS_PER_UNIT};
+use crate::row_set::BlockSet;
 
 /// What the groups of a statement may take on one core before they are sent, bytes.
 const GROUPS_BYTES_MAX: usize = 16 << 20;

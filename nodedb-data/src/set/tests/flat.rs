@@ -9,10 +9,9 @@ use nodedb_types::vector::{Metric, Probe};
 use nodedb_types::{DataType, Failure, Index, Result, Surrogate};
 
 use crate::index::pages::Pages;
-use crate::index::testing;
-use crate::index::{Estimate, Hashes, IndexMethod, Ranked, SharedIndex, Truth, erased};
+use crate::index::{Estimate, Hashes, IndexMethod, Ranked, SharedIndex, Truth, erased, testing};
 use crate::pace::Turn;
-use crate::set::{BlockSet, RowSet};
+use crate::row_set::{BlockSet, RowSet};
 
 pub(super) struct Flat {
     column: usize,

@@ -26,8 +26,10 @@ use nodedb_types::{
 };
 
 use self::shard::{Fields, Shard};
-use super::{Context, Host, Rows, Sink, run};
+use super::{Context, Sink, run};
+use crate::offload::Host;
 use crate::pace::Budget;
+use crate::rows::Rows;
 
 struct TestHost {
     budget: Budget,

@@ -17,7 +17,8 @@ use nodedb_types::{
 use super::flat;
 use crate::index::{self, SharedIndex};
 use crate::pace::Turn;
-use crate::set::{BlockSet, Changes, KeyCursor, Mark, RowSet, Rows, Version};
+use crate::row_set::{BlockSet, RowSet};
+use crate::rows::{Changes, KeyCursor, Mark, Rows, Version};
 use crate::store::buffer_pool::PendingRead;
 
 pub(super) const TYPES: [DataType; 4] = [

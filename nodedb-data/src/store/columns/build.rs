@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use super::column::{ColumnBuilder, PUSHED_MAX};
 use super::{BIRTH, COMMIT, ColumnPage, DIRECTORY_BYTES, ENTRY_BYTES, KEY, OWN, key_of, keys};
-use crate::shard::fields::malformed;
+use crate::fields::malformed;
 use crate::store::extent::EXTENT_BYTES_MAX;
 use crate::store::row_log::Version;
 

@@ -33,7 +33,7 @@ use nodedb_types::{DataType, Result};
 
 use super::dictionary::{self, Dictionary, DictionaryBuilder};
 use super::integers::{self, Integers, VECTOR};
-use crate::shard::fields::malformed;
+use crate::fields::malformed;
 
 const HEADER_BYTES: usize = 16;
 /// Values that are pushed at a time at the most.

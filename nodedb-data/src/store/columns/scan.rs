@@ -23,7 +23,7 @@ use nodedb_types::{DataType, Failure, Result, ShardId, Surrogate};
 use super::column::{Column, Form, float_of};
 use super::integers::{Integers, VECTOR};
 use super::{ColumnPage, Columns, Directory, OWN, RowGroup};
-use crate::shard::fields::malformed;
+use crate::fields::malformed;
 use crate::store::buffer_pool::PageMiss;
 use crate::store::location::{Finder, LocationTable};
 

@@ -15,7 +15,7 @@ use std::rc::Rc;
 use nodedb_types::row::RowView;
 
 use super::{Location, RowLog, SEGMENT_BYTES, Segment, Version};
-use crate::core::executor::Signal;
+use crate::executor::Signal;
 use crate::store::buffer_pool::PageMiss;
 use crate::store::page_table::PageTable;
 

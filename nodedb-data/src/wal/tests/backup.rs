@@ -7,9 +7,9 @@ use std::task::Poll;
 use super::*;
 use crate::backup::log::{LogCopy, Target};
 use crate::backup::make::Source;
-use crate::core::watermarks::LogWatermarks;
 use crate::io::drive;
 use crate::io::tests::{TempDir, backends};
+use crate::wal::watermarks::LogWatermarks;
 
 /// Makes one record of shard 0 durable.
 async fn write(wal: &Wal<u64>, lsn: u64) {

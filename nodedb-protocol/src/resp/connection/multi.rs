@@ -9,9 +9,9 @@ use crate::resp::command::Unit;
 use crate::resp::database::{DATABASES, Watched, error_of};
 use crate::resp::memory::{Held, detached, footprint};
 use crate::resp::reply::{OK, Reply};
+use crate::resp::shared::Shared;
 use crate::resp::together::{TRIES_MAX, is_in_the_way};
 use crate::resp::words::{exact_integer, is};
-use crate::shared::Listening;
 
 /// Commands that a `MULTI` may queue.
 const QUEUED_MAX: usize = 100_000;
@@ -60,7 +60,7 @@ impl Client {
         let reply = self.execute_queued(&queued).await;
         let unsent = std::mem::take(&mut self.unsent);
         if matches!(reply, Reply::Array(_)) {
-            self.worker.node.shared().broker.deliver(unsent);
+            Shared::of(&self.worker.node).broker.deliver(unsent);
             for words in &queued {
                 database = selected(words).unwrap_or(database);
                 self.signal(database, [&words[..]]);

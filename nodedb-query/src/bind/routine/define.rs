@@ -6,10 +6,10 @@ use nodedb_expr::routine::{
     Attributes, Declared, Form, Language, Mode, Parameter, Polymorphic, Routine, RoutineKind, Shape,
 };
 use nodedb_sql::name::fold;
-use nodedb_sql::print;
 use nodedb_sql::statement::routine::{
     Body, CreateRoutine, ParameterDefinition, Returns, RoutineOption, TypeName, select,
 };
+use nodedb_sql::stored::stored_expression;
 use nodedb_types::datatype::table::pseudo::{RECORD, TRIGGER, VOID};
 use nodedb_types::limits::ROUTINE_PARAMETERS_MAX;
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState};
@@ -214,7 +214,7 @@ fn default_text(
     declared: &Declared,
     context: &BindContext<'_>,
 ) -> Result<String> {
-    print::stored_expression(written)?;
+    stored_expression(written)?;
     let mut binder = Binder::new(context, &[]);
     binder.resolver = Some(Resolver::with_every_schema());
     let value = binder.beside(written)?;

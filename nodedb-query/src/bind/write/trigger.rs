@@ -8,8 +8,9 @@ use nodedb_expr::expr::fold::Given;
 use nodedb_expr::rel::ColumnId;
 use nodedb_expr::routine::Callee;
 use nodedb_planner::plan::trigger::{Condition, PlannedTrigger, Triggers};
+use nodedb_sql::parse;
 use nodedb_sql::statement::trigger::Definition;
-use nodedb_sql::{parse, print};
+use nodedb_sql::stored::stored_expression;
 use nodedb_types::schema::ReferenceAction;
 use nodedb_types::trigger::{Event, Timing, Trigger};
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState};
@@ -44,7 +45,7 @@ pub fn trigger_condition(
     context: &BindContext<'_>,
 ) -> Result<String> {
     let mut binder = Binder::new(context, &[]);
-    let text = print::stored_expression(written)?;
+    let text = stored_expression(written)?;
     let (versions, bound) = binder.when(table, written)?;
     if !binder.parameters.is_empty() {
         return Err(Failure::new(

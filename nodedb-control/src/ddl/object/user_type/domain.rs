@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use nodedb_expr::user_type::{Body, Domain, UserType};
 use nodedb_sql::name::fold;
-use nodedb_sql::print::stored_expression;
 use nodedb_sql::statement::user_type::{DomainChange, DomainClause};
+use nodedb_sql::stored::stored_expression;
 use nodedb_types::schema::Check;
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast;

@@ -344,7 +344,7 @@ pub(super) fn column_operation(
                 options: &[],
                 ddl,
             };
-            let using = Some(copied.expression(&nodedb_sql::print::stored_expression(
+            let using = Some(copied.expression(&nodedb_sql::stored::stored_expression(
                 &catalog.with_routine_schemas(using)?,
             )?)?);
             let change = ColumnChange::SetType {

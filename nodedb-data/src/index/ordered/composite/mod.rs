@@ -27,7 +27,6 @@ use nodedb_types::row::RowView;
 use nodedb_types::schema::ColumnOrder;
 use nodedb_types::{Collection, DataType, Index, Result, Surrogate, Value, key};
 
-pub use self::source::CompositeSource;
 use super::values::LEAF_BYTES;
 use super::{Content, VERSION, Visitor, WalkStart, add_hashes, entry_hash, next_entries};
 use crate::index::pages::Pages;
@@ -37,7 +36,9 @@ use crate::index::{
     EntrySink, Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, OrderPosition, Truth, mix,
 };
 use crate::pace::{Budget, INDEX_STEP, Turn};
-use crate::set::BlockSet;
+use crate::row_set::BlockSet;
+
+pub use self::source::CompositeSource;
 
 /// First bytes of a piece.
 const NULL_BEFORE: u8 = 0;

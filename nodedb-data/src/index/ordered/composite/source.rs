@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::ops::Bound;
 
-use nodedb_bridge::op::{IndexOp, ordered::Op};
+use nodedb_bridge::op::IndexOp;
+use nodedb_bridge::op::ordered::Op;
 use nodedb_bridge::plan::{Direction, SortedKeys};
 use nodedb_types::{Failure, Result, Value};
 
@@ -16,7 +17,7 @@ use crate::index::ordered::values::ListWalk;
 use crate::index::step::Step;
 use crate::index::{Estimate, OrderPosition, Truth};
 use crate::pace::{BLOCK_OPERATION, Budget, INDEX_STEP};
-use crate::set::{BlockSet, RowSet};
+use crate::row_set::{BlockSet, RowSet};
 
 type Bytes = Box<[u8]>;
 

@@ -10,7 +10,7 @@ use crate::index::Estimate;
 use crate::index::ordered::{Ordered, OrderedSource};
 use crate::index::step::{Step, pay};
 use crate::pace::{BLOCK_OPERATION, Budget, INDEX_STEP};
-use crate::set::BlockSet;
+use crate::row_set::BlockSet;
 
 /// A [`Keys`] that is made ready.
 pub(super) enum Formula {

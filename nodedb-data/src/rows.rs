@@ -5,6 +5,10 @@
 //! is *visible* at the statement's snapshot. [`Rows::changed_since`] names the rows for which they
 //! may differ.
 
+mod changes;
+
+pub use changes::{Changes, Mark};
+
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::task::{Poll, ready};
@@ -13,11 +17,10 @@ use nodedb_bridge::expression::Bounds;
 use nodedb_bridge::plan::Direction;
 use nodedb_types::{Collection, CommitTs, Failure, IndexId, Result, ShardId, Surrogate};
 
-use super::block::BlockSet;
-use super::changes::Mark;
 use super::row_set::RowSet;
 use crate::index::SharedIndex;
 use crate::pace::{ROW_SCANNED, Turn};
+use crate::row_set::BlockSet;
 use crate::store::buffer_pool::PendingRead;
 use crate::store::columns::scan::{ColumnBatch, ScanColumn};
 use crate::store::row_log::RowLog;

@@ -7,36 +7,34 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::pin::pin;
-use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::{BoxFuture, Either, LocalBoxFuture, select};
-use nodedb_bridge::descriptors::{self, Opening};
+use futures::future::{BoxFuture, Either, select};
+use nodedb_bridge::descriptors;
+use nodedb_control::node::Node;
 use nodedb_control::node::activity::Protocol;
-use nodedb_control::node::{Node, Worker};
 use nodedb_control::shutdown::FAREWELL;
 use nodedb_types::{Failure, Result, SqlState};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::admission::{self, Admission};
+use crate::admission::Admission;
 use crate::shared::Listening;
 use crate::stream::Stream;
-use crate::{line, native, pgwire, resp};
 
 /// How long a new connection waits for a leader, and the pause between two looks.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
 const LEADER_POLL: Duration = Duration::from_millis(20);
 /// How long a follower may take for its introduction.
-const INTRODUCTION_MAX: Duration = Duration::from_secs(5);
+pub(crate) const INTRODUCTION_MAX: Duration = Duration::from_secs(5);
 const BUFFER_BYTES: usize = 16 << 10;
 /// The leader's answer to an introduction. A node that does not lead closes the connection instead.
-const ACCEPTED: u8 = 1;
+pub(crate) const ACCEPTED: u8 = 1;
 
-const PROTOCOLS: [Protocol; 5] = [
+pub(crate) const PROTOCOLS: [Protocol; 5] = [
     Protocol::Postgres,
     Protocol::Native,
     Protocol::Http,
@@ -63,7 +61,7 @@ pub trait Peers: Send + Sync {
 /// What a follower knows of its client.
 #[derive(Serialize, Deserialize)]
 pub struct Introduction {
-    protocol: String,
+    pub(crate) protocol: String,
     pub(crate) client: Option<SocketAddr>,
     /// The follower's socket that the client has connected to.
     pub(crate) server: Option<SocketAddr>,
@@ -243,65 +241,4 @@ pub async fn is_served_here(node: &Node, stream: &mut Stream, protocol: Protocol
         Some(Err(_)) | None => {}
     }
     false
-}
-
-/// Serves a client that another node relays. `opening` counts the connection until that node has shown who it is, and
-/// `evicted` ends it before that.
-pub async fn serve(
-    socket: TcpStream,
-    worker: Rc<Worker>,
-    opening: Opening,
-    evicted: BoxFuture<'static, ()>,
-) {
-    let node = worker.node.clone();
-    let peers = node.shared().peers.get().expect("it has a cluster");
-    // reason: the other node may be gone.
-    let accepted = timeout(INTRODUCTION_MAX, accept(&node, &**peers, socket));
-    let accepted = tokio::select! {
-        accepted = node.shutdown.unless_begun(accepted, || true) => accepted,
-        () = evicted => None,
-    };
-    let Some(Ok(Ok((mut stream, protocol, follower)))) = accepted else {
-        return;
-    };
-    drop(opening);
-    let eviction;
-    (stream.admission, eviction) = Admission::begin(&node, stream.client());
-    let served: LocalBoxFuture<'_, ()> = match protocol {
-        Protocol::Postgres => Box::pin(pgwire::connection::serve(stream, worker)),
-        Protocol::Native => Box::pin(native::serve(stream, worker)),
-        Protocol::Resp => Box::pin(resp::serve(stream, worker)),
-        Protocol::Points => Box::pin(line::tcp::serve(stream, worker)),
-        Protocol::Http => {
-            let requests = node.shared().relayed_http.get();
-            // A full queue closes the connection.
-            let _ = requests.map(|requests| requests.try_send((stream, eviction)));
-            return;
-        }
-    };
-    // The session of a follower that is cut off must not keep its locks.
-    let served = pin!(admission::unless_evicted(eviction, served));
-    select(served, peers.node_lost(follower)).await;
-}
-
-async fn accept(
-    node: &Node,
-    peers: &dyn Peers,
-    socket: TcpStream,
-) -> io::Result<(Stream, Protocol, u64)> {
-    let cluster = node.cluster().filter(|cluster| cluster.is_leading());
-    let cluster = cluster.ok_or(io::ErrorKind::ConnectionRefused)?;
-    let (mut tunnel, follower) = peers.accept(socket).await?;
-    let mut bytes = vec![0; usize::from(tunnel.read_u16_le().await?)];
-    tunnel.read_exact(&mut bytes).await?;
-    let introduction: Introduction = serde_json::from_slice(&bytes)?;
-    let protocol = PROTOCOLS
-        .into_iter()
-        .find(|p| p.name() == introduction.protocol);
-    let protocol = protocol.ok_or(io::ErrorKind::InvalidData)?;
-    tunnel.write_u8(ACCEPTED).await?;
-    tunnel.flush().await?;
-    let mut stream = Stream::relayed(tunnel, introduction);
-    stream.require_lease(cluster.replica.clone());
-    Ok((stream, protocol, follower))
 }

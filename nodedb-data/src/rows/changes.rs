@@ -9,9 +9,8 @@ use std::collections::BTreeMap;
 
 use nodedb_types::{CommitTs, Surrogate};
 
-use super::block::BlockSet;
-use super::row_set::RowSet;
 use crate::chunks::Chunks;
+use crate::row_set::{BlockSet, RowSet};
 use crate::store::ids::IdRun;
 
 /// A position in the order in which changes were recorded.

@@ -4,15 +4,14 @@
 //! a tag (see [`crate::extension`]). A token rewrite puts `AS OF` and the tag before every form, and a hook of the dialect
 //! reads the rest.
 
-use sqlparser::ast::{Expr, Ident, TableFactor, TableVersion, Value};
+use sqlparser::ast::{Expr, TableFactor, TableVersion, Value};
 use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
 
 use crate::extension::Tag;
 use crate::grammar::{Grammar, ParseResult, is_any};
-use crate::name::{fold, ident};
-use crate::print::{Print, Printer, clause};
+use crate::name::fold;
 
 /// Which versions of its rows a statement means.
 #[derive(Debug, Clone, PartialEq)]
@@ -138,22 +137,4 @@ pub(crate) fn portion(parser: &mut Parser) -> ParseResult<Option<Temporal>> {
         parser.need("to")?;
         Ok(Temporal::Portion(period, start, parser.expr()?))
     })
-}
-
-/// With a blank before it.
-impl Print for Temporal {
-    fn print(&self, out: &mut Printer<'_>) {
-        match self {
-            Temporal::AsOf(at) => out.put((" FOR SYSTEM_TIME AS OF ", at)),
-            Temporal::AsOfExcept(a, b) => out.put((" FOR SYSTEM_TIME AS OF ", a, " EXCEPT ", b)),
-            Temporal::Between(a, b) => out.put((" FOR SYSTEM_TIME BETWEEN ", a, " AND ", b)),
-            Temporal::FromTo(a, b) => out.put((" FOR SYSTEM_TIME FROM ", a, " TO ", b)),
-            Temporal::All => out.put(" FOR SYSTEM_TIME ALL"),
-            Temporal::History(before) => out.put(clause(" BEFORE SYSTEM_TIME ", before)),
-            Temporal::Portion(period, a, b) => {
-                let period: Ident = ident(period);
-                out.put((" FOR PORTION OF ", &period, (" FROM ", a, " TO ", b)));
-            }
-        }
-    }
 }

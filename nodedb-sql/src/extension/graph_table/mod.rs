@@ -4,7 +4,6 @@
 //! [`extension::graph_table`](crate::extension::graph_table) reads it back from the tree.
 
 mod parse;
-mod print;
 
 use sqlparser::ast::{Expr, Ident, ObjectName, SelectItem};
 

@@ -22,7 +22,6 @@
 //! used.
 
 mod in_doubt;
-mod payload;
 mod replay;
 mod start;
 
@@ -34,16 +33,17 @@ use nodedb_types::{CommitTs, IndexId, Result, SqlState, TxnId};
 
 use crate::core::state::State;
 use crate::core::transaction::Transaction;
+use crate::shard::manifest::missing_for;
 use crate::shard::schema_codec::SchemaRecord;
 use crate::wal::{
     Chain, ChainEnd, ChainReader, Position, Wal, WalConfig, open_dir, scan_chains, segment_name,
 };
 use crate::{inventory, store};
-pub use in_doubt::InDoubt;
-pub use payload::check_readable;
 use replay::Replay;
-pub use replay::gap;
 use start::{ReplayFrom, Start};
+
+pub use in_doubt::InDoubt;
+pub use replay::gap;
 
 /// Recovers the core; its failure breaks the core.
 pub async fn recover(state: Rc<State>) {
@@ -71,7 +71,7 @@ async fn recover_all(state: &Rc<State>) -> Result<()> {
     chains.retain(|chain| chain.id.epoch < config.epoch);
     let store_dir = store::file::open_dir(&state.io, &config.data_dir).await?;
     let start = Start::load(state, &store_dir).await?;
-    inventory::refuse(&inventory::missing_for(start.roots(), &chains, &dir))?;
+    inventory::refuse(&missing_for(start.roots(), &chains, &dir))?;
     *state.checkpoint.store_dir.borrow_mut() = store_dir;
     let mut ends = Vec::new();
     let mut replay = Replay::new(state, &start);

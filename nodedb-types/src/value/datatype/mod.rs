@@ -16,7 +16,7 @@ mod logical;
 mod physical;
 mod registry;
 mod rounded;
-mod row_type;
+pub(crate) mod row_type;
 pub mod table;
 mod user;
 

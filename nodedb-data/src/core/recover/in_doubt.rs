@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use nodedb_types::limits::CORE_BUFFER_BYTES;
 use nodedb_types::{ActorId, CollectionId, CommitTs, Lsn, SchemaVersion, ShardId, TxnId};
 
-use super::payload::read_prepare;
-use crate::core::transaction::PreparedAt;
 use crate::shard::effect::RowEffect;
+use crate::shard::payload::{PreparedAt, read_prepare};
 use crate::wal::{ChainId, Position, Record, RecordHeader};
 
 /// Bytes of rows that are held until their outcome is found.

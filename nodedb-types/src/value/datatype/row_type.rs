@@ -8,7 +8,6 @@ use super::{Comparison, DataType, oid};
 use crate::failure::{Failure, Result};
 use crate::limits::{ROW_DEPTH_MAX, SELECT_LIST_MAX};
 use crate::name::RelationName;
-use crate::schema::{Collection, View};
 use crate::sqlstate::SqlState;
 
 /// The type of a row value.
@@ -102,7 +101,7 @@ impl Hash for RowType {
     }
 }
 
-fn in_order(fields: impl IntoIterator<Item = (String, DataType)>) -> Vec<Field> {
+pub(crate) fn in_order(fields: impl IntoIterator<Item = (String, DataType)>) -> Vec<Field> {
     let field = |(slot, (name, data_type))| Field {
         name,
         data_type,
@@ -126,7 +125,11 @@ impl RowType {
         }
     }
 
-    fn registered(oid: u32, name: Option<&RelationName>, fields: Vec<Field>) -> Result<RowType> {
+    pub(crate) fn registered(
+        oid: u32,
+        name: Option<&RelationName>,
+        fields: Vec<Field>,
+    ) -> Result<RowType> {
         let pin = registry::register(oid, name.cloned(), Body::Row(Fields::new(fields)?));
         Ok(RowType::of_pin(&pin))
     }
@@ -142,21 +145,6 @@ impl RowType {
     /// A type without a name. Fails with 54011 for too many fields, and with 54001 if rows are nested too deeply.
     pub fn anonymous(fields: impl IntoIterator<Item = (String, DataType)>) -> Result<RowType> {
         RowType::registered(oid::RECORD, None, in_order(fields))
-    }
-
-    /// The visible columns of a table.
-    pub fn of_table(table: &Collection) -> Result<RowType> {
-        let columns = table.shown().map(|(_, c)| (c.name.clone(), c.data_type));
-        RowType::registered(
-            oid::of_type(table.table_id()),
-            Some(&table.name),
-            in_order(columns),
-        )
-    }
-
-    pub fn of_view(view: &View) -> Result<RowType> {
-        let fields = in_order(view.columns.iter().cloned());
-        RowType::registered(oid::of_type(view.id), Some(&view.name), fields)
     }
 
     /// One version of a composite type. The slots of `fields` ascend.

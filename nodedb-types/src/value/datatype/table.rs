@@ -5,7 +5,7 @@
 //!
 //! To add a type, write a module under `table/` with a [`LogicalType`](super::LogicalType), its
 //! [`Methods`] and its definition, and list the definition in [`TYPES`]. Its functions and operators
-//! are entries of the function table in `nodedb-query`.
+//! are entries of the function table in `nodedb-expr`.
 
 pub mod bit;
 pub mod box2d;

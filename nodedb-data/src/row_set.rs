@@ -1,6 +1,8 @@
 //! A set of surrogates over all blocks.
 
-use super::block::{BlockBuilder, BlockSet};
+mod block;
+
+pub use block::{BlockBuilder, BlockSet, Ids};
 
 /// Sets of blocks by ascending block; no empty one is kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -18,24 +18,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use nodedb_bridge::offload::Offload;
 use nodedb_bridge::share::Claimant;
-use nodedb_sql::build::Sql;
-use nodedb_sql::parse::without_secrets;
-use nodedb_sql::sql;
-use nodedb_types::access_token;
-use nodedb_types::limits::PASSWORD_CHECKS_MAX;
-use nodedb_types::role::{OWNER, Right, Role};
-use nodedb_types::scram::{Exchange, Verifier, authenticated, is_same};
-use nodedb_types::{Failure, Result, SqlState};
-
-use crate::admission::claimant_of;
-use crate::shared::Listening;
 use nodedb_control::execute::bulk;
 use nodedb_control::node::activity::{Origin, Protocol, now_us};
 use nodedb_control::node::{Node, Worker};
 use nodedb_control::random::random;
 use nodedb_control::session::Session;
+use nodedb_sql::build::Sql;
+use nodedb_sql::parse::without_secrets;
+use nodedb_sql::sql;
+use nodedb_types::limits::PASSWORD_CHECKS_MAX;
+use nodedb_types::role::{OWNER, Right, Role};
+use nodedb_types::scram::{Exchange, Verifier, authenticated, is_same};
+use nodedb_types::{Failure, Result, SqlState, access_token};
+
+use crate::admission::claimant_of;
+use crate::shared::Listening;
 
 /// Bytes of a message before its sender is known.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 10;
@@ -499,4 +500,43 @@ pub async fn set_password(worker: &Rc<Worker>, password: String) -> Result<()> {
     let prepared = session.prepare(&Arc::new(parsed), &[]).await?;
     session.run(&prepared, &Arc::default()).await?;
     Ok(())
+}
+
+/// What an `Authorization` header holds.
+#[derive(PartialEq)]
+pub(crate) enum Credentials {
+    /// `Basic`
+    Password { user: String, password: String },
+    /// `Bearer`
+    Token(String),
+}
+
+impl Credentials {
+    /// `None` for a header that is not understood.
+    pub(crate) fn read(header: &[u8]) -> Option<Credentials> {
+        let (scheme, credentials) = std::str::from_utf8(header).ok()?.split_once(' ')?;
+        let credentials = credentials.trim();
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return Some(Credentials::Token(credentials.to_owned()));
+        }
+        // Clients of InfluxDB send a token, or a user and a password.
+        if scheme.eq_ignore_ascii_case("token") {
+            return Some(match credentials.split_once(':') {
+                Some((user, password)) => Credentials::Password {
+                    user: user.to_owned(),
+                    password: password.to_owned(),
+                },
+                None => Credentials::Token(credentials.to_owned()),
+            });
+        }
+        if !scheme.eq_ignore_ascii_case("basic") {
+            return None;
+        }
+        let credentials = String::from_utf8(STANDARD.decode(credentials).ok()?).ok()?;
+        let (user, password) = credentials.split_once(':')?;
+        Some(Credentials::Password {
+            user: user.to_owned(),
+            password: password.to_owned(),
+        })
+    }
 }

@@ -62,7 +62,7 @@ pub(super) static RECORD_DEFINITION: TypeDefinition = TypeDefinition {
 };
 
 /// Stands for every enum. It is not in the table of types.
-pub(in crate::datatype) static ENUM_DEFINITION: TypeDefinition = TypeDefinition {
+pub(in crate::value::datatype) static ENUM_DEFINITION: TypeDefinition = TypeDefinition {
     array: array(2277, "anyarray", "anyarray"),
     length: 4,
     category: "E",

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use nodedb_types::{CollectionId, IndexId, Result, ShardId, Value};
 
-use super::{Hints, SortedKeys};
+use super::hints::Hints;
+use super::sorted_keys::SortedKeys;
 use crate::expression::BatchExpression;
 use crate::op::vector::RecallSample;
 use crate::op::{IndexOp, IndexRank, ordered};

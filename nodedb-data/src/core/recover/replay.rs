@@ -8,14 +8,14 @@ use nodedb_types::{
     ActorId, CollectionId, CommitTs, Failure, Result, SchemaVersion, SqlState, TxnId,
 };
 
-use super::payload::read_effects;
 use super::start::Start;
 use crate::core::commit::Part;
 use crate::core::state::State;
-use crate::core::transaction::{PreparedAt, Transaction};
+use crate::core::transaction::Transaction;
+use crate::fields::{Fields, malformed};
 use crate::shard::apply::Commit;
 use crate::shard::effect::RowEffect;
-use crate::shard::fields::{Fields, malformed};
+use crate::shard::payload::{PreparedAt, read_effects};
 use crate::shard::schema_codec::decode_step;
 use crate::shard::table::Table;
 use crate::wal::{ChainId, Position, Record, RecordHeader, RecordKind};

@@ -1,5 +1,6 @@
 //! What the listeners of one node share.
 
+use std::any::Any;
 use std::sync::{Arc, OnceLock};
 
 use nodedb_bridge::descriptors::Eviction;
@@ -12,10 +13,6 @@ use crate::admission::Connections;
 use crate::buffers::Buffers;
 use crate::login::Logins;
 use crate::relay::Peers;
-use crate::resp::pubsub::Broker;
-use crate::resp::scan::Cursors;
-use crate::resp::waiters::Waiters;
-use crate::resp::watch::Watches;
 use crate::stream::Stream;
 use crate::tls::Tls;
 
@@ -25,14 +22,8 @@ pub struct Shared {
     pub buffers: Arc<Buffers>,
     pub(crate) connections: Connections,
     pub logins: Logins,
-    /// The cursors of RESP's `SCAN`.
-    pub scans: Cursors,
-    /// The missing keys of RESP's `WATCH`.
-    pub watches: Arc<Watches>,
-    /// The RESP clients that wait in blocking commands.
-    pub waiters: Arc<Waiters>,
-    /// The subscriptions of RESP clients.
-    pub broker: Arc<Broker>,
+    /// What the RESP listener keeps, in a type that only it knows.
+    pub(crate) resp: OnceLock<Box<dyn Any + Send + Sync>>,
     /// Set by the server if it has a certificate. Without it clients cannot use TLS.
     pub tls: OnceLock<Tls>,
     /// Set by the server on a node of a cluster.
@@ -60,10 +51,7 @@ impl Listening for Node {
                 buffers: Buffers::new(self.memory.limit()),
                 connections: Connections::default(),
                 logins: Logins::default(),
-                scans: Cursors::default(),
-                watches: Arc::default(),
-                waiters: Arc::default(),
-                broker: Arc::default(),
+                resp: OnceLock::new(),
                 tls: OnceLock::new(),
                 peers: OnceLock::new(),
                 relayed_http: OnceLock::new(),

@@ -67,4 +67,12 @@ impl DataType {
             },
         }
     }
+
+    /// Whether a large row can store a value of this type out of line.
+    pub fn can_be_out_of_line(&self) -> bool {
+        matches!(
+            self.physical(),
+            Physical::Text | Physical::Jsonb | Physical::Bytea | Physical::Array(_)
+        )
+    }
 }

@@ -1,6 +1,6 @@
 //! Prints graph patterns.
 
-use super::{EdgePattern, ElementPattern, GraphTable, PathMode, PathPattern};
+use crate::graph_table::{EdgePattern, ElementPattern, GraphTable, PathMode, PathPattern};
 use crate::print::{Print, Printer, clause, when};
 
 /// What stands between the parentheses of `GRAPH_TABLE`.

@@ -1,0 +1,5 @@
+//! The state of a node behind openraft's callbacks: what its tasks share, the state machine, and snapshots.
+
+pub(crate) mod machine;
+pub(crate) mod shared;
+pub(crate) mod snapshot;

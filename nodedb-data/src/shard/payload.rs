@@ -1,0 +1,117 @@
+//! Reads the payloads of records as a replay does. A writer uses the same code to read a record back before it logs it.
+
+use nodedb_types::{CoreId, Lsn, Result, ShardId};
+
+use crate::fields::Fields;
+use crate::shard::effect::{self, Piece, RowEffect};
+use crate::shard::schema_codec::decode_step;
+use crate::wal::{ChainId, Position, RecordKind};
+
+/// The effects that fill the rest of a payload.
+pub(crate) fn read_effects(mut fields: Fields<'_>) -> Result<Vec<RowEffect>> {
+    let effects = effect::decode(&mut fields)?;
+    fields.end()?;
+    Ok(effects)
+}
+
+/// The effects of a Prepare record. `None` if it has a piece of a large row.
+pub(crate) fn read_prepare(payload: &[u8]) -> Result<Option<Vec<RowEffect>>> {
+    effects_of_prepare(payload)?.map(read_effects).transpose()
+}
+
+fn effects_of_prepare(payload: &[u8]) -> Result<Option<Fields<'_>>> {
+    let mut fields = Fields::new(payload);
+    participants(&mut fields)?;
+    Ok(Piece::read(fields)?.is_none().then_some(fields))
+}
+
+/// Fails with XX001 if a replay cannot read this payload. It copies no rows.
+pub fn check_readable(kind: RecordKind, payload: &[u8]) -> Result<()> {
+    let effects = match kind {
+        RecordKind::Schema => return decode_step(payload).map(drop),
+        RecordKind::Rows => Some(Fields::new(payload)),
+        RecordKind::Prepare => effects_of_prepare(payload)?,
+        // A replay reads only their headers.
+        _ => None,
+    };
+    let Some(mut fields) = effects else {
+        return Ok(());
+    };
+    for _ in 0..fields.u32()? {
+        effect::read(&mut fields)?;
+    }
+    fields.end()
+}
+
+/// Where the rows of a transaction in one shard stand in the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PreparedAt {
+    pub shard: ShardId,
+    /// Of the last Prepare record.
+    pub lsn: Lsn,
+    /// Each frame with a Prepare record, in log order. On a follower that was restarted they span several chains.
+    pub frames: Vec<(ChainId, Position)>,
+}
+
+impl PreparedAt {
+    /// The payload of an outcome. For each chain: the LSN (8), epoch (4) and core (2) of the chain, number of frames
+    /// (2), position of each (8). Without frames it is the LSN alone.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        if self.frames.is_empty() {
+            out.extend_from_slice(&self.lsn.0.to_le_bytes());
+        }
+        for frames in self.frames.chunk_by(|a, b| a.0 == b.0) {
+            let count = u16::try_from(frames.len()).expect("a statement takes some hundred frames");
+            let (chain, _) = frames[0];
+            out.extend_from_slice(&self.lsn.0.to_le_bytes());
+            out.extend_from_slice(&chain.epoch.to_le_bytes());
+            out.extend_from_slice(&chain.core.0.to_le_bytes());
+            out.extend_from_slice(&count.to_le_bytes());
+            for (_, frame) in frames {
+                out.extend_from_slice(&frame.to_bits().to_le_bytes());
+            }
+        }
+    }
+
+    /// Reads the payload of a Decided record in `shard`.
+    pub fn decode(shard: ShardId, payload: &[u8]) -> Result<PreparedAt> {
+        let fields = &mut Fields::new(payload);
+        let mut frames = Vec::new();
+        loop {
+            let lsn = Lsn(fields.u64()?);
+            let chain = ChainId {
+                epoch: fields.u32()?,
+                core: CoreId(fields.u16()?),
+            };
+            for _ in 0..fields.u16()? {
+                frames.push((chain, Position::from_bits(fields.u64()?)));
+            }
+            if fields.end().is_ok() {
+                return Ok(PreparedAt { shard, lsn, frames });
+            }
+        }
+    }
+
+    /// Notes another Prepare record.
+    pub fn note(all: &mut Vec<PreparedAt>, shard: ShardId, lsn: Lsn, chain: ChainId, at: Position) {
+        match all.iter_mut().find(|p| p.shard == shard) {
+            Some(known) => {
+                known.lsn = lsn;
+                if known.frames.last() != Some(&(chain, at)) {
+                    known.frames.push((chain, at));
+                }
+            }
+            None => all.push(PreparedAt {
+                shard,
+                lsn,
+                frames: vec![(chain, at)],
+            }),
+        }
+    }
+}
+
+/// Reads participants back.
+pub fn participants(fields: &mut Fields<'_>) -> Result<Vec<ShardId>> {
+    let count = fields.u16()?;
+    (0..count).map(|_| Ok(ShardId(fields.u16()?))).collect()
+}

@@ -1,0 +1,7 @@
+//! What every protocol does with a connection: admission, TLS, login, and the relay to the leader.
+
+pub(crate) mod admission;
+pub mod login;
+pub mod relay;
+pub mod shared;
+pub mod stream;
