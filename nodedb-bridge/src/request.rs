@@ -30,7 +30,7 @@ pub struct Statement {
     pub schema_versions: Arc<[(CollectionId, SchemaVersion)]>,
     pub account: Arc<MemoryAccount>,
     /// The open transaction that it belongs to. Reads see what that has written; writes stay with it.
-    pub within: Option<Arc<TransactionRef>>,
+    pub transaction_ref: Option<Arc<TransactionRef>>,
 }
 
 impl Statement {

@@ -233,12 +233,12 @@ async fn run_in_transaction(
         .iter()
         .filter_map(|id| catalog.collection_by_id(*id));
     let versions = tables.map(|table| (table.id, table.version)).collect();
-    let caller = session.caller(versions, &session.limits());
+    let statement_context = session.statement_context(versions, &session.deadline());
     let on = OperationTables {
         collections: collections.clone(),
         is_lazy: false,
     };
-    match key_operation::run(&caller, &on, &[operation]).await {
+    match key_operation::run(&statement_context, &on, &[operation]).await {
         Err(failure) if failure.retry() || failure.code() == SqlState::LockNotAvailable => {
             Ok(false)
         }

@@ -123,7 +123,7 @@ impl Node {
             snapshot: self.clock.now(),
             schema_versions: [].into(),
             account: Arc::new(MemoryAccount::new(64 << 20)),
-            within: None,
+            transaction_ref: None,
         });
         let request = Request {
             statement,

@@ -124,7 +124,7 @@ fn measure(dir: &Path, spins: bool, length: Duration, outstanding: usize) -> Res
     .map_err(system)?;
     rx.recv()
         .map_err(|_| Failure::internal("the core ended before it began"))?;
-    let facts = NodeConfig {
+    let node_config = NodeConfig {
         cores: 1,
         shards: SHARDS,
         key_seed: 0,
@@ -135,7 +135,7 @@ fn measure(dir: &Path, spins: bool, length: Duration, outstanding: usize) -> Res
         logging: Default::default(),
     };
     let fatal = Box::new(|_: &Failure| std::process::abort());
-    let node = Node::new(facts, clock, None, fatal);
+    let node = Node::new(node_config, clock, None, fatal);
     let config = PoolConfig {
         streams_max: depths.streams,
         spin_ns: if spins { SPIN_NS } else { 0 },

@@ -35,7 +35,7 @@ fn expiry(now: i64, valid_for: Interval, zone: &TimeZone) -> Result<i64> {
 /// Fails with 42501 unless the current role is a superuser, or is this role and has logged in. A token allows everything that
 /// its role may do, so code that runs as another role in a session must not get one of the session's user (S3).
 fn check_permitted(ddl: &DdlContext, role: &Role) -> Result<()> {
-    let info = &ddl.caller.info;
+    let info = &ddl.context.info;
     let is_own = role.id == info.role && *role.name == *info.session_user;
     match is_own || ddl.who().is_superuser {
         true => Ok(()),
@@ -65,7 +65,7 @@ pub async fn create(
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message).with_hint(hint));
     }
     let created = now_us(&ddl.worker().node.clock);
-    let valid_until = expiry(created, valid_for, &ddl.caller.info.style.zone)?;
+    let valid_until = expiry(created, valid_for, &ddl.context.info.style.zone)?;
     let text = access_token::new_text(role.id, random()?);
     role.tokens.push(AccessToken {
         name,

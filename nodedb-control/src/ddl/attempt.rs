@@ -127,10 +127,10 @@ pub(super) struct Attempt {
 }
 
 /// The newest published catalog. That of a database which is being created does not follow the changes of roles itself.
-fn published(caller: &StatementContext) -> Snapshot {
+fn published(context: &StatementContext) -> Snapshot {
     let (own, shared) = (
-        caller.worker.catalog.load(),
-        caller.worker.node.catalogs.shared(),
+        context.worker.catalog.load(),
+        context.worker.node.catalogs.shared(),
     );
     match own.database_by_id(own.database_id()) {
         Some(_) => Snapshot::clone(&own),
@@ -141,7 +141,7 @@ fn published(caller: &StatementContext) -> Snapshot {
 /// Runs `task` as the statement `command`, and again while it has read a definition that another transaction has changed
 /// since. Fails with 40001 after [`SCHEMA_CHANGE_ATTEMPTS_MAX`] attempts.
 pub async fn run<T>(
-    mut caller: StatementContext,
+    mut context: StatementContext,
     mut command: Command,
     stop: &mut Stop,
     task: impl AsyncFn(&DdlContext, &mut Stop) -> Result<T>,
@@ -149,13 +149,13 @@ pub async fn run<T>(
     let mut attempts = 1;
     loop {
         let attempt = Rc::new(Attempt {
-            start: published(&caller),
+            start: published(&context),
             current: RefCell::default(),
             is_outdated: Cell::new(false),
             undo_point: command.cursor(),
         });
         let ddl = DdlContext {
-            caller,
+            context,
             command,
             attempt,
         };
@@ -179,11 +179,11 @@ pub async fn run<T>(
             return Err(ddl.outdated());
         }
         attempts += 1;
-        ddl.caller.limits.check()?;
-        Box::pin(ddl.command.open.undo(&ddl.attempt.undo_point, true)).await?;
-        (caller, command) = (ddl.caller, ddl.command.again());
-        if caller.command.is_some() {
-            caller.command = Some(command.clone());
+        ddl.context.deadline.check()?;
+        Box::pin(ddl.command.transaction.undo(&ddl.attempt.undo_point, true)).await?;
+        (context, command) = (ddl.context, ddl.command.again());
+        if context.command.is_some() {
+            context.command = Some(command.clone());
         }
     }
 }
@@ -197,14 +197,15 @@ impl DdlContext {
             return Ok(());
         }
         let find = || {
-            let own = definition.lock_id(&self.command.open.catalog());
-            own.or_else(|| definition.lock_id(&published(&self.caller)))
+            let own = definition.lock_id(&self.command.transaction.catalog());
+            own.or_else(|| definition.lock_id(&published(&self.context)))
         };
         let found = find();
         if let Some(id) = found {
-            Box::pin(table::take(&self.caller, &self.command, id)).await?;
+            Box::pin(table::take(&self.context, &self.command, id)).await?;
         }
-        if find() != found || !definition.is_same([&self.attempt.start, &published(&self.caller)]) {
+        if find() != found || !definition.is_same([&self.attempt.start, &published(&self.context)])
+        {
             return Err(self.outdated());
         }
         if found.is_some() {
@@ -223,19 +224,23 @@ impl DdlContext {
 
     /// Whether another transaction has published a change since the attempt began.
     pub(super) fn has_catalog_changed(&self) -> bool {
-        let (start, now) = (&self.attempt.start, published(&self.caller));
+        let (start, now) = (&self.attempt.start, published(&self.context));
         start.version() != now.version() || !start.shares_with(&now)
     }
 
     fn has_lost_type(&self) -> bool {
-        let (mut types, now) = (self.attempt.start.all_types(), published(&self.caller));
+        let (mut types, now) = (self.attempt.start.all_types(), published(&self.context));
         types.any(|own| now.type_by_id(own.id).is_none())
     }
 
     /// Locks every published definition that the attempt has changed. Most are locked already.
     async fn lock_changed(&self, stop: &mut Stop) -> Result<()> {
-        let (start, now) = (&self.attempt.start, published(&self.caller));
-        let changes = self.command.open.schema.since(self.command.within.command);
+        let (start, now) = (&self.attempt.start, published(&self.context));
+        let changes = self
+            .command
+            .transaction
+            .schema
+            .since(self.command.transaction_ref.command);
         let changed = changes
             .iter()
             .filter_map(|change| Definition::changed_by(change, start));

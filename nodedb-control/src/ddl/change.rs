@@ -108,14 +108,14 @@ pub(super) fn dropped() -> Failure {
 /// The statement and the transaction of a schema change. [`super::attempt::run`] makes one.
 #[derive(Clone)]
 pub struct DdlContext {
-    pub caller: StatementContext,
+    pub context: StatementContext,
     pub command: Command,
     pub(super) attempt: Rc<Attempt>,
 }
 
 impl DdlContext {
     pub(crate) fn worker(&self) -> &Rc<Worker> {
-        &self.caller.worker
+        &self.context.worker
     }
 
     pub(crate) fn database(&self) -> DatabaseId {
@@ -135,7 +135,7 @@ impl DdlContext {
     /// The same statement, with other rights or another search path.
     pub(super) fn with_info(&self, change: impl FnOnce(&mut SessionInfo)) -> DdlContext {
         let mut changed = self.clone();
-        change(Arc::make_mut(&mut changed.caller.info));
+        change(Arc::make_mut(&mut changed.context.info));
         changed
     }
 
@@ -149,32 +149,37 @@ impl DdlContext {
     }
 
     pub fn catalog(&self) -> Arc<Snapshot> {
-        let info = &self.caller.info;
-        Arc::new(self.command.open.catalog().along(&info.path, info.role))
+        let info = &self.context.info;
+        Arc::new(
+            self.command
+                .transaction
+                .catalog()
+                .along(&info.path, info.role),
+        )
     }
 
     /// Reads what is committed by now, and what the transaction has written.
     pub(super) fn reader(&self) -> StatementContext {
-        let mut caller = self.caller.clone();
-        caller.command = Some(self.command.again().at_newest());
-        caller
+        let mut context = self.context.clone();
+        context.command = Some(self.command.again().at_newest());
+        context
     }
 
     /// Keeps all others from writing a collection until the transaction ends.
     pub(super) async fn take(&self, collection: CollectionId, stop: &mut Stop) -> Result<()> {
-        let taken = table::take(&self.caller, &self.command, collection);
+        let taken = table::take(&self.context, &self.command, collection);
         stop.unless(taken).await?
     }
 
     pub(crate) fn note(&self, change: Change) {
-        let number = self.command.within.command;
-        self.command.open.schema.note(number, change);
+        let number = self.command.transaction_ref.command;
+        self.command.transaction.schema.note(number, change);
     }
 
     /// Writes rows of a system collection; gives the number of those that changed.
     pub(crate) async fn write(&self, collection: CollectionId, rows: Vec<RowWrite>) -> Result<u64> {
         super::quota::charge_pending(self)?;
-        write_system(&self.caller, &self.command, collection, rows).await
+        write_system(&self.context, &self.command, collection, rows).await
     }
 
     pub(super) async fn delete(&self, collection: CollectionId, key: Value) -> Result<u64> {
@@ -201,7 +206,7 @@ impl DdlContext {
 
     /// Takes the names of a relation, once no other transaction may take them.
     pub(super) async fn name(&self, names: Vec<RelationName>, stop: &mut Stop) -> Result<()> {
-        self.keep_role(self.caller.info.role, stop).await?;
+        self.keep_role(self.context.info.role, stop).await?;
         for name in &names {
             self.may_create_in(name.schema())?;
             match self.catalog().user_type(name).map(|own| &own.body) {
@@ -241,9 +246,9 @@ impl DdlContext {
 
     /// Takes the shared lock of this id until the transaction ends.
     pub(super) async fn share(&self, id: CollectionId, stop: &mut Stop) -> Result<()> {
-        let mut caller = self.caller.clone();
-        caller.command = Some(self.command.clone());
-        stop.unless(table::share(&caller, id)).await?.map(drop)
+        let mut context = self.context.clone();
+        context.command = Some(self.command.clone());
+        stop.unless(table::share(&context, id)).await?.map(drop)
     }
 
     /// Locks the definition of a collection, keeps its writers out until the transaction ends, and returns it.
@@ -252,7 +257,7 @@ impl DdlContext {
         id: CollectionId,
         stop: &mut Stop,
     ) -> Result<Arc<Collection>> {
-        self.command.open.check_unused(id)?;
+        self.command.transaction.check_unused(id)?;
         stop.unless(self.lock(Definition::Table(id))).await??;
         self.take(id, stop).await?;
         let now = self.catalog().collection_by_id(id).cloned();
@@ -330,7 +335,7 @@ pub async fn create_collection(
     ddl.write(system::COLLECTIONS, vec![row]).await?;
     for mut index in indexes {
         index.collection = collection.id;
-        let job = index_job(&ddl.caller, &index);
+        let job = index_job(&ddl.context, &index);
         let built = draw_and_build(ddl, &collection, index, &job, stop).await;
         job.finish(built.as_ref().map(|_| ()));
         let row = store::row_write(system::INDEXES, &system::index_row(&built?)?)?;
@@ -423,7 +428,7 @@ pub(super) async fn build_index(
     stop: &mut Stop,
 ) -> Result<()> {
     index.state = IndexState::WriteOnly;
-    let job = index_job(&ddl.caller, &index);
+    let job = index_job(&ddl.context, &index);
     let mut built = draw_and_build(ddl, collection, index, &job, stop).await;
     if let Ok(index) = &built
         && let Err(failure) = stop.unless(fill(ddl, collection, index)).await.flatten()
@@ -437,15 +442,15 @@ pub(super) async fn build_index(
 }
 
 /// Seen from its first step on: drawing the id waits for what the catalog's core is busy with.
-pub(super) fn index_job(caller: &StatementContext, index: &Index) -> Arc<Job> {
-    let node = &caller.worker.node;
+pub(super) fn index_job(context: &StatementContext, index: &Index) -> Arc<Job> {
+    let node = &context.worker.node;
     let name = index.name.to_string();
-    let (now, cores) = (node.clock.now(), node.facts.cores);
+    let (now, cores) = (node.clock.now(), node.config.cores);
     node.jobs.start(
         "create index",
         name,
         now,
-        (caller.info.role, caller.worker.database()),
+        (context.info.role, context.worker.database()),
         cores,
     )
 }
@@ -643,7 +648,7 @@ pub(super) async fn remove_index(
 pub(super) async fn delete_index(ddl: &DdlContext, index: &Index) -> Result<bool> {
     // A deferred check would not find the index that replaces it.
     if index.properties.exclusion.is_some() {
-        ddl.command.open.check_settled(index.collection)?;
+        ddl.command.transaction.check_settled(index.collection)?;
     }
     if ddl
         .delete(system::INDEXES, Value::Int8(i64::from(index.id.0)))

@@ -112,7 +112,7 @@ pub async fn forget_dropped(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
             // A dropped table has taken its feeds out of the catalog.
             while let Some(table) = ddl.catalog().stream(&feed.name).map(|now| now.collection) {
                 ddl.lock(Definition::Table(table)).await?;
-                table::take(&ddl.caller, &ddl.command, table).await?;
+                table::take(&ddl.context, &ddl.command, table).await?;
                 let now = ddl.catalog().stream(&feed.name).cloned();
                 if let Some(now) = now.filter(|now| now.collection == table) {
                     ddl.note(Change::DropFeed(now));

@@ -75,7 +75,7 @@ fn invalid(message: String) -> Failure {
 
 /// Fails with 42501 unless the role may create databases. `action`: as in "permission denied to … database".
 pub(super) fn check_may_create(ddl: &DdlContext, action: &str) -> Result<()> {
-    let role = ddl.catalog().role_by_id(ddl.caller.info.role);
+    let role = ddl.catalog().role_by_id(ddl.context.info.role);
     match role.is_some_and(|role| role.has(Right::Superuser) || role.has(Right::CreateDb)) {
         true => Ok(()),
         false => Err(Failure::new(
@@ -269,7 +269,7 @@ async fn vacate(
     let is_other = |session: &Activity| {
         session.database == database.id
             && session.origin.client.is_some()
-            && session.session != ddl.caller.session
+            && session.session != ddl.context.session
     };
     let others = || {
         sessions
@@ -325,7 +325,7 @@ async fn create(
     stop: &mut Stop,
 ) -> Result<()> {
     check_may_create(ddl, "create")?;
-    let mut new = Database::new(ddl.database(), name, Access::of(ddl.caller.info.role));
+    let mut new = Database::new(ddl.database(), name, Access::of(ddl.context.info.role));
     let mut template = "template1";
     for (option, value) in options {
         match &**option {

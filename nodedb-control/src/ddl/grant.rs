@@ -66,7 +66,7 @@ impl Object {
 impl DdlContext {
     /// With whose rights the schema is changed.
     pub(super) fn who(&self) -> Authority {
-        self.catalog().authority(self.caller.info.role)
+        self.catalog().authority(self.context.info.role)
     }
 
     /// Fails with 42501 unless the object belongs to the role. `kind`: as in `table`.
@@ -92,7 +92,7 @@ impl DdlContext {
     /// Fails with 42501 if a relation exists and belongs to another role. An index belongs to the owner of its table.
     pub(super) fn owns_relation(&self, name: &RelationName) -> Result<()> {
         // Temporary tables go with the session, whatever its role is by then.
-        if Some(name.schema()) == self.caller.info.path.temporary.as_deref() {
+        if Some(name.schema()) == self.context.info.path.temporary.as_deref() {
             return Ok(());
         }
         let catalog = self.catalog();
@@ -141,7 +141,7 @@ impl DdlContext {
     /// Of an object that the role makes, with what its default privileges say.
     pub fn access_of_new(&self, kind: ObjectKind, schema: &str) -> Access {
         let catalog = self.catalog();
-        let mut access = Access::of(self.caller.info.role);
+        let mut access = Access::of(self.context.info.role);
         let Some(role) = catalog.role_by_id(access.owner) else {
             return access;
         };
@@ -174,7 +174,7 @@ impl DdlContext {
 
     /// The role that a statement names.
     pub(super) fn role(&self, name: &Ident) -> Result<Arc<Role>> {
-        let (info, catalog) = (&self.caller.info, self.catalog());
+        let (info, catalog) = (&self.context.info, self.catalog());
         let is = |words: &[&str]| {
             let mut words = words.iter();
             name.quote_style.is_none() && words.any(|word| name.value.eq_ignore_ascii_case(word))

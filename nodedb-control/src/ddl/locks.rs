@@ -101,7 +101,7 @@ fn dropped_database() -> Failure {
 impl DdlContext {
     /// Keeps the session's database from being dropped until the transaction ends. Fails with 3D000 if it is gone.
     pub(super) async fn keep_database(&self, stop: &mut Stop) -> Result<()> {
-        let session = self.worker().node.sessions.activity(self.caller.session);
+        let session = self.worker().node.sessions.activity(self.context.session);
         // `CREATE DATABASE` and `DROP DATABASE` run in a database that is not their session's.
         if session.is_some_and(|session| session.database != self.database()) {
             return Ok(());

@@ -35,17 +35,17 @@ pub(super) fn room<T: PartialEq>(
     let (total, held) = owners.fold((0, 0), |(total, held), owner| {
         (total + 1, held + usize::from(owner == own))
     });
-    allowance(ddl.caller.limits.claimant(), capacity, total, held)
+    allowance(ddl.context.deadline.claimant(), capacity, total, held)
 }
 
 /// Charges the definitions that the transaction has made since the last call. Fails with 53200.
 pub(super) fn charge_pending(ddl: &DdlContext) -> Result<()> {
-    if ddl.caller.limits.claimant() == Claimant::Superuser {
+    if ddl.context.deadline.claimant() == Claimant::Superuser {
         return Ok(());
     }
     let footprints = &ddl.worker().node.footprints;
     let bytes = |change: &Change| footprints.of_change(change);
-    (ddl.command.open.schema).charge(|| ddl.caller.account(), bytes)
+    (ddl.command.transaction.schema).charge(|| ddl.context.account(), bytes)
 }
 
 /// Checks a statement that has made all of its changes. `before`: the catalog that it began with. `is_loading`: a
@@ -55,20 +55,29 @@ pub async fn check_statement(
     before: &Arc<Snapshot>,
     is_loading: bool,
 ) -> Result<()> {
-    let (open, number) = (&ddl.command.open, ddl.command.within.command);
-    let changes = open.schema.since(number);
+    let (transaction, number) = (
+        &ddl.command.transaction,
+        ddl.command.transaction_ref.command,
+    );
+    let changes = transaction.schema.since(number);
     if !is_loading {
         changes
             .iter()
             .try_for_each(|change| check_size(ddl, before, change))?;
     }
-    if ddl.caller.limits.claimant() == Claimant::Superuser {
+    if ddl.context.deadline.claimant() == Claimant::Superuser {
         // It may have given definitions to other roles.
         ddl.worker().node.footprints.set_credit(0);
         return Ok(());
     }
     charge_pending(ddl)?;
-    check(&ddl.caller, before.clone(), open.catalog(), &changes).await
+    check(
+        &ddl.context,
+        before.clone(),
+        transaction.catalog(),
+        &changes,
+    )
+    .await
 }
 
 /// Fails with 54000 if a change makes a definition that leaves no room in its row for a dump and a load (C1). A load may
@@ -92,17 +101,17 @@ fn check_size(ddl: &DdlContext, before: &Snapshot, change: &Change) -> Result<()
 /// Fails with 54000 if the changes, which lead from `before` to `after`, add to the definitions of an owner beyond its
 /// share.
 pub(super) async fn check(
-    caller: &StatementContext,
+    context: &StatementContext,
     before: Arc<Snapshot>,
     after: Arc<Snapshot>,
     changes: &[Change],
 ) -> Result<()> {
     let owners = changes.iter();
     let owners: BTreeSet<_> = (owners.filter_map(|new| footprint::owner(&after, new))).collect();
-    if owners.is_empty() || caller.limits.claimant() == Claimant::Superuser {
+    if owners.is_empty() || context.deadline.claimant() == Claimant::Superuser {
         return Ok(());
     }
-    let node = &caller.worker.node;
+    let node = &context.worker.node;
     let added = changes.iter().map(|new| node.footprints.of_change(new));
     if (node.footprints).spend_credit(added.sum::<Result<usize>>()?) {
         return Ok(());
@@ -132,7 +141,7 @@ pub(super) async fn check(
         }
         Ok(())
     };
-    caller.computer().run(Cost::Unknown, check).await
+    context.computer().run(Cost::Unknown, check).await
 }
 
 fn exceeded(catalog: &Snapshot, owner: RoleId, bytes: usize, capacity: usize) -> Failure {

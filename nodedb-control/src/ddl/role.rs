@@ -96,7 +96,7 @@ async fn apply(ddl: &DdlContext, role: &mut Role, options: Options) -> Result<Ve
         role.connections_max = most;
     }
     if let Some(until) = options.valid_until {
-        let zone = &ddl.caller.info.style.zone;
+        let zone = &ddl.context.info.style.zone;
         role.valid_until = match until.trim().eq_ignore_ascii_case("infinity") {
             true => None,
             false => Some(parse_timestamptz_in(&until, zone)?),
@@ -152,7 +152,7 @@ async fn verifier(ddl: &DdlContext, password: String) -> Result<Option<Verifier>
             )));
         }
         let not_empty = move || Ok((!verifier.fits("")).then_some(verifier));
-        return offload(ddl.worker(), &ddl.caller.limits, not_empty).await;
+        return offload(ddl.worker(), &ddl.context.deadline, not_empty).await;
     }
     let is_digest = |text: &str| text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
     if password.strip_prefix("md5").is_some_and(is_digest) {
@@ -160,7 +160,7 @@ async fn verifier(ddl: &DdlContext, password: String) -> Result<Option<Verifier>
     }
     let salt = random()?;
     let new = move || Ok(Some(Verifier::new(&password, salt)));
-    offload(ddl.worker(), &ddl.caller.limits, new).await
+    offload(ddl.worker(), &ddl.context.deadline, new).await
 }
 
 /// Only a superuser can make the row of a role more than half full, so a superuser can always change the role.
@@ -296,7 +296,7 @@ pub async fn set(
     setting: &StoredSetting,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let may = |role: &Role| match role.id == ddl.caller.info.role {
+    let may = |role: &Role| match role.id == ddl.context.info.role {
         true => Ok(()),
         false => check_may(ddl, role, None, "permission denied"),
     };
@@ -328,7 +328,7 @@ pub async fn rename(ddl: &DdlContext, name: &str, to: String, stop: &mut Stop) -
             "renaming the role \"{OWNER}\""
         )));
     }
-    let info = &ddl.caller.info;
+    let info = &ddl.context.info;
     if [&*info.user, &*info.session_user].contains(&&*role.name) {
         return Err(Failure::unsupported("renaming the session's own user"));
     }
@@ -365,7 +365,7 @@ pub async fn drop_roles(
             }
             role => role?,
         };
-        let info = &ddl.caller.info;
+        let info = &ddl.context.info;
         if [&info.user, &info.session_user].contains(&&role.name.to_string()) {
             return Err(Failure::new(
                 SqlState::ObjectInUse,

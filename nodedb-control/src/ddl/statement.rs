@@ -400,7 +400,7 @@ async fn change_role(
     statement: RoleStatement,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let named = |name: &ast::Ident| role_name(name, &ddl.caller.info);
+    let named = |name: &ast::Ident| role_name(name, &ddl.context.info);
     match statement {
         RoleStatement::Create { name, options } => {
             role::create(ddl, name::fold(&name)?, options, stop).await

@@ -54,19 +54,19 @@ async fn lock(
     find: impl Fn(&Snapshot) -> Vec<CollectionId>,
     stop: &mut Stop,
 ) -> Result<Locks> {
-    let (mut caller, catalog) = (by.caller.clone(), &by.caller.worker.catalog);
+    let (mut context, catalog) = (by.context.clone(), &by.context.worker.catalog);
     let command =
-        Transaction::new(&caller.worker, Isolation::ReadCommitted).command(caller.patience);
-    caller.command = Some(command.clone());
+        Transaction::new(&context.worker, Isolation::ReadCommitted).command(context.lock_timeouts);
+    context.command = Some(command.clone());
     loop {
         let tables = find(&catalog.load());
         // Also before the locks, so that a role without rights cannot block others.
         check_owns(by, &tables)?;
         let all = async {
-            table::take(&caller, &command, locks::stream_name(name)).await?;
+            table::take(&context, &command, locks::stream_name(name)).await?;
             for id in BTreeSet::from_iter(&tables) {
-                table::share(&caller, *id).await?;
-                table::take(&caller, &command, locks::streams_of(*id)).await?;
+                table::share(&context, *id).await?;
+                table::take(&context, &command, locks::streams_of(*id)).await?;
             }
             check_owns(by, &tables)
         };
@@ -74,15 +74,15 @@ async fn lock(
         if find(&catalog.load()) == tables {
             return Ok(Locks {
                 tables,
-                holder: caller,
+                holder: context,
             });
         }
     }
 }
 
 fn check_owns(by: &By, tables: &[CollectionId]) -> Result<()> {
-    let now = by.caller.worker.catalog.load();
-    let who = now.authority(by.caller.info.role);
+    let now = by.context.worker.catalog.load();
+    let who = now.authority(by.context.info.role);
     let mut tables = tables.iter().filter_map(|id| now.collection_by_id(*id));
     match tables.find(|table| !table.access.is_owned_by(&who)) {
         Some(table) => {
@@ -158,9 +158,9 @@ fn shape(
         options.columns = Some(columns);
     }
     if let Some(condition) = &written.filter {
-        let (caller, node) = (&by.caller, &by.caller.worker.node);
+        let (statement_context, node) = (&by.context, &by.context.worker.node);
         let text = type_use::qualified(
-            &now.along(&caller.info.path, caller.info.role),
+            &now.along(&statement_context.info.path, statement_context.info.role),
             &stored_expression(condition)?,
         );
         // `ALTER DOMAIN` could make the filter fail for events that are logged already.
@@ -182,12 +182,14 @@ fn shape(
                 settings: Vec::new(),
                 sessions: node.sessions.clone(),
                 files: None,
-                who: Arc::new(now.authority(caller.info.role)),
+                who: Arc::new(now.authority(statement_context.info.role)),
             }),
-            session: &caller.info,
+            session: &statement_context.info,
             text: "",
         };
-        let environment = caller.worker.environment(&caller.info);
+        let environment = statement_context
+            .worker
+            .environment(&statement_context.info);
         let test = nodedb_types::budget::scope(|| {
             nodedb_query::stream_filter(table, &text, &context, environment)
         })?;
@@ -200,7 +202,7 @@ fn shape(
 fn define(by: &By, now: &Arc<Snapshot>, new: &NewStream, held: &Locks) -> Result<Vec<Stream>> {
     let (retention_bytes, shared) = read_options(&new.options)?;
     // The log is kept for all tables, so this is disk space of the whole node (B2).
-    if retention_bytes > STREAM_RETENTION_BYTES && !now.authority(by.caller.info.role).is_superuser
+    if retention_bytes > STREAM_RETENTION_BYTES && !now.authority(by.context.info.role).is_superuser
     {
         let message =
             format!("must be superuser to set retention_bytes above {STREAM_RETENTION_BYTES}");
@@ -248,7 +250,7 @@ async fn define_with_locks(
 ) -> Result<(Arc<Snapshot>, Vec<Stream>)> {
     let mut locked = BTreeSet::new();
     loop {
-        let now = by.caller.worker.catalog.load();
+        let now = by.context.worker.catalog.load();
         let (streams, mut used) = (define(by, &now, new, held)?, BTreeSet::new());
         for stream in &streams {
             if let Some(filter) = &stream.options.filter
@@ -271,7 +273,7 @@ async fn define_with_locks(
 }
 
 pub async fn create(by: &By, new: &NewStream, stop: &mut Stop) -> Result<Outcome> {
-    let worker = &by.caller.worker;
+    let worker = &by.context.worker;
     if new.tables.len() > STREAM_TABLES_MAX {
         let message = format!("a change stream can have at most {STREAM_TABLES_MAX} tables");
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
@@ -293,7 +295,7 @@ pub async fn create(by: &By, new: &NewStream, stop: &mut Stop) -> Result<Outcome
     let added: Vec<_> = streams.iter().cloned().map(Arc::new).collect();
     let after = (added.iter().cloned()).fold(Snapshot::clone(&now), Snapshot::with_stream);
     let changes: Vec<_> = added.into_iter().map(Change::ChangeStream).collect();
-    super::quota::check(&by.caller, now.clone(), Arc::new(after), &changes).await?;
+    super::quota::check(&by.context, now.clone(), Arc::new(after), &changes).await?;
     if let Err(failure) = start(by, &now, &mut streams).await {
         for stream in &streams {
             sweep(
@@ -314,7 +316,7 @@ pub async fn create(by: &By, new: &NewStream, stop: &mut Stop) -> Result<Outcome
 
 /// Makes the cores log what the streams show, gives them their ids, and writes their rows.
 async fn start(by: &By, now: &Snapshot, streams: &mut [Stream]) -> Result<()> {
-    let (worker, count) = (&by.caller.worker, streams.len() as u32);
+    let (worker, count) = (&by.context.worker, streams.len() as u32);
     let first = boot::next_ids(worker, "stream", 1, count).await? + 1 - count;
     for stream in streams.iter() {
         let bytes = now
@@ -347,7 +349,7 @@ async fn start(by: &By, now: &Snapshot, streams: &mut [Stream]) -> Result<()> {
 }
 
 pub async fn drop(by: &By, name: &str, if_exists: bool, stop: &mut Stop) -> Result<Outcome> {
-    let worker = &by.caller.worker;
+    let worker = &by.context.worker;
     let tables = |now: &Snapshot| now.captured(name).iter().map(|one| one.table.id).collect();
     let held = lock(by, name, tables, stop).await?;
     let now = worker.catalog.load();

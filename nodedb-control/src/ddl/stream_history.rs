@@ -39,7 +39,7 @@ pub(crate) async fn record(
         // This also waits until earlier commits to the old collection have been emitted.
         everywhere(ddl.worker(), &emit_step(new, retention_bytes)).await?;
     }
-    let pending = ddl.command.open.schema.stream_events();
+    let pending = ddl.command.transaction.schema.stream_events();
     for stream in catalog.streams_of(old) {
         let stream = Arc::new(Stream {
             collection: new,

@@ -20,14 +20,14 @@ use crate::transaction::StatementContext;
 /// Runs `work` on another thread, until it ends or the statement does.
 pub(crate) async fn offload<T: Send + 'static>(
     worker: &Worker,
-    limits: &Deadline,
+    deadline: &Deadline,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    limits.check()?;
+    deadline.check()?;
     match worker.node.offload.get() {
         Some(offload) => {
-            let job = offload.start(limits.account(&worker.node), work)?;
-            limits.guard(job).await?
+            let job = offload.start(deadline.account(&worker.node), work)?;
+            deadline.guard(job).await?
         }
         None => budget::scope(work),
     }
@@ -50,26 +50,26 @@ pub(crate) fn cost_if(is_large: bool, cost: Cost) -> Cost {
 #[derive(Clone)]
 pub struct Computer {
     worker: Rc<Worker>,
-    limits: Deadline,
+    deadline: Deadline,
 }
 
 impl StatementContext {
     /// A new memory account in the share of the statement's role.
     pub fn account(&self) -> Arc<MemoryAccount> {
-        self.limits.account(&self.worker.node)
+        self.deadline.account(&self.worker.node)
     }
 
     pub fn computer(&self) -> Computer {
         Computer {
             worker: self.worker.clone(),
-            limits: self.limits.clone(),
+            deadline: self.deadline.clone(),
         }
     }
 }
 
 impl Computer {
-    pub fn new(worker: Rc<Worker>, limits: Deadline) -> Computer {
-        Computer { worker, limits }
+    pub fn new(worker: Rc<Worker>, deadline: Deadline) -> Computer {
+        Computer { worker, deadline }
     }
 
     /// Runs `work` on the worker, if `cost` allows that and it is short. `None`: the caller must [`offload`] it.
@@ -105,7 +105,7 @@ impl Computer {
     ) -> Result<T> {
         match self.attempt(cost, work).await {
             Some(done) => done,
-            None => Box::pin(offload(&self.worker, &self.limits, owned())).await,
+            None => Box::pin(offload(&self.worker, &self.deadline, owned())).await,
         }
     }
 
@@ -134,7 +134,7 @@ impl Computer {
     ) -> Result<T> {
         match self.attempt(cost, &work).await {
             Some(done) => done,
-            None => Box::pin(offload(&self.worker, &self.limits, work)).await,
+            None => Box::pin(offload(&self.worker, &self.deadline, work)).await,
         }
     }
 
@@ -160,7 +160,7 @@ impl Computer {
         if projection.is_plain() {
             return batches.iter().map(|b| projection.apply(b)).collect();
         }
-        let mut memory = Charge::new(self.limits.account(&self.worker.node));
+        let mut memory = Charge::new(self.deadline.account(&self.worker.node));
         let mut shown = Vec::with_capacity(batches.len());
         for batch in batches {
             let rows = self.project(projection, batch).await?;

@@ -30,16 +30,20 @@ use crate::transaction::StatementContext;
 type Position = (usize, usize);
 
 /// Like [`read::start`]. `columns`: those of the result.
-pub async fn start(caller: StatementContext, plan: Plan, columns: &[ResultColumn]) -> Result<Rows> {
+pub async fn start(
+    context: StatementContext,
+    plan: Plan,
+    columns: &[ResultColumn],
+) -> Result<Rows> {
     if let Plan::Set(set) = &plan
         && let Some(query) = with_keys(set, columns)
     {
-        match caller.limits.guard(sorted(&caller, set, query)).await? {
+        match context.deadline.guard(sorted(&context, set, query)).await? {
             Err(failure) if failure.code() == SqlState::OutOfMemory => {}
             rows => return rows,
         }
     }
-    read::start(caller, plan).await
+    read::start(context, plan).await
 }
 
 /// The query with the key as a last column. `None` if its rows are not to be sorted.
@@ -62,11 +66,11 @@ fn with_keys(plan: &SetPlan, columns: &[ResultColumn]) -> Option<SetQuery> {
 }
 
 /// Fails with 53200 if the rows are too large to be sorted.
-async fn sorted(caller: &StatementContext, plan: &SetPlan, query: SetQuery) -> Result<Rows> {
-    let (batches, memory) = gather(caller, query).await?;
+async fn sorted(context: &StatementContext, plan: &SetPlan, query: SetQuery) -> Result<Rows> {
+    let (batches, memory) = gather(context, query).await?;
     let sort = move || Ok((chunks_by_key(&batches), batches));
-    let (chunks, batches) = offload(&caller.worker, &caller.limits, sort).await?;
-    let (computer, projection) = (caller.computer(), plan.projection.clone());
+    let (chunks, batches) = offload(&context.worker, &context.deadline, sort).await?;
+    let (computer, projection) = (context.computer(), plan.projection.clone());
     let rows = futures::stream::iter(chunks.into_iter().filter(|chunk| !chunk.is_empty())).then(
         move |chunk| {
             // The rows stay charged as long as the stream lives.
@@ -83,11 +87,11 @@ async fn sorted(caller: &StatementContext, plan: &SetPlan, query: SetQuery) -> R
     Ok(rows.boxed_local())
 }
 
-async fn gather(caller: &StatementContext, query: SetQuery) -> Result<(Vec<RecordBatch>, Charge)> {
-    let (statement, _guard) = caller.snapshot();
+async fn gather(context: &StatementContext, query: SetQuery) -> Result<(Vec<RecordBatch>, Charge)> {
+    let (statement, _guard) = context.snapshot();
     let bytes_max = SORTED_EXPORT_BYTES_MAX.min(statement.account.limit() / SORTED_EXPORT_SHARE);
     let (mut batches, mut memory) = (Vec::new(), Charge::new(statement.account.clone()));
-    let replies = Gathered::new(read::ask(caller, &statement, &Arc::new(query)).await);
+    let replies = Gathered::new(read::ask(context, &statement, &Arc::new(query)).await);
     let keep = |_, frame| {
         let Frame::Batch(batch) = frame else {
             return Err(unexpected(&frame));

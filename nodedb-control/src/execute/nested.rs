@@ -41,7 +41,7 @@ pub(crate) trait Writer {
     /// `again` plans the statement again after a conflict.
     async fn run(
         &mut self,
-        caller: &StatementContext,
+        context: &StatementContext,
         first: WritePlan,
         again: impl AsyncFn() -> Result<WritePlan>,
     ) -> Result<()>;
@@ -64,9 +64,9 @@ pub(crate) struct RunAs {
 
 impl RunAs {
     /// The role of the statement that has caused it.
-    pub fn role_of(caller: &StatementContext) -> RunAs {
+    pub fn role_of(context: &StatementContext) -> RunAs {
         RunAs {
-            role: caller.info.role,
+            role: context.info.role,
             tables: Vec::new(),
             owned: None,
             is_trial: false,
@@ -113,37 +113,37 @@ impl RunAs {
     /// The first row that a query returns in the caller's transaction.
     pub async fn first_row(
         &self,
-        caller: &StatementContext,
+        context: &StatementContext,
         query: &Sql,
     ) -> Result<Option<RecordBatch>> {
-        let batches = self.query(caller, query, Vec::new()).await?;
+        let batches = self.query(context, query, Vec::new()).await?;
         Ok(batches.into_iter().find(|batch| batch.num_rows() > 0))
     }
 
     /// All rows that a query returns in the caller's transaction.
     pub async fn query(
         &self,
-        caller: &StatementContext,
+        context: &StatementContext,
         query: &Sql,
         parameters: Vec<Value>,
     ) -> Result<Vec<RecordBatch>> {
-        let mut caller = caller.clone();
-        let plan = self.plan(&mut caller, query, parameters)?;
-        read::collect(caller, plan).await
+        let mut context = context.clone();
+        let plan = self.plan(&mut context, query, parameters)?;
+        read::collect(context, plan).await
     }
 
     /// Runs an INSERT, UPDATE, DELETE or MERGE in the caller's transaction.
     pub async fn write(
         &self,
-        caller: &StatementContext,
+        context: &StatementContext,
         statement: &Sql,
         parameters: Vec<Value>,
         writer: &mut impl Writer,
     ) -> Result<()> {
         let plan = || {
-            let mut caller = caller.clone();
-            match self.plan(&mut caller, statement, parameters.clone())? {
-                Plan::Write(write) => Ok((caller, *write)),
+            let mut context = context.clone();
+            match self.plan(&mut context, statement, parameters.clone())? {
+                Plan::Write(write) => Ok((context, *write)),
                 _ => Err(Failure::internal("a nested write was planned as a read")),
             }
         };
@@ -152,19 +152,19 @@ impl RunAs {
         writer.run(&nested, first, again).await
     }
 
-    /// Plans a statement, and turns `caller` into the context in which it runs.
+    /// Plans a statement, and turns `context` into the context in which it runs.
     pub fn plan(
         &self,
-        caller: &mut StatementContext,
+        context: &mut StatementContext,
         statement: &Sql,
         parameters: Vec<Value>,
     ) -> Result<Plan> {
-        let transaction = &caller.require_command()?.open;
+        let transaction = &context.require_command()?.transaction;
         let (catalog, is_published) = (transaction.catalog(), transaction.schema.is_empty());
         self.check_owned(&catalog)?;
         let parsed = statement.statement()?;
-        let info = self.session_info(&catalog, caller);
-        let (cache, rights) = (&caller.worker.nested_plans, self.cache_key());
+        let info = self.session_info(&catalog, context);
+        let (cache, rights) = (&context.worker.nested_plans, self.cache_key());
         let hints = hints(&parameters);
         let cached = cache.get(
             &parsed.text,
@@ -174,7 +174,7 @@ impl RunAs {
             (catalog.database_id(), catalog.version()),
         );
         if let Some(Kind::Bound(bound)) = cached.as_ref().map(|prepared| &prepared.kind) {
-            return self.instantiate(catalog, caller, bound, &parameters);
+            return self.instantiate(catalog, context, bound, &parameters);
         }
         let Statement::Sql(tree) = &parsed.statement else {
             return Err(Failure::unsupported("a nested utility statement"));
@@ -183,7 +183,7 @@ impl RunAs {
             true => nodedb_query::bind_stored,
             false => nodedb_query::bind,
         };
-        let bound = Arc::new(self.bind(bind, &catalog, caller, tree, &hints)?);
+        let bound = Arc::new(self.bind(bind, &catalog, context, tree, &hints)?);
         if is_published && !bound.is_of_session() {
             let prepared = Prepared {
                 parsed: Arc::new(parsed),
@@ -209,21 +209,21 @@ impl RunAs {
                 &Rc::new(prepared),
             );
         }
-        self.instantiate(catalog, caller, &bound, &parameters)
+        self.instantiate(catalog, context, &bound, &parameters)
     }
 
     /// Like [`RunAs::plan`], over another catalog than the transaction's. The plan is not cached.
     pub fn plan_over(
         &self,
         catalog: Arc<Snapshot>,
-        caller: &mut StatementContext,
+        context: &mut StatementContext,
         statement: &ast::Statement,
         parameters: Vec<Value>,
     ) -> Result<Plan> {
         self.check_owned(&catalog)?;
         let hints = hints(&parameters);
-        let bound = self.bind(nodedb_query::bind, &catalog, caller, statement, &hints)?;
-        self.instantiate(catalog, caller, &bound, &parameters)
+        let bound = self.bind(nodedb_query::bind, &catalog, context, statement, &hints)?;
+        self.instantiate(catalog, context, &bound, &parameters)
     }
 
     /// Fails with 40001 if another relation has taken the name of the table whose owner it runs as (S3).
@@ -248,19 +248,19 @@ impl RunAs {
         &self,
         bind: Bind,
         catalog: &Arc<Snapshot>,
-        caller: &StatementContext,
+        statement_context: &StatementContext,
         statement: &ast::Statement,
         hints: &[Option<DataType>],
     ) -> Result<Bound> {
         let context = BindContext {
             catalog: Arc::new(SessionCatalog {
                 snapshot: catalog.clone(),
-                settings: (caller.settings)(),
-                sessions: caller.worker.node.sessions.clone(),
-                files: caller.worker.node.files.get().cloned(),
+                settings: (statement_context.settings)(),
+                sessions: statement_context.worker.node.sessions.clone(),
+                files: statement_context.worker.node.files.get().cloned(),
                 who: self.authority(catalog),
             }),
-            session: &self.session_info(catalog, caller),
+            session: &self.session_info(catalog, statement_context),
             text: "",
         };
         bind(statement, hints, &context)
@@ -269,40 +269,40 @@ impl RunAs {
     fn instantiate(
         &self,
         catalog: Arc<Snapshot>,
-        caller: &mut StatementContext,
+        context: &mut StatementContext,
         bound: &Bound,
         parameters: &[Value],
     ) -> Result<Plan> {
-        caller.depth = deeper(caller.depth)?;
-        caller.trigger_depth += 1;
-        caller.schema_versions = bound.schema_versions().clone();
+        context.depth = deeper(context.depth)?;
+        context.trigger_depth += 1;
+        context.schema_versions = bound.schema_versions().clone();
         // It is bound just now, and the outer statement would not retry for these tables.
-        caller.policies = Epoch::UNCHECKED;
-        caller.info = self.session_info(&catalog, caller);
-        catalog.check_trusted(&caller.info, bound.owners())?;
-        let environment = self.environment(catalog, caller, bound.calls_sequences())?;
+        context.policies = Epoch::UNCHECKED;
+        context.info = self.session_info(&catalog, context);
+        catalog.check_trusted(&context.info, bound.owners())?;
+        let environment = self.environment(catalog, context, bound.calls_sequences())?;
         bound.instantiate(parameters, &environment)
     }
 
-    /// What its expressions are evaluated in. `caller` gets the calls of sequences, if there can be any.
+    /// What its expressions are evaluated in. `context` gets the calls of sequences, if there can be any.
     pub fn environment(
         &self,
         catalog: Arc<Snapshot>,
-        caller: &mut StatementContext,
+        context: &mut StatementContext,
         calls_sequences: bool,
     ) -> Result<Environment> {
-        let mut environment = caller
+        let mut environment = context
             .worker
-            .environment(&self.session_info(&catalog, caller));
-        environment.trigger_depth = caller.trigger_depth;
-        environment.now_us = caller.require_command()?.open.now_us;
+            .environment(&self.session_info(&catalog, context));
+        environment.trigger_depth = context.trigger_depth;
+        environment.now_us = context.require_command()?.transaction.now_us;
         if calls_sequences {
             // The session has not made these calls itself, so `currval` does not remember them.
-            let (session, locks) = (Arc::default(), caller.locks.clone());
+            let (session, locks) = (Arc::default(), context.locks.clone());
             let who = Some(self.authority(&catalog)).filter(|who| !who.is_superuser);
             let calls = Calls::new(catalog, session, locks, who, Mode::ReadWrite, self.is_trial);
             environment.sequences = Some(calls.clone());
-            caller.sequences = Some(calls);
+            context.sequences = Some(calls);
         }
         Ok(environment)
     }
@@ -315,8 +315,8 @@ impl RunAs {
 
     /// The caller's session, with this role as `current_user`. Another role does not get the caller's search path,
     /// which would choose what the bodies of inlined functions call (S3).
-    fn session_info(&self, catalog: &Snapshot, caller: &StatementContext) -> Arc<SessionInfo> {
-        let mut info = caller.info.clone();
+    fn session_info(&self, catalog: &Snapshot, context: &StatementContext) -> Arc<SessionInfo> {
+        let mut info = context.info.clone();
         if info.system_time.is_some() {
             // Constraints that are deferred until after the SET are about the present.
             Arc::make_mut(&mut info).system_time = None;

@@ -22,19 +22,19 @@ pub type Rows = LocalBoxStream<'static, Result<RecordBatch>>;
 
 /// Begins a query. Its first rows are there when this returns, so that a plan that turns out to be
 /// stale can still be made again. The rows keep the snapshot they are read at.
-pub async fn start(caller: StatementContext, plan: Plan) -> Result<Rows> {
-    let limits = caller.limits.clone();
-    limits.guard(begin(caller, plan)).await?
+pub async fn start(context: StatementContext, plan: Plan) -> Result<Rows> {
+    let deadline = context.deadline.clone();
+    deadline.guard(begin(context, plan)).await?
 }
 
-async fn begin(caller: StatementContext, plan: Plan) -> Result<Rows> {
+async fn begin(context: StatementContext, plan: Plan) -> Result<Rows> {
     match plan {
         Plan::Get(get) => {
-            let batches = get_rows(&caller, get).await?;
+            let batches = get_rows(&context, get).await?;
             Ok(futures::stream::iter(batches.into_iter().map(Ok)).boxed_local())
         }
-        Plan::Set(set) => set_rows(caller, set).await,
-        Plan::Relational(plan) => scan::relational(caller, *plan, None).await,
+        Plan::Set(set) => set_rows(context, set).await,
+        Plan::Relational(plan) => scan::relational(context, *plan, None).await,
         Plan::Write(_) | Plan::Lock(_) => Err(Failure::internal(
             "a statement that locks was run as a query",
         )),
@@ -42,24 +42,24 @@ async fn begin(caller: StatementContext, plan: Plan) -> Result<Rows> {
 }
 
 /// Everything a query gives, for those who need all of it before they go on.
-pub async fn collect(caller: StatementContext, plan: Plan) -> Result<Vec<RecordBatch>> {
-    let limits = caller.limits.clone();
-    let mut rows = start(caller, plan).await?;
+pub async fn collect(context: StatementContext, plan: Plan) -> Result<Vec<RecordBatch>> {
+    let deadline = context.deadline.clone();
+    let mut rows = start(context, plan).await?;
     let mut batches = Vec::new();
-    while let Some(batch) = limits.guard(rows.next()).await? {
+    while let Some(batch) = deadline.guard(rows.next()).await? {
         batches.push(batch?);
     }
     Ok(batches)
 }
 
 /// One row by its key, as it is encoded.
-pub async fn row(caller: &StatementContext, get: GetRow) -> Result<Option<Box<[u8]>>> {
-    caller.count_key_lookup(get.collection);
-    let (statement, _guard) = caller.snapshot();
-    if let Some(reads) = caller.reads() {
+pub async fn row(context: &StatementContext, get: GetRow) -> Result<Option<Box<[u8]>>> {
+    context.count_key_lookup(get.collection);
+    let (statement, _guard) = context.snapshot();
+    if let Some(reads) = context.reads() {
         reads.note_keys(get.collection, [(get.shard, &*get.key)]);
     }
-    let dispatcher = &caller.worker.dispatcher;
+    let dispatcher = &context.worker.dispatcher;
     let shard = get.shard;
     let reader = match dispatcher.try_send_to(shard, &statement, Op::GetRow(get)) {
         Ok(reader) => reader,
@@ -68,11 +68,11 @@ pub async fn row(caller: &StatementContext, get: GetRow) -> Result<Option<Box<[u
     dispatcher.row(reader).await
 }
 
-async fn get_rows(caller: &StatementContext, plan: GetPlan) -> Result<Vec<RecordBatch>> {
-    let (statement, _guard) = caller.snapshot();
-    caller.count_key_lookup(plan.get.collection);
-    let batches = fetch(caller, &statement, plan.get).await?;
-    caller
+async fn get_rows(context: &StatementContext, plan: GetPlan) -> Result<Vec<RecordBatch>> {
+    let (statement, _guard) = context.snapshot();
+    context.count_key_lookup(plan.get.collection);
+    let batches = fetch(context, &statement, plan.get).await?;
+    context
         .computer()
         .project_all(&plan.projection, batches)
         .await
@@ -80,12 +80,12 @@ async fn get_rows(caller: &StatementContext, plan: GetPlan) -> Result<Vec<Record
 
 /// Rows by key from every core that owns some of them.
 pub async fn fetch(
-    caller: &StatementContext,
+    context: &StatementContext,
     statement: &Arc<Statement>,
     get: Get,
 ) -> Result<Vec<RecordBatch>> {
-    let dispatcher = &caller.worker.dispatcher;
-    let mut readers = ask_keys(caller, statement, get).await;
+    let dispatcher = &context.worker.dispatcher;
+    let mut readers = ask_keys(context, statement, get).await;
     if readers.len() == 1 {
         return dispatcher.batches(readers.remove(0)).await;
     }
@@ -96,15 +96,15 @@ pub async fn fetch(
 
 /// Asks each core for those of the keys that it owns.
 pub async fn ask_keys(
-    caller: &StatementContext,
+    context: &StatementContext,
     statement: &Arc<Statement>,
     get: Get,
 ) -> Vec<ReplyReader> {
-    let dispatcher = &caller.worker.dispatcher;
+    let dispatcher = &context.worker.dispatcher;
     if get.keys.is_empty() {
         return Vec::new();
     }
-    if let Some(reads) = caller.reads() {
+    if let Some(reads) = context.reads() {
         let keys = get.keys.iter().map(|(shard, key)| (*shard, &**key));
         reads.note_keys(get.collection, keys);
     }
@@ -127,7 +127,7 @@ pub async fn ask_keys(
 /// The query with what its ranking needs beside the plan. A ranking by text gets the statistics of
 /// all cores, so that scores do not depend on where rows are placed. One by vectors gets its effort.
 pub async fn with_statistics(
-    caller: &StatementContext,
+    context: &StatementContext,
     statement: &Arc<Statement>,
     query: Arc<SetQuery>,
 ) -> Result<Arc<SetQuery>> {
@@ -136,7 +136,7 @@ pub async fn with_statistics(
         rank: IndexRank::Vector(_),
     }) = query.order
     {
-        let effort = recall::with_effort(caller, statement, index, query);
+        let effort = recall::with_effort(context, statement, index, query);
         return Ok(Box::pin(effort).await);
     }
     let Order::Rank(RankSpec {
@@ -149,7 +149,7 @@ pub async fn with_statistics(
     if rank.statistics.is_some() {
         return Ok(query);
     }
-    let dispatcher = &caller.worker.dispatcher;
+    let dispatcher = &context.worker.dispatcher;
     let gathered = dispatcher
         .gather(statement, |_| Op::RankStatistics {
             collection: query.collection,
@@ -173,15 +173,15 @@ pub async fn with_statistics(
 
 /// Sends a set query to every core that can hold rows of it.
 pub async fn ask(
-    caller: &StatementContext,
+    context: &StatementContext,
     statement: &Arc<Statement>,
     query: &Arc<SetQuery>,
 ) -> Vec<ReplyReader> {
-    caller.count_scan(query);
-    if let Some(reads) = caller.reads() {
+    context.count_scan(query);
+    if let Some(reads) = context.reads() {
         reads.note_set(query);
     }
-    let dispatcher = &caller.worker.dispatcher;
+    let dispatcher = &context.worker.dispatcher;
     match query.shard {
         Some(shard) => {
             let op = Op::Query(query.clone());
@@ -197,19 +197,19 @@ pub async fn ask(
 
 /// The same where the cores' answers are of use together only.
 async fn ask_together(
-    caller: &StatementContext,
+    context: &StatementContext,
     statement: &Arc<Statement>,
     query: &Arc<SetQuery>,
 ) -> Gathered {
     match query.shard {
-        Some(_) => Gathered::new(ask(caller, statement, query).await),
+        Some(_) => Gathered::new(ask(context, statement, query).await),
         None => {
-            if let Some(reads) = caller.reads() {
+            if let Some(reads) = context.reads() {
                 reads.note_set(query);
             }
-            caller.count_scan(query);
-            caller.asked_all.set(true);
-            let dispatcher = &caller.worker.dispatcher;
+            context.count_scan(query);
+            context.asked_all.set(true);
+            let dispatcher = &context.worker.dispatcher;
             dispatcher
                 .gather(statement, |_| Op::Query(query.clone()))
                 .await
@@ -217,12 +217,12 @@ async fn ask_together(
     }
 }
 
-async fn set_rows(caller: StatementContext, plan: SetPlan) -> Result<Rows> {
-    let (statement, guard) = caller.snapshot();
-    let query = with_statistics(&caller, &statement, plan.query).await?;
-    let computer = caller.computer();
+async fn set_rows(context: StatementContext, plan: SetPlan) -> Result<Rows> {
+    let (statement, guard) = context.snapshot();
+    let query = with_statistics(&context, &statement, plan.query).await?;
+    let computer = context.computer();
     if matches!(query.output, Output::Count) {
-        let gathered = ask_together(&caller, &statement, &query).await;
+        let gathered = ask_together(&context, &statement, &query).await;
         let count = gathered.count().await?;
         let batch = computer
             .project(&plan.projection, Projection::count_batch(count)?)
@@ -233,7 +233,7 @@ async fn set_rows(caller: StatementContext, plan: SetPlan) -> Result<Rows> {
     let Some(merge) = plan.merge else {
         let mut source = Unordered {
             is_core_by_core: plan.limit.is_none() && matches!(query.set, SetExpr::All),
-            readers: ask(&caller, &statement, &query).await,
+            readers: ask(&context, &statement, &query).await,
             failed: None,
             cut: Cut {
                 skip: plan.offset,
@@ -265,7 +265,7 @@ async fn set_rows(caller: StatementContext, plan: SetPlan) -> Result<Rows> {
         left: plan.limit.unwrap_or(u64::MAX),
     };
     let Some(few) = few else {
-        let readers = ask(&caller, &statement, &query).await;
+        let readers = ask(&context, &statement, &query).await;
         let mut source = Ordered::new(merge, readers);
         // The first rows decide whether the plan still fits the schema.
         let first = source.next().await?;
@@ -290,7 +290,7 @@ async fn set_rows(caller: StatementContext, plan: SetPlan) -> Result<Rows> {
             });
         return Ok(rows.try_flatten().boxed_local());
     };
-    let gathered = ask_together(&caller, &statement, &query).await;
+    let gathered = ask_together(&context, &statement, &query).await;
     let parts = gathered.batches(&statement.account).await?;
     let merged = merge.merge(parts, usize::try_from(few).ok())?;
     let kept = merged.iter().filter_map(|batch| cut.apply(batch));

@@ -19,7 +19,7 @@ use crate::transaction::StatementContext;
 
 /// Sets the effort of a query that the vector index `index` ranks.
 pub(super) async fn with_effort(
-    caller: &StatementContext,
+    context: &StatementContext,
     statement: &Arc<Statement>,
     index: IndexId,
     query: Arc<SetQuery>,
@@ -27,16 +27,16 @@ pub(super) async fn with_effort(
     let Some(k @ 1..=VECTOR_WALK_ROWS_MAX) = query.limit else {
         return query;
     };
-    let target = match caller.accuracy {
+    let target = match context.accuracy {
         Accuracy::Ef(ef) => return with_search(query, Search::with_ef(ef)),
         Accuracy::Recall(target) if target >= 1.0 => return query,
         Accuracy::Recall(target) => target,
     };
-    let recalls = &caller.worker.node.sessions.recalls;
+    let recalls = &context.worker.node.sessions.recalls;
     let kind = Kind::new(index, k, filter_shape(&query));
     if recalls.is_sample_due(kind) {
         // If the sample fails, so will the query, and that reports the error.
-        if let Ok(sample) = sample(caller, statement, &query).await {
+        if let Ok(sample) = sample(context, statement, &query).await {
             recalls.record(kind, k, sample);
         }
     }
@@ -72,13 +72,13 @@ fn filter_shape(query: &SetQuery) -> u64 {
 }
 
 async fn sample(
-    caller: &StatementContext,
+    context: &StatementContext,
     statement: &Arc<Statement>,
     query: &Arc<SetQuery>,
 ) -> Result<RecallSample> {
     let mut query = with_search(query.clone(), Search::Sample);
     Arc::make_mut(&mut query).explain = true;
-    let dispatcher = &caller.worker.dispatcher;
+    let dispatcher = &context.worker.dispatcher;
     let readers = dispatcher.broadcast(statement, |_| Op::Query(query.clone()));
     let mut all = RecallSample::default();
     // The replies have no rows, so reading them in order blocks no core.

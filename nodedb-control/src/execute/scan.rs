@@ -80,28 +80,32 @@ fn scan_stream(reader: ReplyReader, asks: mpsc::Sender<(Ask, Answer)>) -> ScanSt
 
 /// Begins a relational plan. Its first rows are there when this returns.
 pub async fn relational(
-    caller: StatementContext,
+    statement_context: StatementContext,
     plan: RelationalPlan,
     explain: Option<Reports>,
 ) -> Result<Rows> {
-    let (statement, guard) = caller.snapshot();
+    let (statement, guard) = statement_context.snapshot();
     // After the first row the statement could not run again.
-    caller.check_policies()?;
+    statement_context.check_policies()?;
     let (asks, mut waiting) = mpsc::channel(ASKS);
-    let routines = caller.routines.as_ref().filter(|_| plan.calls_routines());
-    if let (Some(routines), Some(command)) = (routines, &caller.command) {
+    let routines = statement_context
+        .routines
+        .as_ref()
+        .filter(|_| plan.calls_routines());
+    if let (Some(routines), Some(command)) = (routines, &statement_context.command) {
         routines.read_as(command.clone().at(guard.clone()));
     }
     let is_inline = routines.is_some() && explain.is_none() && plan.is_only_calls();
-    let role = caller.nested_role();
+    let role = statement_context.nested_role();
     let context = RunContext {
         routines: routines.map(|routines| routines.port(role)),
         scans: std::sync::Arc::new(Port { asks }),
         account: statement.account.clone(),
         explain,
-        foreign_keys_hold: (caller.command.as_ref()).is_none_or(Command::sees_foreign_keys_hold),
+        foreign_keys_hold: (statement_context.command.as_ref())
+            .is_none_or(Command::sees_foreign_keys_hold),
     };
-    let worker = caller.worker.clone();
+    let worker = statement_context.worker.clone();
     let runtime = worker.runtime.clone();
     runtime.spawn(Box::pin(async move {
         // The snapshot stays readable while scans can be opened or read.
@@ -109,12 +113,14 @@ pub async fn relational(
         while let Some((ask, answer)) = waiting.next().await {
             let opened = match ask {
                 Ask::Query(query) => {
-                    match read::with_statistics(&caller, &statement, (*query).into()).await {
-                        Ok(query) => Ok(read::ask(&caller, &statement, &query).await),
+                    match read::with_statistics(&statement_context, &statement, (*query).into())
+                        .await
+                    {
+                        Ok(query) => Ok(read::ask(&statement_context, &statement, &query).await),
                         Err(failure) => Err(failure),
                     }
                 }
-                Ask::Get(get) => Ok(read::ask_keys(&caller, &statement, get).await),
+                Ask::Get(get) => Ok(read::ask_keys(&statement_context, &statement, get).await),
             };
             // A query that ended meanwhile does not want it any more.
             let _ = answer.send(opened);

@@ -135,9 +135,9 @@ pub fn row_key(
     offset: i64,
 ) -> Result<(ShardId, Box<[u8]>)> {
     let key = key::of_all(&[Value::Int4(partition.into()), Value::Int8(offset)])?;
-    let facts = &worker.node.facts;
+    let config = &worker.node.config;
     Ok((
-        topic.shard_of(&key, facts.key_seed, facts.shards),
+        topic.shard_of(&key, config.key_seed, config.shards),
         key.into(),
     ))
 }

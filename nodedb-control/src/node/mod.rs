@@ -85,7 +85,7 @@ pub struct NodeConfig {
 
 /// Shared by all workers.
 pub struct Node {
-    pub facts: NodeConfig,
+    pub config: NodeConfig,
     /// The memory pool of all statements.
     pub memory: Arc<MemoryPool>,
     /// The part of it that sessions may keep between their statements.
@@ -165,13 +165,13 @@ impl Counters {
 
 impl Node {
     pub fn new(
-        facts: NodeConfig,
+        config: NodeConfig,
         clock: Arc<Clock>,
         executor: Option<nodedb_executor::Executor>,
         fatal: Box<dyn Fn(&Failure) + Send + Sync>,
     ) -> Arc<Node> {
         let ids = clock.clone();
-        let memory = MemoryPool::new(facts.statements_memory_max);
+        let memory = MemoryPool::new(config.statements_memory_max);
         let sessions = Arc::new(Registry::default());
         let _ = sessions.consumers.time.set(clock.time().clone());
         let node = Arc::new(Node {
@@ -179,7 +179,7 @@ impl Node {
             live: live::Live::new(&memory),
             memory,
             offload: OnceLock::new(),
-            facts,
+            config,
             catalogs: Catalogs::default(),
             footprints: Footprints::default(),
             ids: futures::lock::Mutex::new(()),
@@ -269,7 +269,7 @@ impl Node {
 
     /// A new account that borrows from a part of the statements' memory.
     pub fn account_in(&self, pool: &Arc<MemoryPool>) -> Arc<MemoryAccount> {
-        let most = pool.limit().min(self.facts.statement_memory_max);
+        let most = pool.limit().min(self.config.statement_memory_max);
         Arc::new(MemoryAccount::of(pool.clone(), most))
     }
 }
@@ -371,7 +371,7 @@ impl Worker {
             snapshot,
             schema_versions: [].into(),
             account: self.node.account(claimant),
-            within: None,
+            transaction_ref: None,
         })
     }
 
@@ -380,19 +380,19 @@ impl Worker {
         session: SessionId,
         actor: ActorId,
         snapshot: CommitTs,
-        limits: &Deadline,
+        deadline: &Deadline,
         schema_versions: Arc<[(CollectionId, SchemaVersion)]>,
-        within: Option<Arc<TransactionRef>>,
+        transaction_ref: Option<Arc<TransactionRef>>,
     ) -> Arc<Statement> {
         Arc::new(Statement {
             session,
             actor,
-            trace: limits.trace.clone(),
-            deadline_ns: limits.deadline_ns,
+            trace: deadline.trace.clone(),
+            deadline_ns: deadline.deadline_ns,
             snapshot,
             schema_versions,
-            account: limits.account(&self.node),
-            within,
+            account: deadline.account(&self.node),
+            transaction_ref,
         })
     }
 
@@ -403,8 +403,8 @@ impl Worker {
             now_us,
             statement_us: now_us,
             random_seed: self.node.clock.next().0,
-            key_seed: self.node.facts.key_seed,
-            shards: self.node.facts.shards,
+            key_seed: self.node.config.key_seed,
+            shards: self.node.config.shards,
             row_ids: self.node.row_ids.clone(),
             session: session.clone(),
             sessions: self.node.clone(),

@@ -61,7 +61,7 @@ fn numbers(low: Bound<i64>, high: Bound<i64>) -> Source {
 }
 
 fn layout(worker: &Worker) -> Layout {
-    worker.node.audit.layout(worker.node.facts.shards)
+    worker.node.audit.layout(worker.node.config.shards)
 }
 
 /// Gives `take` the first `width` columns of rows, and their commit timestamps. The rows are those of one shard, or
@@ -259,7 +259,7 @@ async fn remove_oldest(worker: &Worker, last: i64) -> Result<()> {
     if first_kept == 1 {
         return Ok(());
     }
-    for shard in (0..worker.node.facts.shards).map(ShardId) {
+    for shard in (0..worker.node.config.shards).map(ShardId) {
         loop {
             let old = numbers(Bound::Excluded(0), Bound::Excluded(first_kept));
             let some = (Direction::Ascending, Some(REMOVED_AT_A_TIME));
@@ -285,7 +285,7 @@ async fn content(
 ) -> Result<HashMap<Vec<u8>, Vec<Value>>> {
     let keys = numbers.iter();
     let keys = keys.map(|(_, number)| Ok((ShardId::CATALOG, key::of(number)?.into())));
-    let keys = KeyList::of_bytes(keys.collect::<Result<Vec<_>>>()?, worker.node.facts.shards);
+    let keys = KeyList::of_bytes(keys.collect::<Result<Vec<_>>>()?, worker.node.config.shards);
     let mut rows = HashMap::new();
     let keys = (Some(ShardId::CATALOG), Source::KeyList(Arc::new(keys)));
     read(worker, keys, ALL, COLUMNS.len(), |row, _| {

@@ -175,7 +175,7 @@ pub async fn read_with_commits(
 pub fn with_keys(worker: &Worker, keys: &[Value]) -> Result<Source> {
     let keys = keys.iter();
     let keys = keys.map(|key| Ok((ShardId::CATALOG, key::of(key)?.into())));
-    let keys = KeyList::of_bytes(keys.collect::<Result<Vec<_>>>()?, worker.node.facts.shards);
+    let keys = KeyList::of_bytes(keys.collect::<Result<Vec<_>>>()?, worker.node.config.shards);
     Ok(Source::KeyList(Arc::new(keys)))
 }
 

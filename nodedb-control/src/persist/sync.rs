@@ -151,11 +151,11 @@ pub fn delete(key: Vec<u8>) -> Result<RowWrite> {
 
 /// Gives a write of `sys.sync` the shard of its key.
 pub fn place(worker: &Worker, row: &mut RowWrite) -> Result<()> {
-    let facts = &worker.node.facts;
+    let config = &worker.node.config;
     let (Value::Bytea(key), _) = key::decode(&row.key, &DataType::Bytea)? else {
         return Err(system::corrupt("sys.sync"));
     };
-    row.shard = shard_of(&key, facts.key_seed, facts.shards);
+    row.shard = shard_of(&key, config.key_seed, config.shards);
     Ok(())
 }
 
@@ -166,15 +166,15 @@ pub async fn get(
     keys: &[Vec<u8>],
     data: Data,
 ) -> Result<Vec<Entry>> {
-    let facts = &worker.node.facts;
+    let config = &worker.node.config;
     let mut by_shard: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
     for key in keys {
-        let shard = shard_of(key, facts.key_seed, facts.shards);
+        let shard = shard_of(key, config.key_seed, config.shards);
         let bytes: Box<[u8]> = key::of(&Value::Bytea(key.clone()))?.into();
         by_shard.entry(shard).or_default().push((shard, bytes));
     }
     let reads = by_shard.into_iter().map(|(shard, keys)| {
-        let keys = Source::KeyList(Arc::new(KeyList::of_bytes(keys, facts.shards)));
+        let keys = Source::KeyList(Arc::new(KeyList::of_bytes(keys, config.shards)));
         read(worker, statement, shard, keys, None, data)
     });
     let parts = futures::future::try_join_all(reads).await?;

@@ -51,7 +51,7 @@ impl Session {
     pub(super) async fn run_token_statement(
         &self,
         statement: &TokenStatement,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         let own = &*self.info.user;
         let role = |name: &Option<Ident>| match name {
@@ -74,7 +74,7 @@ impl Session {
                     result.set(token.await?);
                     Ok(Outcome::Done)
                 };
-                self.change_schema("CREATE TOKEN", limits, task).await?;
+                self.change_schema("CREATE TOKEN", deadline, task).await?;
                 let columns = created_columns();
                 let batches = rows(&columns, vec![vec![text(made.take())]])?;
                 Ok(Execution::ready(columns, CREATED, batches))
@@ -89,7 +89,7 @@ impl Session {
                     let stop = &mut stop;
                     access_token::drop_token(&ddl, &name, &role, if_exists, stop).await
                 };
-                self.change_schema("DROP TOKEN", limits, task).await
+                self.change_schema("DROP TOKEN", deadline, task).await
             }
             TokenStatement::Show => self.show_tokens(),
         }

@@ -20,14 +20,14 @@ impl Session {
     /// runs again. So all rows are there before the first is sent.
     pub(super) async fn run_locking(
         &self,
-        mut caller: StatementContext,
+        mut context: StatementContext,
         mut plan: Plan,
         again: impl AsyncFn() -> Result<Plan>,
         columns: Option<Arc<[ResultColumn]>>,
         calls: &Arc<Calls>,
     ) -> Result<Execution> {
         let run = loop {
-            let undo_point = caller.command.as_ref().map(|command| command.cursor());
+            let undo_point = context.command.as_ref().map(|command| command.cursor());
             let run = match plan {
                 Plan::Lock(_) => {
                     let what = "an advisory lock in a SELECT that locks rows";
@@ -37,11 +37,11 @@ impl Session {
                     self.check_may_write(&write)?;
                     let command = write.command;
                     let again = async || written_again(again().await?);
-                    let done = write::write(&caller, *write, again).await;
+                    let done = write::write(&context, *write, again).await;
                     done.map(|done| self.written(command, columns.clone(), done))
                 }
                 plan => {
-                    let rows = read::collect(caller.clone(), plan).await;
+                    let rows = read::collect(context.clone(), plan).await;
                     rows.and_then(|rows| {
                         let mut memory = Charge::new(self.account());
                         let sizes = rows.iter().map(RecordBatch::get_array_memory_size);
@@ -52,23 +52,23 @@ impl Session {
                     })
                 }
             };
-            if run.is_ok() || !calls.locks.wait(&caller).await? {
+            if run.is_ok() || !calls.locks.wait(&context).await? {
                 break run;
             }
-            if let Some((command, undo_point)) = caller.command.as_ref().zip(undo_point) {
+            if let Some((command, undo_point)) = context.command.as_ref().zip(undo_point) {
                 let next = command.again();
-                command.open.undo(&undo_point, false).await?;
-                caller.command = Some(next);
+                command.transaction.undo(&undo_point, false).await?;
+                context.command = Some(next);
             }
             plan = again().await?;
         };
         // Locks stay, also when the statement has failed behind them.
         let of_transaction = calls.locks.finish();
-        if let Some(open) = self.transaction() {
-            open.keep_advisory(of_transaction);
+        if let Some(transaction) = self.transaction() {
+            transaction.keep_advisory(of_transaction);
         }
         let execution = run?;
-        caller.wait_for_sequences().await?;
+        context.wait_for_sequences().await?;
         Ok(execution)
     }
 }

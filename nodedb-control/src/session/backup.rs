@@ -40,8 +40,10 @@ pub(super) fn backup_columns() -> Arc<[ResultColumn]> {
 
 impl Session {
     /// Runs `BACKUP TO`.
-    pub(super) async fn backup(&self, directory: &str, limits: &Deadline) -> Result<Execution> {
-        let report = limits.guard(self.make_backup(directory, limits)).await??;
+    pub(super) async fn backup(&self, directory: &str, deadline: &Deadline) -> Result<Execution> {
+        let report = deadline
+            .guard(self.make_backup(directory, deadline))
+            .await??;
         let (until, copied_bytes) = (report.until.0, report.copied_bytes);
         tracing::info!(directory, until, copied_bytes, "a backup is complete");
         let moment = |ts: CommitTs| Value::TimestampTz(ts.unix_ms() as i64 * 1000);
@@ -57,7 +59,7 @@ impl Session {
         Ok(Execution::ready(columns, Tag::Plain("BACKUP"), batches))
     }
 
-    async fn make_backup(&self, directory: &str, limits: &Deadline) -> Result<BackupReport> {
+    async fn make_backup(&self, directory: &str, deadline: &Deadline) -> Result<BackupReport> {
         let node = self.worker.node.clone();
         if node.backups.get().is_none() {
             return Err(Failure::unsupported("a backup of this node"));
@@ -70,21 +72,21 @@ impl Session {
         };
         let mut backup = aside(begin).await??;
         if backup.needs_checkpoint() {
-            self.ask_all(limits, |_| Op::Checkpoint).await?;
+            self.ask_all(deadline, |_| Op::Checkpoint).await?;
             backup = changed(backup, |backup| backup.take_checkpoint()).await?;
         }
         // Not before the checkpoints are taken: none of them may hold a later commit.
         let until = self.worker.node.clock.now();
-        self.ask_all(limits, |_| Op::WaitLogged { until }).await?;
+        self.ask_all(deadline, |_| Op::WaitLogged { until }).await?;
         aside(move || backup.copy(until)).await?
     }
 
     pub(super) async fn ask_all(
         &self,
-        limits: &Deadline,
+        deadline: &Deadline,
         op: impl FnMut(nodedb_types::CoreId) -> Op,
     ) -> Result<()> {
-        let (statement, _guard) = self.caller([].into(), limits).snapshot();
+        let (statement, _guard) = self.statement_context([].into(), deadline).snapshot();
         let dispatcher = &self.worker.dispatcher;
         let readers = dispatcher.broadcast(&statement, op).await;
         dispatcher.all_done(readers).await

@@ -45,7 +45,7 @@ impl Sum {
 
     /// `add` is called with each batch of a collection's rows.
     async fn of(
-        caller: &StatementContext,
+        context: &StatementContext,
         statement: &Arc<Statement>,
         collection: CollectionId,
         output: Vec<OutputColumn>,
@@ -63,7 +63,7 @@ impl Sum {
             hints: Default::default(),
         });
         let mut sum = Sum::default();
-        for mut reader in read::ask(caller, statement, &query).await {
+        for mut reader in read::ask(context, statement, &query).await {
             loop {
                 match reader.next().await {
                     Some(Frame::Batch(batch)) => add(&mut sum, &batch)?,
@@ -115,12 +115,12 @@ impl Session {
     pub(super) async fn check(
         &self,
         collection: &ast::ObjectName,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         let (catalog, mut batches) = (self.catalog(), Vec::new());
         let table = catalog.require(&catalog.relation(collection)?)?;
         for table in std::iter::once(table).chain(catalog.descendants(table)) {
-            batches.extend(self.problems_of(&catalog, table, limits).await?);
+            batches.extend(self.problems_of(&catalog, table, deadline).await?);
         }
         Ok(Execution::ready(columns(), Tag::Rows("CHECK"), batches))
     }
@@ -129,10 +129,11 @@ impl Session {
         &self,
         catalog: &crate::catalog::Snapshot,
         collection: &Arc<Collection>,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Vec<RecordBatch>> {
-        let caller = self.caller([(collection.id, collection.version)].into(), limits);
-        let (statement, _guard) = caller.snapshot();
+        let context =
+            self.statement_context([(collection.id, collection.version)].into(), deadline);
+        let (statement, _guard) = context.snapshot();
         let dispatcher = &self.worker.dispatcher;
         let findings = async {
             let readers = dispatcher
@@ -143,7 +144,7 @@ impl Session {
             let parts = readers.into_iter().map(|r| dispatcher.batches(r));
             futures::future::join_all(parts).await
         };
-        let parts = limits.guard(findings).await?;
+        let parts = deadline.guard(findings).await?;
         let parts: Result<Vec<_>> = parts.into_iter().collect();
         let mut batches: Vec<RecordBatch> = parts?.into_iter().flatten().collect();
         let mut problems = Vec::new();
@@ -152,15 +153,16 @@ impl Session {
                 let what = "the index is invalid on the history until REINDEX";
                 problems.push(problem(&index.name, what.to_owned()));
             }
-            let compared = check_entries(&caller, &statement, collection, index);
-            problems.extend(limits.guard(compared).await??);
+            let compared = check_entries(&context, &statement, collection, index);
+            problems.extend(deadline.guard(compared).await??);
         }
-        let mut reader = self.caller([].into(), limits);
-        let alone =
-            || Transaction::new(&self.worker, Isolation::ReadCommitted).command(caller.patience);
+        let mut reader = self.statement_context([].into(), deadline);
+        let alone = || {
+            Transaction::new(&self.worker, Isolation::ReadCommitted).command(context.lock_timeouts)
+        };
         reader.command.get_or_insert_with(alone);
         let violated = Box::pin(violated_constraints(&reader, catalog, collection));
-        problems.extend(limits.guard(violated).await??);
+        problems.extend(deadline.guard(violated).await??);
         batches.extend(utility::rows(&columns(), problems)?);
         Ok(batches)
     }
@@ -175,7 +177,7 @@ impl Session {
     }
 
     /// Gives a row for each table and shard in which a node differs from the leader.
-    pub(super) async fn check_cluster(&self, limits: &Deadline) -> Result<Execution> {
+    pub(super) async fn check_cluster(&self, deadline: &Deadline) -> Result<Execution> {
         self.check_leading("CHECK CLUSTER")?;
         let cluster = self.worker.node.cluster().ok_or_else(|| {
             let message = "this node belongs to no cluster";
@@ -184,7 +186,7 @@ impl Session {
                 message,
             )
         })?;
-        let differences = limits.guard(cluster.raft.check()).await??;
+        let differences = deadline.guard(cluster.raft.check()).await??;
         let catalog = self.catalog();
         let name = |id: CollectionId| match catalog.collection_by_id(id) {
             Some(collection) => collection.name.to_string(),
@@ -204,12 +206,12 @@ impl Session {
     }
 
     /// Gives the number of rows up to the first one that is wrong, and the hash of the last of them.
-    pub(super) async fn check_audit(&self, limits: &Deadline) -> Result<Execution> {
+    pub(super) async fn check_audit(&self, deadline: &Deadline) -> Result<Execution> {
         let checked = async {
             audit::seal(&self.worker).await?;
             audit::check(&self.worker).await
         };
-        let (last, problem) = limits.guard(checked).await??;
+        let (last, problem) = deadline.guard(checked).await??;
         let row = vec![
             Value::Int8(last.number),
             Value::Bytea(last.hash.to_vec()),
@@ -275,7 +277,7 @@ async fn violated_constraints(
 
 /// Compares the rows with the entries of a unique index.
 async fn check_entries(
-    caller: &StatementContext,
+    context: &StatementContext,
     statement: &Arc<Statement>,
     collection: &Collection,
     index: &Index,
@@ -289,7 +291,7 @@ async fn check_entries(
         }
         Ok(())
     };
-    let rows = Sum::of(caller, statement, collection.id, entries.output(), of_rows).await?;
+    let rows = Sum::of(context, statement, collection.id, entries.output(), of_rows).await?;
     let of_entries = |sum: &mut Sum, batch: &RecordBatch| {
         let [keys, row_keys] = [0, 1].map(|at| batch.column(at).as_binary::<i32>());
         (0..batch.num_rows()).for_each(|at| sum.add(keys.value(at), row_keys.value(at)));
@@ -297,7 +299,7 @@ async fn check_entries(
     };
     let hidden = &entries.collection;
     let output = vec![OutputColumn::Key, OutputColumn::Column(hidden.key.len())];
-    let kept = Sum::of(caller, statement, hidden.id, output, of_entries).await?;
+    let kept = Sum::of(context, statement, hidden.id, output, of_entries).await?;
     Ok((rows != kept).then(|| {
         let (rows, kept) = (rows.count, kept.count);
         problem(

@@ -62,15 +62,15 @@ pub(super) fn only_one(mut all: Vec<Parsed>) -> Result<Option<Arc<Parsed>>> {
 impl Session {
     /// Begins a statement's limits: forgets old cancels, starts the clock. In a routine they are those of the client's
     /// statement.
-    pub(crate) fn limits(&self) -> Deadline {
-        if let Some(limits) = self.inner.limits() {
-            return limits;
+    pub(crate) fn deadline(&self) -> Deadline {
+        if let Some(deadline) = self.inner.deadline() {
+            return deadline;
         }
-        self.place.cancel.clear();
+        self.registered.cancel.clear();
         let timeout = self.timeout_ns.or(self.settings.statement_timeout_ns());
         let left = timeout.map(|ns| ns.saturating_sub(self.preparing.ns.get()));
         Deadline {
-            cancel: self.place.cancel.clone(),
+            cancel: self.registered.cancel.clone(),
             deadline_ns: left.map(|ns| self.worker.runtime.now_ns().saturating_add(ns)),
             runtime: self.worker.runtime.clone(),
             pool: Some(match self.is_pausing {
@@ -92,10 +92,10 @@ impl Session {
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<(T, Option<Charge>)> {
-        let (limits, runtime) = (self.limits(), &self.worker.runtime);
+        let (deadline, runtime) = (self.deadline(), &self.worker.runtime);
         let from_ns = runtime.now_ns();
         let measured = move || Ok((work()?, budget::held()));
-        let result = offload(&self.worker, &limits, measured).await;
+        let result = offload(&self.worker, &deadline, measured).await;
         let spent_ns = self.preparing.ns.take() + (runtime.now_ns() - from_ns);
         let (result, bytes) = result?;
         let mut memory = (bytes > SCOPE_FREE_BYTES).then(|| Charge::new(self.account()));
@@ -208,10 +208,10 @@ impl Session {
         &'a self,
         bound: &'a Arc<Bound>,
         parameters: &'a Arc<[Value]>,
-        limits: &'a Deadline,
+        deadline: &'a Deadline,
         sequences: Option<&'a Arc<Calls>>,
     ) -> Planner<'a> {
-        Planner::new(&self.worker, bound, parameters, limits, sequences)
+        Planner::new(&self.worker, bound, parameters, deadline, sequences)
     }
 
     /// What the session's statements are bound against.
@@ -264,7 +264,7 @@ impl Session {
 /// Makes the plans of one execution of a statement.
 pub(super) struct Planner<'a> {
     worker: &'a Worker,
-    limits: &'a Deadline,
+    deadline: &'a Deadline,
     pub bound: &'a Arc<Bound>,
     parameters: &'a Arc<[Value]>,
     /// Planning may call them, so their values are given back before it is repeated.
@@ -276,12 +276,12 @@ impl<'a> Planner<'a> {
         worker: &'a Worker,
         bound: &'a Arc<Bound>,
         parameters: &'a Arc<[Value]>,
-        limits: &'a Deadline,
+        deadline: &'a Deadline,
         sequences: Option<&'a Arc<Calls>>,
     ) -> Planner<'a> {
         Planner {
             worker,
-            limits,
+            deadline,
             bound,
             parameters,
             sequences,
@@ -340,6 +340,6 @@ impl<'a> Planner<'a> {
         let (bound, parameters) = (self.bound.clone(), self.parameters.clone());
         let environment = environment.clone();
         let plan = move || make(&bound, &parameters, &environment);
-        offload(self.worker, self.limits, plan).await
+        offload(self.worker, self.deadline, plan).await
     }
 }

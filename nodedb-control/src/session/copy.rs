@@ -59,7 +59,7 @@ pub struct CopyIn {
     /// Of the row that was read last.
     values: Vec<Value>,
     maker: RowMaker,
-    caller: StatementContext,
+    context: StatementContext,
     held: Held,
     /// Where rows go when there are many.
     load: Option<Load>,
@@ -266,16 +266,16 @@ impl Session {
             catalog.clone(),
         )?;
         let span = self.trace_command("COPY");
-        let limits = self.limits();
+        let deadline = self.deadline();
         let mut environment = self.environment();
-        let mut caller = self.caller(bound.schema_versions().clone(), &limits);
-        caller.sequences = self.sequence_calls(&bound, false);
-        environment.sequences = caller.sequences.clone().map(|calls| calls as _);
+        let mut context = self.statement_context(bound.schema_versions().clone(), &deadline);
+        context.sequences = self.sequence_calls(&bound, false);
+        environment.sequences = context.sequences.clone().map(|calls| calls as _);
         Ok(CopyIn {
             catalog,
             running: self.activity().run(text, &Arc::default()),
             settings,
-            caller,
+            context,
             input: Input::new(options.dialect.as_ref()),
             values: Vec::new(),
             watched: bound.watched(),
@@ -435,12 +435,12 @@ impl CopyIn {
 
     /// A failure without values that the role may not read, such as defaults and generated columns.
     fn redacted(&self, failure: Failure) -> Failure {
-        let catalog = self.caller.worker.catalog.load();
-        redacted(&catalog, self.caller.info.role, failure)
+        let catalog = self.context.worker.catalog.load();
+        redacted(&catalog, self.context.info.role, failure)
     }
 
     async fn take(&mut self, data: &[u8]) -> Result<()> {
-        self.caller.limits.check()?;
+        self.context.deadline.check()?;
         let is_large = self.input.pending_bytes() > ROW_BYTES_MAX;
         self.input.add(data);
         if is_large && (self.is_binary() || data.contains(&b'\n') || data.contains(&b'\r')) {
@@ -484,13 +484,13 @@ impl CopyIn {
 
     /// Sends rows on when there are many. To be called now and then between [`CopyIn::push`].
     pub async fn flow(&mut self) -> Result<()> {
-        self.caller.limits.check()?;
+        self.context.deadline.check()?;
         let sent = self.send_full().await;
         sent.map_err(|f| self.redacted(f))
     }
 
     async fn send_full(&mut self) -> Result<()> {
-        let load_bytes_min = self.caller.worker.node.facts.load_bytes_min;
+        let load_bytes_min = self.context.worker.node.config.load_bytes_min;
         let held_max = match self.expects_duplicates {
             true => threshold(MERGED_POINTS_BYTES_MAX, 128),
             false => load_bytes_min,
@@ -510,7 +510,7 @@ impl CopyIn {
         let table = self.columns.collection.clone();
         let begun = loop {
             self.renew()?;
-            match Load::begin(&self.caller, &table).await {
+            match Load::begin(&self.context, &table).await {
                 Err(failure) if failure.retry() && !self.is_current() => {}
                 begun => break begun?,
             }
@@ -520,7 +520,7 @@ impl CopyIn {
             return Ok(());
         };
         let load = self.load.insert(load);
-        let held = std::mem::replace(&mut self.held, Held::new(self.caller.account()));
+        let held = std::mem::replace(&mut self.held, Held::new(self.context.account()));
         for (at, (shard, held)) in held.iter().enumerate() {
             let row = NewRow {
                 shard,
@@ -547,7 +547,9 @@ impl CopyIn {
             while self.take_row(true).await? {}
             bound = self.renew()?.unwrap_or(bound.clone());
             let rows = || self.held.rows.iter().map(|row| row.row);
-            session.copy_with_triggers(&bound, rows, &self.caller).await
+            session
+                .copy_with_triggers(&bound, rows, &self.context)
+                .await
         };
         let written = Box::pin(written)
             .await
@@ -587,7 +589,7 @@ impl CopyIn {
         while self.take_row(true).await? {}
         if self.expects_duplicates && self.load.is_none() {
             self.merge_held().await?;
-            if self.held.bytes > self.caller.worker.node.facts.load_bytes_min {
+            if self.held.bytes > self.context.worker.node.config.load_bytes_min {
                 self.begin_load().await?;
             }
         }
@@ -634,7 +636,7 @@ impl CopyIn {
                 check_queries: None,
             };
             let again = async || Ok(plan(rows.clone()));
-            match write::write(&self.caller, plan(rows.clone()), again).await {
+            match write::write(&self.context, plan(rows.clone()), again).await {
                 Err(failure) if failure.retry() && !self.is_current() => {}
                 done => break done?,
             }
@@ -644,11 +646,11 @@ impl CopyIn {
 
     /// Whether the catalog is still the one that it was begun for.
     fn is_current(&self) -> bool {
-        let version = match &self.caller.command {
-            Some(command) => command.open.catalog_version(),
-            None => self.caller.worker.catalog.version(),
+        let version = match &self.context.command {
+            Some(command) => command.transaction.catalog_version(),
+            None => self.context.worker.catalog.version(),
         };
-        version == self.caller.catalog_version
+        version == self.context.catalog_version
     }
 
     /// Whether the rows that the COPY has accepted are also right in a newer catalog (C1). It locks its table only when it writes.
@@ -664,8 +666,8 @@ impl CopyIn {
         }
         let rules_in = |snapshot: &Arc<Snapshot>| {
             let context = bind_context(
-                &self.caller.worker,
-                &self.caller.info,
+                &self.context.worker,
+                &self.context.info,
                 &self.settings,
                 snapshot.clone(),
             );
@@ -684,12 +686,12 @@ impl CopyIn {
         if self.is_current() {
             return Ok(None);
         }
-        let catalog = match &self.caller.command {
-            Some(command) => command.open.catalog(),
-            None => self.caller.worker.catalog.load(),
+        let catalog = match &self.context.command {
+            Some(command) => command.transaction.catalog(),
+            None => self.context.worker.catalog.load(),
         };
         let version = catalog.version();
-        let (worker, info) = (&self.caller.worker, &self.caller.info);
+        let (worker, info) = (&self.context.worker, &self.context.info);
         let Columns {
             collection,
             positions,
@@ -710,7 +712,7 @@ impl CopyIn {
             catalog,
         )?;
         self.watched = bound.watched();
-        self.caller.catalog_version = version;
+        self.context.catalog_version = version;
         Ok(Some(bound))
     }
 
@@ -749,7 +751,7 @@ impl CopyIn {
 
     /// What is held must not grow without an end.
     fn check_size(&self, more: usize) -> Result<()> {
-        let max = self.caller.worker.node.facts.statement_bytes_max;
+        let max = self.context.worker.node.config.statement_bytes_max;
         let held = match self.load {
             Some(_) => 0,
             None => self.held.bytes,

@@ -248,7 +248,7 @@ impl Session {
         prepared: &Prepared,
         statement: &CursorStatement,
         parameters: &Arc<[Value]>,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         match statement {
             CursorStatement::Declare {
@@ -264,7 +264,7 @@ impl Session {
                     (*scrolls, *is_held),
                     &query,
                     parameters,
-                    limits,
+                    deadline,
                 )
                 .await
             }
@@ -272,7 +272,7 @@ impl Session {
                 name,
                 direction,
                 moves,
-            } => self.fetch(&fold(name)?, *direction, *moves, limits).await,
+            } => self.fetch(&fold(name)?, *direction, *moves, deadline).await,
             CursorStatement::Close { name: None } => {
                 self.named.cursors.clear();
                 Ok(Execution::done(Tag::Plain("CLOSE CURSOR ALL")))
@@ -301,10 +301,10 @@ impl Session {
     }
 
     /// Reads all rows of a cursor, so that it outlives its transaction however that ends.
-    pub(super) async fn hold_cursor(&mut self, name: &str, limits: &Deadline) -> Result<()> {
+    pub(super) async fn hold_cursor(&mut self, name: &str, deadline: &Deadline) -> Result<()> {
         let cursor = self.named.cursors.remove(name);
         let mut cursor = cursor.ok_or_else(|| no_cursor(name))?;
-        limits.guard(cursor.read_to(None, self)).await??;
+        deadline.guard(cursor.read_to(None, self)).await??;
         (cursor.is_held, cursor.declared_in) = (true, None);
         self.named.cursors.insert(name.to_owned(), cursor);
         Ok(())
@@ -317,7 +317,7 @@ impl Session {
         (scrolls, is_held): (bool, bool),
         query: &Rc<Prepared>,
         parameters: &Arc<[Value]>,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         if self.transaction().is_none() && !is_held {
             return Err(Failure::new(
@@ -344,14 +344,14 @@ impl Session {
                 true => self.kept.statements.clone(),
                 false => self.kept.cursors.clone(),
             }),
-            ..limits.clone()
+            ..deadline.clone()
         };
         let (account, memory) = (
             own.account(&self.worker.node),
             self.keep(query.kept_bytes() + text.len())?,
         );
         let run = Box::pin(self.run_counted(query, parameters, own));
-        let execution = limits.guard(run).await??;
+        let execution = deadline.guard(run).await??;
         let mut cursor = Cursor {
             execution,
             account,
@@ -373,10 +373,12 @@ impl Session {
             position: 0,
             scrolls,
             is_held,
-            declared_in: self.transaction().map(|open| open.last_command()),
+            declared_in: self
+                .transaction()
+                .map(|transaction| transaction.last_command()),
         };
         if is_held {
-            limits.guard(cursor.read_to(None, self)).await??;
+            deadline.guard(cursor.read_to(None, self)).await??;
         }
         self.named.cursors.insert(name, cursor);
         Ok(Execution::done(Tag::Plain("DECLARE CURSOR")))
@@ -387,14 +389,14 @@ impl Session {
         name: &str,
         direction: Direction,
         moves: bool,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         let mut cursor = self
             .named
             .cursors
             .remove(name)
             .ok_or_else(|| no_cursor(name))?;
-        let gone = limits.guard(cursor.go(direction, self)).await.flatten();
+        let gone = deadline.guard(cursor.go(direction, self)).await.flatten();
         let answer = gone.map(|span| {
             let (count, rows) = match span {
                 Span::None => (0, Vec::new()),

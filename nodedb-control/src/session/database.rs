@@ -252,11 +252,14 @@ impl Session {
         &self,
         of: DatabaseStatement,
         tag: &'static str,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         self.check_alone(tag)?;
-        let (node, mut caller) = (&self.worker.node, self.caller([].into(), limits));
-        caller.worker = match of.action {
+        let (node, mut context) = (
+            &self.worker.node,
+            self.statement_context([].into(), deadline),
+        );
+        context.worker = match of.action {
             Action::Drop { if_exists, .. } => match self.worker.in_database(&fold(&of.name)?) {
                 Ok(worker) if worker.database() == self.worker.database() => {
                     return Err(Failure::new(
@@ -282,6 +285,6 @@ impl Session {
         let task = |ddl, mut stop| async move {
             statement::run(&ddl, SchemaStatement::Database(of), &mut stop).await
         };
-        self.schema_change(caller, tag, task).await
+        self.schema_change(context, tag, task).await
     }
 }

@@ -52,7 +52,7 @@ pub struct Execution {
     /// What the client is told besides, such as that something exists already.
     pub notices: Vec<Failure>,
     rows: Rows,
-    limits: Option<Deadline>,
+    deadline: Option<Deadline>,
     /// The statement runs until this is dropped.
     running: Option<Running>,
     /// For rows that are there already.
@@ -110,7 +110,7 @@ impl Execution {
             tag,
             notices: Vec::new(),
             rows: Rows::None,
-            limits: None,
+            deadline: None,
             running: None,
             memory: None,
             cursor: None,
@@ -127,7 +127,7 @@ impl Execution {
             tag,
             notices: Vec::new(),
             rows: row.map_or(Rows::None, Rows::Row),
-            limits: None,
+            deadline: None,
             running: None,
             memory: None,
             cursor: None,
@@ -144,7 +144,7 @@ impl Execution {
             tag,
             notices: Vec::new(),
             rows: Rows::Stream(futures::stream::iter(batches.into_iter().map(Ok)).boxed_local()),
-            limits: None,
+            deadline: None,
             running: None,
             memory: None,
             cursor: None,
@@ -154,11 +154,11 @@ impl Execution {
         }
     }
 
-    /// Rows that come as they are asked for, until `limits` end it.
+    /// Rows that come as they are asked for, until `deadline` end it.
     pub fn streaming(
         columns: Arc<[ResultColumn]>,
         tag: Tag,
-        limits: Deadline,
+        deadline: Deadline,
         rows: LocalBoxStream<'static, Result<RecordBatch>>,
     ) -> Execution {
         Execution {
@@ -166,7 +166,7 @@ impl Execution {
             tag,
             notices: Vec::new(),
             rows: Rows::Stream(rows),
-            limits: Some(limits),
+            deadline: Some(deadline),
             running: None,
             memory: None,
             cursor: None,
@@ -251,10 +251,13 @@ impl Execution {
         if let Some(cursor) = &self.cursor {
             cursor.check()?;
         }
-        let next = match (self.rest.take(), &self.limits) {
-            (Some(rest), Some(limits)) => limits.check().map(|()| Some(rest)),
+        let next = match (self.rest.take(), &self.deadline) {
+            (Some(rest), Some(deadline)) => deadline.check().map(|()| Some(rest)),
             (Some(rest), None) => Ok(Some(rest)),
-            (None, Some(limits)) => limits.guard(rows.next()).await.and_then(Option::transpose),
+            (None, Some(deadline)) => deadline
+                .guard(rows.next())
+                .await
+                .and_then(Option::transpose),
             (None, None) => rows.next().await.transpose(),
         };
         let next = next.and_then(|batch| {
@@ -300,11 +303,11 @@ impl Execution {
 
     /// Runs the statement to its end, and keeps its rows in memory until they are asked for.
     pub(super) async fn buffer(&mut self, account: Arc<MemoryAccount>) -> Result<()> {
-        let (Rows::Stream(rows), Some(limits)) = (&mut self.rows, &self.limits) else {
+        let (Rows::Stream(rows), Some(deadline)) = (&mut self.rows, &self.deadline) else {
             return Ok(());
         };
         let (mut batches, mut memory) = (Vec::new(), Charge::new(account));
-        while let Some(batch) = limits.guard(rows.next()).await?.transpose()? {
+        while let Some(batch) = deadline.guard(rows.next()).await?.transpose()? {
             memory.add(batch.get_array_memory_size())?;
             batches.push(Ok(batch));
         }

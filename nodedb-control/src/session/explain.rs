@@ -36,18 +36,20 @@ impl Session {
         bound: &Arc<Bound>,
         options: ExplainOptions,
         parameters: &Arc<[Value]>,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         if !bound.writes_before().is_empty() {
-            return self.explain_parts(bound, options, parameters, limits).await;
+            return self
+                .explain_parts(bound, options, parameters, deadline)
+                .await;
         }
         let (environment, catalog) = self.on_trial(bound);
-        let planner = self.planner(bound, parameters, limits, None);
+        let planner = self.planner(bound, parameters, deadline, None);
         let shown = planner.plan(&environment).await?;
         let planned = match planner.plan(&environment).await?.into_relational() {
             Some(plan) => Some(
                 outline(
-                    &self.planned_caller(bound.schema_versions().clone(), limits),
+                    &self.planned_context(bound.schema_versions().clone(), deadline),
                     plan,
                 )
                 .await?,
@@ -56,7 +58,7 @@ impl Session {
         };
         let analyzed = match options.analyze {
             false => None,
-            true => Some(self.analyze(bound, parameters, limits).await?),
+            true => Some(self.analyze(bound, parameters, deadline).await?),
         };
         let outline = planned.as_ref().and_then(Reports::outline);
         let explained = || nodedb_executor::explain(&shown, outline, &catalog, analyzed.as_ref());
@@ -68,15 +70,15 @@ impl Session {
         &mut self,
         bound: &Arc<Bound>,
         parameters: &Arc<[Value]>,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Analyzed> {
         let (worker, mut environment) = (self.worker.clone(), self.environment());
         let sequences = self.sequence_calls(bound, false);
-        let mut caller = self.planned_caller(bound.schema_versions().clone(), limits);
-        caller.sequences.clone_from(&sequences);
+        let mut context = self.planned_context(bound.schema_versions().clone(), deadline);
+        context.sequences.clone_from(&sequences);
         environment.sequences = sequences.clone().map(|calls| calls as _);
-        let requests = bound.calls_routines().then(|| caller.open_channel());
-        let planner = Planner::new(&worker, bound, parameters, limits, sequences.as_ref());
+        let requests = bound.calls_routines().then(|| context.open_channel());
+        let planner = Planner::new(&worker, bound, parameters, deadline, sequences.as_ref());
         let plan = planner.plan(&environment).await?;
         if let Plan::Write(write) = &plan {
             self.check_writable(word(write.command))?;
@@ -85,9 +87,9 @@ impl Session {
             true => written_again(planner.plan(&environment).await?),
             false => written_again(planner.plan_again(&environment).await?),
         };
-        let (from, work) = (worker.runtime.now_ns(), run(&caller, plan, again));
+        let (from, work) = (worker.runtime.now_ns(), run(&context, plan, again));
         let mut analyzed = match requests {
-            Some(requests) => self.serving(requests, limits, work).await?,
+            Some(requests) => self.serving(requests, deadline, work).await?,
             None => work.await?,
         };
         if bound.hides_rows() {
@@ -104,14 +106,14 @@ impl Session {
         bound: &Arc<Bound>,
         options: ExplainOptions,
         parameters: &Arc<[Value]>,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         let explain = async |session: &mut Session, _| {
-            let explained = session.explain(bound, options, parameters, limits).await;
+            let explained = session.explain(bound, options, parameters, deadline).await;
             // What its routines have written would stay.
             explained.map_err(Failure::without_retry)
         };
-        self.in_transaction(limits, explain).await
+        self.in_transaction(deadline, explain).await
     }
 
     /// What a statement is planned in that does not run: its sequences give nothing out.
@@ -135,7 +137,7 @@ impl Session {
         bound: &Arc<Bound>,
         options: ExplainOptions,
         parameters: &Arc<[Value]>,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         if options.analyze {
             let what = "EXPLAIN ANALYZE of a statement whose WITH clause writes or whose subquery locks rows";
@@ -143,13 +145,13 @@ impl Session {
         }
         let (mut environment, catalog) = self.on_trial(bound);
         let (mut all, writes) = (Explained::default(), bound.writes_before().len());
-        let planner = self.planner(bound, parameters, limits, None);
+        let planner = self.planner(bound, parameters, deadline, None);
         for at in 0..=writes {
             let plan = planner.plan_part(at, &environment).await?;
             let planned = match plan.into_relational() {
                 Some(plan) => {
-                    let caller = self.planned_caller(bound.schema_versions().clone(), limits);
-                    Some(outline(&caller, plan).await?)
+                    let context = self.planned_context(bound.schema_versions().clone(), deadline);
+                    Some(outline(&context, plan).await?)
                 }
                 None => None,
             };
@@ -174,14 +176,13 @@ impl Session {
     pub(super) async fn explain_alter(
         &self,
         altered: &AlterTable,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
-        let mut caller = self.caller([].into(), limits);
-        let command = match caller.command.take() {
+        let mut context = self.statement_context([].into(), deadline);
+        let command = match context.command.take() {
             Some(command) => command,
-            None => {
-                Transaction::new(&self.worker, Isolation::ReadCommitted).command(caller.patience)
-            }
+            None => Transaction::new(&self.worker, Isolation::ReadCommitted)
+                .command(context.lock_timeouts),
         };
 
         let name = self.catalog().relation(&altered.name)?;
@@ -190,7 +191,7 @@ impl Session {
             preview::preview(ddl, &name, &altered.operations).await
         };
         let (_stopper, mut stop) = stop::pair();
-        answer(attempt::run(caller, command, &mut stop, task).await?)
+        answer(attempt::run(context, command, &mut stop, task).await?)
     }
 }
 
@@ -216,12 +217,12 @@ fn answer(lines: Vec<String>) -> Result<Execution> {
 }
 
 /// How a relational plan will run.
-async fn outline(caller: &StatementContext, plan: RelationalPlan) -> Result<Reports> {
+async fn outline(context: &StatementContext, plan: RelationalPlan) -> Result<Reports> {
     let reports = Reports::of_plan();
-    let planned = scan::relational(caller.clone(), plan, Some(reports.clone()));
-    let mut rows = caller.limits.guard(planned).await??;
+    let planned = scan::relational(context.clone(), plan, Some(reports.clone()));
+    let mut rows = context.deadline.guard(planned).await??;
     // A query that needs no plan gives its rows.
-    while let Some(batch) = caller.limits.guard(rows.next()).await? {
+    while let Some(batch) = context.deadline.guard(rows.next()).await? {
         batch?;
     }
     Ok(reports)
@@ -229,33 +230,33 @@ async fn outline(caller: &StatementContext, plan: RelationalPlan) -> Result<Repo
 
 /// Runs the plan to its end and throws its rows away.
 async fn run(
-    caller: &StatementContext,
+    context: &StatementContext,
     plan: Plan,
     again: impl AsyncFn() -> Result<nodedb_planner::plan::WritePlan>,
 ) -> Result<Analyzed> {
-    let limits = caller.limits.clone();
+    let deadline = context.deadline.clone();
     match plan {
         Plan::Write(write) => {
-            let done = write::write(caller, *write, again).await?;
+            let done = write::write(context, *write, again).await?;
             Ok(Analyzed {
                 rows: done.affected,
                 ..Analyzed::default()
             })
         }
         Plan::Lock(lock) => {
-            let done = write::row_locks::select(caller, &lock).await?;
+            let done = write::row_locks::select(context, &lock).await?;
             Ok(Analyzed {
                 rows: done.returning.iter().map(|b| b.num_rows() as u64).sum(),
                 ..Analyzed::default()
             })
         }
-        Plan::Set(set) => limits.guard(run_set(caller, set)).await?,
+        Plan::Set(set) => deadline.guard(run_set(context, set)).await?,
         Plan::Relational(plan) => {
             let reports = Reports::default();
-            let begin = scan::relational(caller.clone(), *plan, Some(reports.clone()));
-            let mut stream = limits.guard(begin).await??;
+            let begin = scan::relational(context.clone(), *plan, Some(reports.clone()));
+            let mut stream = deadline.guard(begin).await??;
             let mut rows = 0;
-            while let Some(batch) = limits.guard(stream.next()).await? {
+            while let Some(batch) = deadline.guard(stream.next()).await? {
                 rows += batch?.num_rows() as u64;
             }
             Ok(Analyzed {
@@ -265,7 +266,7 @@ async fn run(
             })
         }
         Plan::Get(_) => {
-            let batches = read::collect(caller.clone(), plan).await?;
+            let batches = read::collect(context.clone(), plan).await?;
             Ok(Analyzed {
                 rows: batches.iter().map(|b| b.num_rows() as u64).sum(),
                 ..Analyzed::default()
@@ -275,13 +276,13 @@ async fn run(
 }
 
 /// A set query with every core's report; merged and projected as it would be for a client.
-async fn run_set(caller: &StatementContext, plan: SetPlan) -> Result<Analyzed> {
-    let (statement, _guard) = caller.snapshot();
+async fn run_set(context: &StatementContext, plan: SetPlan) -> Result<Analyzed> {
+    let (statement, _guard) = context.snapshot();
     let mut query = plan.query;
     Arc::make_mut(&mut query).explain = true;
-    let query = read::with_statistics(caller, &statement, query).await?;
-    let dispatcher = &caller.worker.dispatcher;
-    let readers = read::ask(caller, &statement, &query).await;
+    let query = read::with_statistics(context, &statement, query).await?;
+    let dispatcher = &context.worker.dispatcher;
+    let readers = read::ask(context, &statement, &query).await;
     let parts = readers.into_iter().map(|reader| async move {
         let (mut batches, mut count) = (Vec::new(), 0);
         let report = dispatcher
@@ -321,7 +322,7 @@ async fn run_set(caller: &StatementContext, plan: SetPlan) -> Result<Analyzed> {
             };
             let mut rows = 0;
             for batch in &batches {
-                rows += caller
+                rows += context
                     .computer()
                     .project(&plan.projection, batch.clone())
                     .await?

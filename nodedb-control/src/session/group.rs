@@ -40,7 +40,7 @@ const IDLE_MOVE_US: i64 = 10_000_000;
 /// One call of a member.
 pub(super) struct Member<'a> {
     session: &'a Session,
-    limits: &'a Deadline,
+    deadline: &'a Deadline,
     group: Arc<Group>,
     limit: u64,
     /// The snapshot of the calling statement, if that matters.
@@ -65,7 +65,7 @@ impl<'a> Member<'a> {
     /// `reading`: the command under which the calling statement reads.
     pub fn new(
         session: &'a Session,
-        limits: &'a Deadline,
+        deadline: &'a Deadline,
         (group, limit): (&str, u64),
         reading: Option<Command>,
     ) -> Result<Member<'a>> {
@@ -79,15 +79,16 @@ impl<'a> Member<'a> {
         if !found.access.is_owned_by(&session.who()) {
             return Err(nodedb_expr::name::denied("consumer group", group));
         }
-        let open = session
+        let transaction = session
             .transaction()
             .ok_or_else(|| Failure::internal("a call outside of a transaction"))?;
-        let is_pinned = open.isolation() != Isolation::ReadCommitted || open.has_tables_in_use();
+        let is_pinned =
+            transaction.isolation() != Isolation::ReadCommitted || transaction.has_tables_in_use();
         let pinned = is_pinned
-            .then(|| reading.map_or_else(|| open.snapshot(), |command| command.snapshot()));
+            .then(|| reading.map_or_else(|| transaction.snapshot(), |command| command.snapshot()));
         Ok(Member {
             session,
-            limits,
+            deadline,
             group: found,
             limit,
             pinned,
@@ -141,7 +142,7 @@ impl<'a> Member<'a> {
                 }
                 _ if is_last => return Ok(Vec::new()),
                 Look::Busy => {
-                    self.limits
+                    self.deadline
                         .guard(runtime.sleep_until(end_ns.min(runtime.now_ns() + BUSY_NS)))
                         .await?;
                     continue;
@@ -149,7 +150,7 @@ impl<'a> Member<'a> {
                 Look::Empty(news) => news,
             };
             let woken = self
-                .limits
+                .deadline
                 .guard(select(news, runtime.sleep_until(end_ns)))
                 .await?;
             if matches!(woken, Either::Left(_)) && self.pinned.is_some() {
@@ -167,22 +168,25 @@ impl<'a> Member<'a> {
 
     /// The newest positions, with those that the transaction has moved.
     async fn positions(&self) -> Result<Vec<Position>> {
-        let caller = self.session.writing_caller(self.limits)?;
-        let (statement, _snapshot) = caller.snapshot();
-        let rows = parts::rows(&caller.worker, &statement, GROUP_POSITIONS, self.group.id).await?;
+        let context = self.session.writing_context(self.deadline)?;
+        let (statement, _snapshot) = context.snapshot();
+        let rows = parts::rows(&context.worker, &statement, GROUP_POSITIONS, self.group.id).await?;
         rows.iter().map(|row| Position::read(row)).collect()
     }
 
     /// Locks a partition and returns its position. `None` if another transaction has it.
     async fn try_lock(&self, partition: u16) -> Result<Option<Position>> {
-        let mut caller = self.session.writing_caller(self.limits)?;
-        caller.patience = LockTimeouts {
+        let mut context = self.session.writing_context(self.deadline)?;
+        context.lock_timeouts = LockTimeouts {
             lock_timeout_ns: Some(0),
             deadlock_after_ns: None,
         };
-        let command = caller.require_command()?.open.command(caller.patience);
+        let command = context
+            .require_command()?
+            .transaction
+            .command(context.lock_timeouts);
         let row = store::row_touch(&part_key(self.group.id, partition.into()))?;
-        match write_system(&caller, &command, GROUP_POSITIONS, vec![row]).await {
+        match write_system(&context, &command, GROUP_POSITIONS, vec![row]).await {
             Err(failure) if failure.code() == SqlState::LockNotAvailable => Ok(None),
             Err(failure) => Err(failure),
             Ok(_) => Ok(self.positions().await?.get(usize::from(partition)).copied()),
@@ -194,15 +198,15 @@ impl<'a> Member<'a> {
     }
 
     async fn move_to(&self, partition: u16, to: Position) -> Result<()> {
-        let caller = self.session.writing_caller(self.limits)?;
+        let context = self.session.writing_context(self.deadline)?;
         let to = Position {
             moved_us: self.now_us(),
             ..to
         };
         let row = store::row_replace(GROUP_POSITIONS, &to.row(self.group.id, partition))?;
         write_system(
-            &caller,
-            caller.require_command()?,
+            &context,
+            context.require_command()?,
             GROUP_POSITIONS,
             vec![row],
         )
@@ -310,7 +314,7 @@ impl<'a> Member<'a> {
         }
         let since = (from.next > 0).then_some(CommitTs(from.next as u64));
         let mut changes = self
-            .limits
+            .deadline
             .guard(Changes::open(
                 self.session,
                 name,
@@ -318,10 +322,10 @@ impl<'a> Member<'a> {
                 Some(horizon.clone()),
             ))
             .await??;
-        let mut memory = Charge::new(self.limits.account(&self.session.worker.node));
+        let mut memory = Charge::new(self.deadline.account(&self.session.worker.node));
         // The position of the next event, and the number of rows before its commit.
         let (mut rows, mut at, mut whole) = (Vec::new(), from, 0);
-        while let Some(piece) = self.limits.guard(changes.next()).await?.transpose()? {
+        while let Some(piece) = self.deadline.guard(changes.next()).await?.transpose()? {
             for change in piece {
                 let commit = change.commit_ts.0 as i64;
                 let number = change.number() as i64;

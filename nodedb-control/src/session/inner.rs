@@ -48,7 +48,7 @@ pub(super) struct Inner {
 }
 
 struct RoutineLevel {
-    limits: Deadline,
+    deadline: Deadline,
     reads_as: Option<Command>,
     trigger_depth: usize,
     /// For the variables of all levels.
@@ -99,9 +99,9 @@ impl Inner {
     }
 
     /// The limits of the outermost statement, while a routine runs.
-    pub fn limits(&self) -> Option<Deadline> {
+    pub fn deadline(&self) -> Option<Deadline> {
         let levels = self.levels.borrow();
-        levels.last().map(|level| level.limits.clone())
+        levels.last().map(|level| level.deadline.clone())
     }
 
     /// The command of the calling statement, in a function that is not volatile.
@@ -162,7 +162,7 @@ impl Session {
     /// `reads_as`: the command of the calling statement, if the routine is not volatile.
     pub(super) fn enter_routine(
         &self,
-        limits: &Deadline,
+        deadline: &Deadline,
         reads_as: Option<Command>,
     ) -> Result<Nested> {
         let mut levels = self.inner.levels.borrow_mut();
@@ -174,11 +174,11 @@ impl Session {
         }
         let account = match levels.last() {
             Some(outer) => outer.account.clone(),
-            None => limits.account(&self.worker.node),
+            None => deadline.account(&self.worker.node),
         };
         let trigger_depth = levels.last().map_or(0, |outer| outer.trigger_depth);
         levels.push(RoutineLevel {
-            limits: limits.clone(),
+            deadline: deadline.clone(),
             reads_as,
             trigger_depth,
             account,
@@ -190,8 +190,8 @@ impl Session {
 
     /// Fails with 57014 if the statement is cancelled or late. Otherwise it lets the worker's other tasks run, if the
     /// routines have had their turn.
-    pub(super) async fn pace(&self, limits: &Deadline) -> Result<()> {
-        limits.check()?;
+    pub(super) async fn pace(&self, deadline: &Deadline) -> Result<()> {
+        deadline.check()?;
         let (runtime, inner) = (&self.worker.runtime, &self.inner);
         let now_ns = runtime.now_ns();
         // The first call of a statement only starts the clock.
@@ -211,7 +211,7 @@ impl Session {
     /// Runs `work` in the session's transaction, or in one of its own. It is told whether it may commit.
     pub(super) async fn in_transaction<T>(
         &mut self,
-        limits: &Deadline,
+        deadline: &Deadline,
         work: impl AsyncFnOnce(&mut Session, bool) -> Result<T>,
     ) -> Result<T> {
         let is_passed = self.inner.passes_commit.take();
@@ -224,7 +224,7 @@ impl Session {
         self.inner.turn_end_ns.set(0);
         self.begin_implicit();
         match work(self, true).await {
-            Ok(done) => self.commit(limits).await.map(|()| done),
+            Ok(done) => self.commit(deadline).await.map(|()| done),
             Err(failure) => {
                 self.roll_back_block().await;
                 Err(failure)
@@ -261,10 +261,10 @@ impl Session {
         prepared: &Rc<Prepared>,
         parameters: &Arc<[Value]>,
     ) -> Result<Execution> {
-        let limits = self.inner.limits().ok_or_else(no_routine)?;
+        let deadline = self.inner.deadline().ok_or_else(no_routine)?;
         self.admit_inner(prepared)?;
-        self.pace(&limits).await?;
-        match Box::pin(self.run_counted(prepared, parameters, limits)).await {
+        self.pace(&deadline).await?;
+        match Box::pin(self.run_counted(prepared, parameters, deadline)).await {
             Ok(mut execution) => {
                 self.queue_notices(&mut execution);
                 Ok(execution)

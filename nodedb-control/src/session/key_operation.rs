@@ -127,9 +127,9 @@ impl Session {
         key: &[u8],
         operation: Arc<dyn KeyOperation>,
     ) -> PlacedOperation {
-        let facts = &self.worker.node.facts;
+        let config = &self.worker.node.config;
         PlacedOperation {
-            shard: tables.first.shard_of(key, facts.key_seed, facts.shards),
+            shard: tables.first.shard_of(key, config.key_seed, config.shards),
             operation,
         }
     }
@@ -159,11 +159,11 @@ impl Session {
             actor: self.actor(),
             writes,
         };
-        let caller = || self.planned_caller(tables.schema_versions.clone(), &self.limits());
+        let context = || self.planned_context(tables.schema_versions.clone(), &self.deadline());
         let outcomes = self
             .worker
             .batches
-            .add(kind, operations, bytes, caller)
+            .add(kind, operations, bytes, context)
             .await;
         let counters = &self.worker.node.counters;
         Counters::add(
@@ -192,10 +192,10 @@ impl Session {
         let found = match refused {
             Some(failure) => operations.iter().map(|_| Err(failure.clone())).collect(),
             None => {
-                let limits = self.limits();
-                let mut caller = self.caller(tables.schema_versions.clone(), &limits);
-                caller.catalog_version = tables.catalog_version;
-                key_operation::run_apart(&caller, &tables.on, operations).await
+                let deadline = self.deadline();
+                let mut context = self.statement_context(tables.schema_versions.clone(), &deadline);
+                context.catalog_version = tables.catalog_version;
+                key_operation::run_apart(&context, &tables.on, operations).await
             }
         };
         if let Some(failure) = found.iter().find_map(|found| found.as_ref().err()) {
@@ -218,20 +218,20 @@ impl Session {
         let running = self.activity().run(command, &Arc::default());
         let run = async {
             tables.check(writes)?;
-            let limits = self.limits();
-            let mut caller = self.caller(tables.schema_versions.clone(), &limits);
-            caller.catalog_version = tables.catalog_version;
+            let deadline = self.deadline();
+            let mut context = self.statement_context(tables.schema_versions.clone(), &deadline);
+            context.catalog_version = tables.catalog_version;
             if !writes {
-                caller.policies = self.preparing.policies.get();
-                let found = key_operation::look(&caller, &tables.on, operations).await;
+                context.policies = self.preparing.policies.get();
+                let found = key_operation::look(&context, &tables.on, operations).await;
                 if found.is_err() {
                     let tables = &tables.schema_versions;
-                    Box::pin(self.wait_for_policies(caller.policies, tables, &limits)).await?;
+                    Box::pin(self.wait_for_policies(context.policies, tables, &deadline)).await?;
                 }
                 return found;
             }
             self.check_writable(command)?;
-            key_operation::run(&caller, &tables.on, operations).await
+            key_operation::run(&context, &tables.on, operations).await
         };
         let run = run.await;
         if let Err(failure) = &run {

@@ -138,7 +138,7 @@ pub struct Session {
     /// Overrides that role while a `SECURITY DEFINER` routine runs.
     definer: routine::Definer,
     login: authority::Login,
-    place: Registered,
+    registered: Registered,
     /// Overrides `statement_timeout` for one statement, nanoseconds.
     pub timeout_ns: Option<u64>,
     /// The last statement asked all cores one question.
@@ -179,8 +179,8 @@ impl Session {
         let node = &worker.node;
         let claimant = Claimant::of_role(role);
         worker.runtime.work_for(claimant);
-        let place = node.sessions.enter(claimant, secret, |id| {
-            let (clock, logging) = (node.clock.clone(), node.facts.logging);
+        let registered = node.sessions.enter(claimant, secret, |id| {
+            let (clock, logging) = (node.clock.clone(), node.config.logging);
             Activity::new(
                 id,
                 (role, &worker.catalog.load().database()),
@@ -190,7 +190,7 @@ impl Session {
             )
         })?;
         if origin.client.is_some() {
-            place.cancel.attach_to_task();
+            registered.cancel.attach_to_task();
         } else {
             // It is registered, so `DROP DATABASE` either ends it or is seen here.
             crate::ddl::locks::check_not_dropped(worker)?;
@@ -201,7 +201,7 @@ impl Session {
             session_user: role.name.to_string(),
             database: worker.catalog.load().database().name.to_string(),
             server_version: settings::SERVER_VERSION.to_owned(),
-            process_id: place.id.0 as i32,
+            process_id: registered.id.0 as i32,
             style: settings.style().clone(),
             text: settings.text().clone(),
             path: settings.path().clone(),
@@ -210,7 +210,7 @@ impl Session {
             acts_for: None,
             trusted_owners: None,
         };
-        let locks = SessionLocks::new(node.clone(), worker.database(), place.id, claimant);
+        let locks = SessionLocks::new(node.clone(), worker.database(), registered.id, claimant);
         let is_read_only = node.is_following() || settings.follower_reads() != FollowerReads::Off;
         let mut session = Session {
             worker: worker.clone(),
@@ -230,7 +230,7 @@ impl Session {
                 is_confined: false,
                 event_depth: 0,
             },
-            place,
+            registered,
             timeout_ns: None,
             asked_all: Rc::default(),
             block: transaction::Block::default(),
@@ -287,7 +287,7 @@ impl Session {
             self.look_up_in(self.info.path.temporary.clone());
         }
         let application = self.settings.get("application_name").unwrap_or_default();
-        self.place.activity.set_application(&application);
+        self.registered.activity.set_application(&application);
         self.shared_settings = shown(&self.settings);
     }
 
@@ -304,16 +304,16 @@ impl Session {
 
     /// As the cancel key names the session.
     pub fn process(&self) -> u32 {
-        self.place.id.0 as u32
+        self.registered.id.0 as u32
     }
 
     /// The session's cancel flag, for a listener that notices that its client is gone.
     pub fn cancel(&self) -> &Arc<cancel::Cancel> {
-        &self.place.cancel
+        &self.registered.cancel
     }
 
     pub fn activity(&self) -> &Arc<Activity> {
-        &self.place.activity
+        &self.registered.activity
     }
 
     /// Prepares a text of the server, of at most one statement; `None` when it holds none.
@@ -494,7 +494,7 @@ impl Session {
         Counters::add(&counters.statements, 1);
         self.kept.counted.begin_statement();
         let mut span = self.trace_statement(&prepared.parsed);
-        let (limits, measurement) = (self.limits(), self.measure(prepared));
+        let (deadline, measurement) = (self.deadline(), self.measure(prepared));
         let running = self.activity().run(&prepared.parsed.text, parameters);
         let read = self
             .admit(&prepared.parsed.statement)
@@ -505,19 +505,19 @@ impl Session {
                 get,
                 columns,
             })) => {
-                let caller = self.planned_caller(schema_versions, &limits);
-                let read = std::pin::pin!(read::row(&caller, get));
-                match limits.guard(read).await.flatten() {
+                let context = self.planned_context(schema_versions, &deadline);
+                let read = std::pin::pin!(read::row(&context, get));
+                match deadline.guard(read).await.flatten() {
                     Ok(row) => Ok(Execution::row(columns, Tag::Rows("SELECT"), row)),
                     // The schema moved; the long way tries again.
                     Err(failure) if failure.retry() => {
-                        Box::pin(self.run_counted(prepared, parameters, limits)).await
+                        Box::pin(self.run_counted(prepared, parameters, deadline)).await
                     }
                     Err(failure) => Err(failure),
                 }
             }
             // On the heap, so that the read of a row is not moved about with room for the rest.
-            Ok(None) => Box::pin(self.run_counted(prepared, parameters, limits)).await,
+            Ok(None) => Box::pin(self.run_counted(prepared, parameters, deadline)).await,
             Err(failure) => Err(failure),
         };
         self.forget_preparing();
@@ -550,7 +550,7 @@ impl Session {
         }
         self.check_filled(bound)?;
         self.check_objects(bound)?;
-        let read = bound.row_read(parameters, node.facts.key_seed, node.facts.shards)?;
+        let read = bound.row_read(parameters, node.config.key_seed, node.config.shards)?;
         Ok(read.map(|get| RowRead {
             schema_versions: bound.schema_versions().clone(),
             get,
@@ -562,7 +562,7 @@ impl Session {
         &mut self,
         prepared: &Rc<Prepared>,
         parameters: &Arc<[Value]>,
-        limits: Deadline,
+        deadline: Deadline,
     ) -> Result<Execution> {
         let mut prepared = prepared.clone();
         for attempt in 0.. {
@@ -579,21 +579,21 @@ impl Session {
                 Kind::Utility
                     if let Statement::Transaction(control) = &prepared.parsed.statement =>
                 {
-                    return self.control(control, &limits).await;
+                    return self.control(control, &deadline).await;
                 }
                 // On the heap, so that a write is not moved about with room for these.
                 Kind::Utility => {
-                    return Box::pin(self.run_utility(&prepared, parameters, limits)).await;
+                    return Box::pin(self.run_utility(&prepared, parameters, deadline)).await;
                 }
                 Kind::Explain { bound, options } if options.analyze && bound.calls_routines() => {
-                    Box::pin(self.explain_calling(bound, *options, parameters, &limits)).await
+                    Box::pin(self.explain_calling(bound, *options, parameters, &deadline)).await
                 }
                 Kind::Explain { bound, options } => {
-                    Box::pin(self.explain(bound, *options, parameters, &limits)).await
+                    Box::pin(self.explain(bound, *options, parameters, &deadline)).await
                 }
                 Kind::Bound(bound) if bound.calls_routines() => {
                     let columns = prepared.columns.clone();
-                    Box::pin(self.run_calling(bound, columns, parameters, &limits)).await
+                    Box::pin(self.run_calling(bound, columns, parameters, &deadline)).await
                 }
                 Kind::Bound(bound) => {
                     let columns = prepared.columns.clone();
@@ -603,7 +603,7 @@ impl Session {
                         }
                         _ => None,
                     };
-                    self.run_bound(bound, columns, parameters, &limits, sequences.clone())
+                    self.run_bound(bound, columns, parameters, &deadline, sequences.clone())
                         .await
                         .map(|execution| execution.with_padding(padding))
                 }
@@ -612,14 +612,14 @@ impl Session {
                 // The schema moved under the plan; a write has its own, longer retry.
                 Err(failure) if failure.retry() && attempt < STATEMENT_RETRIES_MAX => {
                     Counters::add(&self.worker.node.counters.retries, 1);
-                    limits.check()?;
+                    deadline.check()?;
                     if failure.code() != SqlState::SerializationFailure {
                         return Err(failure);
                     }
                     let has_waited = match &prepared.kind {
                         Kind::Bound(bound) | Kind::Explain { bound, .. } => {
                             let tables = bound.schema_versions();
-                            Box::pin(self.wait_for_policies(policies, tables, &limits)).await?
+                            Box::pin(self.wait_for_policies(policies, tables, &deadline)).await?
                         }
                         Kind::Utility => false,
                     };
@@ -627,7 +627,7 @@ impl Session {
                     if !has_waited && (self.worker.node.is_following() || failure.needs_new_plan())
                     {
                         let later = follower::later_catalog(&self.worker, prepared.catalog_version);
-                        Box::pin(limits.guard(later)).await?;
+                        Box::pin(deadline.guard(later)).await?;
                     }
                     if !has_waited && prepared.catalog_version == self.catalog_version() {
                         return Err(failure);
@@ -661,7 +661,7 @@ impl Session {
     /// Fails with 40001 in a transaction that cannot see the rows of one of the collections.
     fn check_filled(&self, bound: &Bound) -> Result<()> {
         match self.transaction() {
-            Some(open) => open.check_filled(bound.schema_versions()),
+            Some(transaction) => transaction.check_filled(bound.schema_versions()),
             None => Ok(()),
         }
     }
@@ -681,14 +681,14 @@ impl Session {
         bound: &Arc<Bound>,
         columns: Option<Arc<[ResultColumn]>>,
         parameters: &Arc<[Value]>,
-        limits: &Deadline,
+        deadline: &Deadline,
         sequences: Option<Arc<Calls>>,
     ) -> Result<Execution> {
         if let Some(calls) = sequences.as_ref().filter(|_| bound.notifies())
             && !calls.notifications.is_open()
         {
-            let run = self.run_bound(bound, columns, parameters, limits, sequences.clone());
-            return Box::pin(self.run_notifying(run, calls, limits)).await;
+            let run = self.run_bound(bound, columns, parameters, deadline, sequences.clone());
+            return Box::pin(self.run_notifying(run, calls, deadline)).await;
         }
         self.check_filled(bound)?;
         if bound
@@ -697,28 +697,29 @@ impl Session {
             .any(|(id, _)| *id == system::AUDIT)
         {
             // On a full disk it shows what is sealed.
-            let _ = Box::pin(limits.guard(audit::seal(&self.worker))).await?;
+            let _ = Box::pin(deadline.guard(audit::seal(&self.worker))).await?;
         }
         if bound.shows_row_counts() {
-            Box::pin(limits.guard(self.count_rows())).await?;
+            Box::pin(deadline.guard(self.count_rows())).await?;
         }
         let writes = bound.writes_before();
         if !writes.is_empty() {
-            let run = self.run_writable_cte(bound, &writes, columns, parameters, limits, sequences);
+            let run =
+                self.run_writable_cte(bound, &writes, columns, parameters, deadline, sequences);
             return Box::pin(run).await;
         }
         let mut environment = self.environment();
         environment.sequences = sequences.clone().map(|calls| calls as _);
         // As of now, when the statement is known to fit it.
         let catalog_version = self.catalog_version();
-        let planner = self.planner(bound, parameters, limits, sequences.as_ref());
+        let planner = self.planner(bound, parameters, deadline, sequences.as_ref());
         let plan = planner.plan(&environment).await?;
         let again = async || planner.plan_again(&environment).await;
-        let mut caller = self.planned_caller(bound.schema_versions().clone(), limits);
-        caller.sequences.clone_from(&sequences);
-        caller.catalog_version = catalog_version;
+        let mut context = self.planned_context(bound.schema_versions().clone(), deadline);
+        context.sequences.clone_from(&sequences);
+        context.catalog_version = catalog_version;
         if let Some(calls) = sequences.as_ref().filter(|_| bound.takes_locks()) {
-            let run = self.run_locking(caller, plan, again, columns, calls);
+            let run = self.run_locking(context, plan, again, columns, calls);
             return Box::pin(run).await;
         }
         match plan {
@@ -726,29 +727,29 @@ impl Session {
                 let tag = write.command;
                 self.check_may_write(&write)?;
                 let again = async || written_again(again().await?);
-                let done = write::write(&caller, *write, again).await?;
+                let done = write::write(&context, *write, again).await?;
                 Ok(self.written(tag, columns, done))
             }
             Plan::Lock(lock) => {
                 self.check_writable("SELECT FOR UPDATE")?;
                 let columns = columns.unwrap_or_else(|| Vec::new().into());
-                let done = Box::pin(write::row_locks::select(&caller, &lock)).await?;
-                caller.wait_for_sequences().await?;
+                let done = Box::pin(write::row_locks::select(&context, &lock)).await?;
+                context.wait_for_sequences().await?;
                 let execution = Execution::ready(columns, Tag::Rows("SELECT"), done.returning);
                 Ok(execution.with_memory(done.memory))
             }
             plan => {
                 let columns = columns.unwrap_or_else(|| Vec::new().into());
-                let cursor = caller.command.as_ref().map(Command::cursor);
+                let cursor = context.command.as_ref().map(Command::cursor);
                 let mut rows = match self.preparing.is_export {
-                    true => Box::pin(export::start(caller, plan, &columns)).await?,
-                    false => Box::pin(read::start(caller, plan)).await?,
+                    true => Box::pin(export::start(context, plan, &columns)).await?,
+                    false => Box::pin(read::start(context, plan)).await?,
                 };
                 if let Some(calls) = sequences.clone() {
                     rows = calls.before(rows, self.worker.clone());
                 }
                 let tag = Tag::Rows("SELECT");
-                let execution = Execution::streaming(columns, tag, limits.clone(), rows);
+                let execution = Execution::streaming(columns, tag, deadline.clone(), rows);
                 Ok(execution.with_cursor(cursor))
             }
         }
@@ -780,7 +781,7 @@ impl Session {
     /// The catalog, with what the session's transaction has changed in it.
     pub fn catalog(&self) -> Arc<Snapshot> {
         let catalog = match self.transaction() {
-            Some(open) => open.catalog(),
+            Some(transaction) => transaction.catalog(),
             None => self.worker.catalog.load(),
         };
         Arc::new(catalog.along(&self.info.path, self.info.role))
@@ -789,7 +790,7 @@ impl Session {
     /// Changes whenever [`Session::catalog`] does.
     pub fn catalog_version(&self) -> u64 {
         match self.transaction() {
-            Some(open) => open.catalog_version(),
+            Some(transaction) => transaction.catalog_version(),
             None => self.worker.catalog.version(),
         }
     }
@@ -809,8 +810,8 @@ impl Session {
     fn environment(&self) -> Environment {
         let mut environment = self.worker.environment(&self.info);
         self.confine_sessions(&mut environment.sessions);
-        if let Some(open) = self.transaction() {
-            environment.now_us = open.now_us;
+        if let Some(transaction) = self.transaction() {
+            environment.now_us = transaction.now_us;
             environment.trigger_depth = self.inner.trigger_depth();
             environment.statement_us = self.inner.statement_us(environment.statement_us);
         }
@@ -818,27 +819,30 @@ impl Session {
     }
 
     /// Begins a statement, of the session's transaction if there is one.
-    pub(crate) fn caller(
+    pub(crate) fn statement_context(
         &self,
         schema_versions: SchemaVersions,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> StatementContext {
         self.asked_all.set(false);
-        let patience = self.settings.patience();
-        let next = || self.transaction().map(|open| open.command(patience));
+        let lock_timeouts = self.settings.lock_timeouts();
+        let next = || {
+            self.transaction()
+                .map(|transaction| transaction.command(lock_timeouts))
+        };
         StatementContext {
             worker: self.worker.clone(),
             info: self.info.clone(),
             settings: self.shared_settings.clone(),
-            session: self.place.id,
+            session: self.registered.id,
             actor: self.actor(),
-            limits: limits.clone(),
+            deadline: deadline.clone(),
             schema_versions,
             catalog_version: self.catalog_version(),
             policies: Epoch::UNCHECKED,
             asked_all: self.asked_all.clone(),
             command: self.inner.reads_as().or_else(next),
-            patience,
+            lock_timeouts,
             accuracy: self.settings.accuracy(),
             isolation: self.settings.isolation(),
             shared: None,

@@ -18,7 +18,7 @@ use crate::transaction::sequence_calls::Calls;
 
 impl Session {
     pub fn listener(&self) -> &Arc<Listener> {
-        &self.place.listener
+        &self.registered.listener
     }
 
     /// Whether its client is to get notifications now. They are held back during a transaction.
@@ -30,7 +30,7 @@ impl Session {
         &self,
         statement: &NotificationStatement,
         tag: &'static str,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         let queue = |outbox: &Outbox, command| match statement {
             NotificationStatement::Notify { channel, payload } => {
@@ -51,7 +51,7 @@ impl Session {
                 outbox.subscribe(command, self.listener(), unlisten)
             }
         };
-        self.queue_for_commit(limits, queue).await?;
+        self.queue_for_commit(deadline, queue).await?;
         Ok(Execution::done(Tag::Plain(tag)))
     }
 
@@ -60,7 +60,7 @@ impl Session {
         &self,
         run: impl Future<Output = Result<Execution>>,
         calls: &Calls,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         calls.notifications.open(self.account());
         let mut execution = run.await?;
@@ -68,23 +68,23 @@ impl Session {
         // A write that has committed by itself has sent them already.
         let all = calls.notifications.take();
         let queue = |outbox: &Outbox, command| outbox.notify(command, all, || self.account());
-        self.queue_for_commit(limits, queue).await?;
+        self.queue_for_commit(deadline, queue).await?;
         Ok(execution)
     }
 
     /// Calls `queue` as a command of the session's transaction, or of one that commits at once.
     async fn queue_for_commit(
         &self,
-        limits: &Deadline,
+        deadline: &Deadline,
         queue: impl FnOnce(&Outbox, CommandNumber) -> Result<()>,
     ) -> Result<()> {
-        let caller = self.caller([].into(), limits);
-        if let Some(open) = self.transaction() {
-            let command = open.command(caller.patience);
-            return queue(&open.outbox, command.within.command);
+        let context = self.statement_context([].into(), deadline);
+        if let Some(transaction) = self.transaction() {
+            let command = transaction.command(context.lock_timeouts);
+            return queue(&transaction.outbox, command.transaction_ref.command);
         }
-        let open = Transaction::new(&self.worker, Isolation::ReadCommitted);
-        queue(&open.outbox, 1)?;
-        open.commit(&caller).await
+        let transaction = Transaction::new(&self.worker, Isolation::ReadCommitted);
+        queue(&transaction.outbox, 1)?;
+        transaction.commit(&context).await
     }
 }

@@ -16,14 +16,14 @@ impl Session {
     }
 
     /// The context of that plan.
-    pub(super) fn planned_caller(
+    pub(super) fn planned_context(
         &self,
         tables: SchemaVersions,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> StatementContext {
-        let mut caller = self.caller(tables, limits);
-        caller.policies = self.preparing.policies.get();
-        caller
+        let mut context = self.statement_context(tables, deadline);
+        context.policies = self.preparing.policies.get();
+        context
     }
 
     /// Whether a commit has changed the row policies of these tables since `seen`. Waits for its catalog.
@@ -31,12 +31,12 @@ impl Session {
         &self,
         seen: Epoch,
         tables: &SchemaVersions,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<bool> {
         let (changes, ids) = (&self.worker.node.policy_changes, tables.iter());
         let ids = ids.map(|(id, _)| *id);
         let has_changed = changes.has_changed(seen, ids.clone());
-        limits.guard(changes.until_settled(ids)).await?;
+        deadline.guard(changes.until_settled(ids)).await?;
         Ok(has_changed)
     }
 }

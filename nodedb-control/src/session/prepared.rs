@@ -73,7 +73,7 @@ impl Session {
         &mut self,
         text: &str,
         statement: &PreparedStatement,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         match statement {
             PreparedStatement::Prepare {
@@ -148,8 +148,8 @@ impl Session {
                     return Err(Failure::new(SqlState::SyntaxError, message)
                         .with_detail(format!("Expected {wanted} parameters but got {given}.")));
                 }
-                let values = self.arguments(&prepared, arguments, limits).await?;
-                let run = self.run_counted(&prepared, &values, limits.clone());
+                let values = self.arguments(&prepared, arguments, deadline).await?;
+                let run = self.run_counted(&prepared, &values, deadline.clone());
                 Box::pin(run).await
             }
         }
@@ -160,7 +160,7 @@ impl Session {
         &mut self,
         prepared: &Prepared,
         arguments: &[ast::Expr],
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Arc<[Value]>> {
         if arguments.is_empty() {
             return Ok(Arc::default());
@@ -180,7 +180,7 @@ impl Session {
         );
         let query = self.prepare(&Arc::new(query.statement()?), &[]).await?;
         let none = Arc::default();
-        let run = Box::pin(self.run_counted(&query, &none, limits.clone()));
+        let run = Box::pin(self.run_counted(&query, &none, deadline.clone()));
         let rows = run.await?.collect().await?;
         let row = rows.first().filter(|row| row.num_rows() == 1);
         let row: &RecordBatch = row.ok_or_else(|| Failure::internal("values without a row"))?;

@@ -224,8 +224,8 @@ async fn run_deletion(
 ) -> Result<()> {
     session.begin_block(Modes::default())?;
     let deleted = async {
-        let caller = session.caller([].into(), &session.limits());
-        table::share(&caller, table.id).await?;
+        let context = session.statement_context([].into(), &session.deadline());
+        table::share(&context, table.id).await?;
         if session.catalog().collection_by_id(table.id) != Some(table) {
             return Err(super::maintenance::table_changed());
         }

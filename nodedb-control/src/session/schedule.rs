@@ -325,7 +325,7 @@ impl Session {
         if ["CALL", "DO"].contains(&parsed.syntax.tag) {
             // As an inner statement, it may end the transaction.
             let _running = self.activity().run(&parsed.text, &none);
-            let _nested = self.enter_routine(&self.limits(), None)?;
+            let _nested = self.enter_routine(&self.deadline(), None)?;
             self.inner.claim.replace(Some(claim));
             self.inner.pass_commit(true);
             return drain(self.run_inner(&prepared, &none).await?).await;

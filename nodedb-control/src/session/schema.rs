@@ -41,21 +41,21 @@ impl Session {
     pub(super) async fn change_schema<T>(
         &self,
         tag: &'static str,
-        limits: &Deadline,
+        deadline: &Deadline,
         task: impl FnOnce(DdlContext, Stop) -> T + Clone + 'static,
     ) -> Result<Execution>
     where
         T: Future<Output = Result<Outcome>> + 'static,
     {
-        let caller = self.caller([].into(), limits);
-        self.schema_change(caller, tag, task).await
+        let context = self.statement_context([].into(), deadline);
+        self.schema_change(context, tag, task).await
     }
 
     /// Like [`Session::change_schema`] for a change that runs a query, which may call routines.
     async fn change_schema_calling<T>(
         &mut self,
         tag: &'static str,
-        limits: &Deadline,
+        deadline: &Deadline,
         task: impl FnOnce(DdlContext, Stop) -> T + Clone + 'static,
     ) -> Result<Execution>
     where
@@ -70,38 +70,37 @@ impl Session {
                     is_deferrable: None,
                 })?;
             }
-            let mut caller = session.caller([].into(), limits);
-            let requests = caller.open_channel();
-            let change = session.schema_change(caller, tag, task);
-            session.serving(requests, limits, change).await
+            let mut context = session.statement_context([].into(), deadline);
+            let requests = context.open_channel();
+            let change = session.schema_change(context, tag, task);
+            session.serving(requests, deadline, change).await
         };
-        self.in_transaction(limits, run).await
+        self.in_transaction(deadline, run).await
     }
 
     /// The change, as a future that does not borrow the session.
     pub(super) fn schema_change<T>(
         &self,
-        mut caller: StatementContext,
+        mut context: StatementContext,
         tag: &'static str,
         task: impl FnOnce(DdlContext, Stop) -> T + Clone + 'static,
     ) -> LocalBoxFuture<'static, Result<Execution>>
     where
         T: Future<Output = Result<Outcome>> + 'static,
     {
-        let limits = caller.limits.clone();
-        let is_alone = caller.command.is_none();
-        let command = match caller.command.take() {
+        let deadline = context.deadline.clone();
+        let is_alone = context.command.is_none();
+        let command = match context.command.take() {
             Some(command) => command,
-            None => {
-                Transaction::new(&caller.worker, Isolation::ReadCommitted).command(caller.patience)
-            }
+            None => Transaction::new(&context.worker, Isolation::ReadCommitted)
+                .command(context.lock_timeouts),
         };
-        let open = command.open.clone();
-        let by = By::new(caller.clone(), self.activity());
+        let transaction = command.transaction.clone();
+        let by = By::new(context.clone(), self.activity());
         let undo_point = command.cursor();
         let is_loading = self.is_loading();
         let once = async move |ddl: &DdlContext, stop: &mut Stop| {
-            let before = ddl.command.open.catalog();
+            let before = ddl.command.transaction.catalog();
             let done = match task.clone()(ddl.clone(), stop.clone()).await? {
                 skipped @ Outcome::Skipped(_) => return Ok(skipped),
                 done => done.into_notices(),
@@ -113,18 +112,20 @@ impl Session {
             Ok(Outcome::noted([done, paused].concat()))
         };
         let whole = move |_, mut stop: Stop| async move {
-            let changed = attempt::run(caller.clone(), command, &mut stop, once).await;
+            let changed = attempt::run(context.clone(), command, &mut stop, once).await;
             match &changed {
                 // What it has done before it was skipped goes.
-                Ok(Outcome::Skipped(_)) if !is_alone => open.undo(&undo_point, false).await?,
+                Ok(Outcome::Skipped(_)) if !is_alone => {
+                    transaction.undo(&undo_point, false).await?
+                }
                 _ if !is_alone => {}
-                Ok(Outcome::Done | Outcome::Noted(_)) => open.commit(&caller).await?,
-                _ => open.roll_back().await,
+                Ok(Outcome::Done | Outcome::Noted(_)) => transaction.commit(&context).await?,
+                _ => transaction.roll_back().await,
             }
             changed
         };
         let worker = self.worker.clone();
-        Box::pin(async move { Session::change(&worker, tag, &limits, is_loading, whole).await })
+        Box::pin(async move { Session::change(&worker, tag, &deadline, is_loading, whole).await })
     }
 
     /// Whether a superuser has turned `check_function_bodies` off, as dumps do. Definitions then get more room and time,
@@ -141,7 +142,7 @@ impl Session {
     pub(super) async fn change<T>(
         worker: &Rc<Worker>,
         tag: &'static str,
-        limits: &Deadline,
+        deadline: &Deadline,
         is_loading: bool,
         task: impl FnOnce(Rc<Worker>, Stop) -> T,
     ) -> Result<Execution>
@@ -152,7 +153,7 @@ impl Session {
         let factor = if is_loading { LOADING_TIME_FACTOR } else { 1 };
         let task = offload::with_longer_scopes(factor, Box::pin(task(worker.clone(), stop)));
         let mut change = runtime::spawn(&*worker.runtime, task);
-        let outcome = match limits.guard(&mut change).await {
+        let outcome = match deadline.guard(&mut change).await {
             Ok(outcome) => outcome,
             Err(why) => {
                 stopper.stop(why);
@@ -179,7 +180,7 @@ impl Session {
         &mut self,
         statement: &SchemaStatement,
         (prepared, parameters): (&Prepared, &Arc<[Value]>),
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         let tag = prepared.parsed.syntax.tag;
         let mut statement = self.with_temporary_name(statement.clone())?;
@@ -202,16 +203,16 @@ impl Session {
                     database::Action::Create(_) | database::Action::Drop { .. }
                 ) =>
             {
-                Box::pin(self.create_or_drop_database(of, tag, limits)).await?
+                Box::pin(self.create_or_drop_database(of, tag, deadline)).await?
             }
             SchemaStatement::CreateTable(table) if !parameters.is_empty() => {
                 Box::pin(self.create_table_of_variables(table, prepared, parameters)).await?
             }
             SchemaStatement::CreateTable(table) if table.query.is_some() => {
-                self.create_table_as(table, limits).await?
+                self.create_table_as(table, deadline).await?
             }
             SchemaStatement::CreateMaterializedView(view) => {
-                self.create_materialized(view, tag, limits).await?
+                self.create_materialized(view, tag, deadline).await?
             }
             // A default or a `USING` clause may call one.
             statement @ SchemaStatement::AlterTable(_)
@@ -220,22 +221,22 @@ impl Session {
                 let task = move |ddl, mut stop| async move {
                     statement::run(&ddl, statement, &mut stop).await
                 };
-                Box::pin(self.change_schema_calling(tag, limits, task)).await?
+                Box::pin(self.change_schema_calling(tag, deadline, task)).await?
             }
             statement @ SchemaStatement::Truncate { .. } => {
-                Box::pin(self.truncate(statement, tag, limits)).await?
+                Box::pin(self.truncate(statement, tag, deadline)).await?
             }
             SchemaStatement::Refresh(view) => {
                 let task = move |ddl, mut stop| async move {
                     materialized::refresh(&ddl, &view, &mut stop).await
                 };
-                Box::pin(self.change_schema_calling(tag, limits, task)).await?
+                Box::pin(self.change_schema_calling(tag, deadline, task)).await?
             }
             statement => {
                 let task = move |ddl, mut stop| async move {
                     statement::run(&ddl, statement, &mut stop).await
                 };
-                self.change_schema(tag, limits, task).await?
+                self.change_schema(tag, deadline, task).await?
             }
         };
         if starts_later {
@@ -253,7 +254,7 @@ impl Session {
     async fn create_table_as(
         &mut self,
         mut plain: CreateTable,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         let skip = plain.if_not_exists;
         let Some(query) = plain.query.take() else {
@@ -275,7 +276,7 @@ impl Session {
             counted.set(rows);
             Ok(made)
         };
-        let change = self.change_schema_calling("CREATE TABLE AS", limits, task);
+        let change = self.change_schema_calling("CREATE TABLE AS", deadline, task);
         let mut done = Box::pin(change).await?;
         if done.notices.is_empty() && is_filled {
             done.tag = Tag::Changed("SELECT", rows.get());
@@ -290,7 +291,7 @@ impl Session {
         of: &Prepared,
         parameters: &Arc<[Value]>,
     ) -> Result<Execution> {
-        let (skip, with_data, limits) = (plain.if_not_exists, plain.with_data, self.limits());
+        let (skip, with_data, deadline) = (plain.if_not_exists, plain.with_data, self.deadline());
         let query = plain
             .query
             .take()
@@ -311,7 +312,9 @@ impl Session {
             table.access = ddl.access_of_new(ObjectKind::Table, table.name.schema());
             change::create_collection(&ddl, table, Vec::new(), skip, &mut stop).await
         };
-        let mut done = self.change_schema("CREATE TABLE AS", &limits, task).await?;
+        let mut done = self
+            .change_schema("CREATE TABLE AS", &deadline, task)
+            .await?;
         if done.notices.is_empty() && with_data {
             let insert = self.prepare_part(&insert, of).await?;
             if let Tag::Changed(_, rows) = self.run_inner(&insert, parameters).await?.tag {
@@ -325,7 +328,7 @@ impl Session {
         &mut self,
         view: CreateMaterializedView,
         tag: &'static str,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         let rows = Rc::new(Cell::new(None));
         let (counted, is_loading) = (rows.clone(), self.is_loading());
@@ -334,7 +337,7 @@ impl Session {
             counted.set(rows);
             Ok(made)
         };
-        let mut done = Box::pin(self.change_schema_calling(tag, limits, task)).await?;
+        let mut done = Box::pin(self.change_schema_calling(tag, deadline, task)).await?;
         if let Some(rows) = rows.get() {
             done.tag = Tag::Changed("SELECT", rows);
         }
@@ -342,9 +345,9 @@ impl Session {
     }
 
     /// `LOCK TABLE`. The modes up to that of writers are shared, and the stronger ones are exclusive.
-    pub(super) async fn lock_tables(&self, lock: &Lock, limits: &Deadline) -> Result<Execution> {
-        let mut caller = self.caller([].into(), limits);
-        let Some(command) = caller.command.clone() else {
+    pub(super) async fn lock_tables(&self, lock: &Lock, deadline: &Deadline) -> Result<Execution> {
+        let mut context = self.statement_context([].into(), deadline);
+        let Some(command) = context.command.clone() else {
             return Err(Failure::new(
                 SqlState::NoActiveTransaction,
                 "LOCK TABLE can only be used in transaction blocks",
@@ -354,7 +357,7 @@ impl Session {
             return Err(self.mode().refusal("LOCK TABLE in this mode"));
         }
         if lock.nowait {
-            caller.patience.lock_timeout_ns = Some(0);
+            context.lock_timeouts.lock_timeout_ns = Some(0);
         }
         let mut names = Vec::new();
         for (table, is_only) in &lock.tables {
@@ -373,9 +376,9 @@ impl Session {
             loop {
                 match lock.mode {
                     LockMode::AccessShare | LockMode::RowShare | LockMode::RowExclusive => {
-                        table::share(&caller, collection).await.map(drop)?;
+                        table::share(&context, collection).await.map(drop)?;
                     }
-                    _ => table::take(&caller, &command, collection).await?,
+                    _ => table::take(&context, &command, collection).await?,
                 }
                 // Another table may have taken its place meanwhile.
                 let now = find()?;

@@ -20,12 +20,12 @@ impl Session {
         prepared: &Prepared,
         set: &SetConfig,
         parameters: &Arc<[Value]>,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         let shape = nodedb_sql::build::cache_key(&set.arguments);
         let query = Parsed::new(&shape, Statement::Sql(Box::new(set.arguments.clone())));
         let query = self.prepare_part(&Arc::new(query), prepared).await?;
-        let given = Box::pin(self.run_counted(&query, parameters, limits.clone()));
+        let given = Box::pin(self.run_counted(&query, parameters, deadline.clone()));
         let given = given.await?.collect().await?;
         let given = given.first().filter(|row| row.num_rows() == 1);
         let given = given.ok_or_else(|| Failure::internal("arguments without a row"))?;

@@ -185,7 +185,7 @@ pub struct Settings {
     encoding: Encoding,
     text: TextSettings,
     path: Arc<SearchPath>,
-    patience: LockTimeouts,
+    lock_timeouts: LockTimeouts,
     accuracy: Accuracy,
     /// Overrides `vector_recall` and `hnsw.ef_search` for one request of the native protocol.
     pub requested_accuracy: Option<Accuracy>,
@@ -213,7 +213,7 @@ impl Settings {
             encoding: Encoding::default(),
             text: TextSettings::default(),
             path: Arc::default(),
-            patience: LockTimeouts::default(),
+            lock_timeouts: LockTimeouts::default(),
             accuracy: Accuracy::Recall(1.0),
             requested_accuracy: None,
             isolation: Isolation::default(),
@@ -419,7 +419,7 @@ impl Settings {
             self.accuracy = self.read_accuracy();
         }
         if ["lock_timeout", "deadlock_timeout"].contains(&definition.name) {
-            self.patience = LockTimeouts {
+            self.lock_timeouts = LockTimeouts {
                 lock_timeout_ns: self.duration_ns("lock_timeout"),
                 deadlock_after_ns: self.duration_ns("deadlock_timeout"),
             };
@@ -561,8 +561,8 @@ impl Settings {
     }
 
     /// How long statements wait for locks.
-    pub fn patience(&self) -> LockTimeouts {
-        self.patience
+    pub fn lock_timeouts(&self) -> LockTimeouts {
+        self.lock_timeouts
     }
 
     /// How exact nearest-neighbour searches are.

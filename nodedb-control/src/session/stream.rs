@@ -118,7 +118,7 @@ pub(super) async fn read(
     session: &Session,
     read: &StreamRead,
     parameters: &[Value],
-    limits: Deadline,
+    deadline: Deadline,
 ) -> Result<Execution> {
     let name = name::fold(&read.name)?;
     let number = |written: &Option<ast::Expr>, clause| match written {
@@ -128,7 +128,7 @@ pub(super) async fn read(
     let since = number(&read.since, "SINCE")?;
     let limit = number(&read.limit, "LIMIT")?;
     let opened = changes::Changes::open(session, &name, since.map(CommitTs), None);
-    let rows = limits.guard(opened).await??;
+    let rows = deadline.guard(opened).await??;
     let (shown, chosen) = (columns(read)?, chosen(read)?);
     let state = (rows, limit.unwrap_or(u64::MAX));
     let columns = shown.clone();
@@ -164,7 +164,7 @@ pub(super) async fn read(
     Ok(Execution::streaming(
         shown,
         tag,
-        limits,
+        deadline,
         batches.boxed_local(),
     ))
 }

@@ -76,7 +76,7 @@ impl Session {
     pub(super) fn begin_temporary(&mut self) -> Result<()> {
         self.check_not_isolated("a temporary object")?;
         if self.info.path.temporary.is_none() {
-            self.look_up_in(Some(temporary_schema(self.place.id.0)));
+            self.look_up_in(Some(temporary_schema(self.registered.id.0)));
         }
         Ok(())
     }
@@ -98,7 +98,7 @@ impl Session {
     }
 
     /// Carries out `ON COMMIT` in the transaction that is about to commit.
-    pub(super) async fn before_commit(&mut self, limits: &Deadline) -> Result<()> {
+    pub(super) async fn before_commit(&mut self, deadline: &Deadline) -> Result<()> {
         let catalog = self.catalog();
         let own = self.info.path.temporary.as_deref();
         let with = |what: AtCommit| -> Vec<RelationName> {
@@ -107,8 +107,8 @@ impl Session {
             all.map(|c| c.name.clone()).collect()
         };
         let (emptied, dropped) = (with(AtCommit::LosesRows), with(AtCommit::Goes));
-        let caller = self.caller([].into(), limits);
-        let Some(command) = caller.command.clone() else {
+        let context = self.statement_context([].into(), deadline);
+        let Some(command) = context.command.clone() else {
             return Ok(());
         };
         let (_stopper, mut stop) = stop::pair();
@@ -120,9 +120,9 @@ impl Session {
         let together = emptied.iter().any(is_referred);
         for name in emptied.iter().filter(|_| !together) {
             let delete = sql!("DELETE FROM {}", Sql::relation(name));
-            RunAs::role_of(&caller)
+            RunAs::role_of(&context)
                 .with_table(name)
-                .write(&caller, &delete, Vec::new(), &mut WholeStatement)
+                .write(&context, &delete, Vec::new(), &mut WholeStatement)
                 .await?;
         }
         if !together && dropped.is_empty() {
@@ -135,35 +135,36 @@ impl Session {
             }
             cascade::drop_all(ddl, &dropped, true, stop).await.map(drop)
         };
-        attempt::run(caller, command, &mut stop, task).await
+        attempt::run(context, command, &mut stop, task).await
     }
 
     /// Drops all that is temporary; `None` when nothing was ever made.
     pub(super) fn clear_temporary(&mut self) -> Option<impl Future<Output = ()> + use<>> {
         let schema = self.info.path.temporary.clone()?;
         self.at_commit = false;
-        let limits = Deadline {
+        let deadline = Deadline {
             cancel: Arc::new(Cancel::default()),
             deadline_ns: None,
             runtime: self.worker.runtime.clone(),
             pool: None,
             trace: None,
         };
-        let mut caller = self.caller([].into(), &limits);
-        (caller.command, caller.patience) = (None, LockTimeouts::default());
+        let mut context = self.statement_context([].into(), &deadline);
+        (context.command, context.lock_timeouts) = (None, LockTimeouts::default());
         Some(async move {
-            let open = Transaction::new(&caller.worker, Isolation::ReadCommitted);
-            let (command, (_stopper, mut stop)) = (open.command(caller.patience), stop::pair());
+            let transaction = Transaction::new(&context.worker, Isolation::ReadCommitted);
+            let (command, (_stopper, mut stop)) =
+                (transaction.command(context.lock_timeouts), stop::pair());
             let task = async |ddl: &DdlContext, stop: &mut Stop| {
                 cascade::drop_all(ddl, &contents(&ddl.catalog(), &schema), true, stop).await
             };
-            let cleared = match attempt::run(caller.clone(), command, &mut stop, task).await {
-                Ok(_) => open.commit(&caller).await,
+            let cleared = match attempt::run(context.clone(), command, &mut stop, task).await {
+                Ok(_) => transaction.commit(&context).await,
                 Err(failure) => Err(failure),
             };
             // What is left then goes with the next start.
             if cleared.is_err() {
-                open.roll_back().await;
+                transaction.roll_back().await;
             }
         })
     }

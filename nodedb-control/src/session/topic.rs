@@ -65,8 +65,8 @@ impl Publisher {
             }
         };
         // Messages without a key stay together, so those of one transaction keep their order.
-        let open = &self.command.open;
-        let own = open.id.0.to_le_bytes();
+        let transaction = &self.command.transaction;
+        let own = transaction.id.0.to_le_bytes();
         let partition = self
             .topic
             .partition_of(key.as_ref().map_or(&own[..], String::as_bytes));
@@ -78,9 +78,12 @@ impl Publisher {
             published_us: 0,
         };
         check_size(message.bytes())?;
-        open.deferred
-            .messages
-            .push(&self.account, self.command.within.command, self.id, message)
+        transaction.deferred.messages.push(
+            &self.account,
+            self.command.transaction_ref.command,
+            self.id,
+            message,
+        )
     }
 }
 
@@ -95,19 +98,19 @@ fn check_size(bytes: usize) -> Result<()> {
 
 impl Session {
     /// Begins a new command of the open transaction, also in a function that is not volatile.
-    pub(super) fn writing_caller(&self, limits: &Deadline) -> Result<StatementContext> {
-        let mut caller = self.caller([].into(), limits);
-        caller.command = Some(caller.require_command()?.again().at_newest());
-        Ok(caller)
+    pub(super) fn writing_context(&self, deadline: &Deadline) -> Result<StatementContext> {
+        let mut context = self.statement_context([].into(), deadline);
+        context.command = Some(context.require_command()?.again().at_newest());
+        Ok(context)
     }
 
     /// Locks a topic against `DROP` and `ALTER` until the transaction ends. Fails with 42501 without `INSERT`.
     pub(super) async fn publisher(
         &self,
         name: &RelationName,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Publisher> {
-        let caller = self.writing_caller(limits)?;
+        let context = self.writing_context(deadline)?;
         let mut locked = None;
         loop {
             let catalog = self.catalog();
@@ -115,7 +118,7 @@ impl Session {
             let topic = Topic::require(found)?;
             topic::check_privilege(&catalog, &self.who(), found, Privilege::Insert)?;
             if locked.replace(found.id) == Some(found.id) {
-                let command = caller.require_command()?.clone();
+                let command = context.require_command()?.clone();
                 return Ok(Publisher {
                     account: self.account(),
                     command,
@@ -123,7 +126,7 @@ impl Session {
                     topic,
                 });
             }
-            table::share(&caller, found.id).await?;
+            table::share(&context, found.id).await?;
         }
     }
 
@@ -132,7 +135,7 @@ impl Session {
         prepared: &Prepared,
         publish: &Publish,
         parameters: &Arc<[Value]>,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         let name = self.catalog().relation(&publish.topic)?;
         let query = Statement::Sql(Box::new(publish.messages.clone()));
@@ -159,9 +162,9 @@ impl Session {
         }
         let run = async |session: &mut Session, _| {
             // Before the query, which may have effects.
-            let mut publisher = session.publisher(&name, limits).await?;
+            let mut publisher = session.publisher(&name, deadline).await?;
             let mut rows =
-                Box::pin(session.run_counted(&query, parameters, limits.clone())).await?;
+                Box::pin(session.run_counted(&query, parameters, deadline.clone())).await?;
             // The routines of the query have run by now. Messages are queued in the order of their commands.
             publisher.command = publisher.command.again();
             let mut count = 0;
@@ -171,13 +174,13 @@ impl Session {
                     publisher.publish(row.pop().unwrap_or(Value::Null), value)?;
                     count += 1;
                     if count % parts::ROWS_AT_A_TIME as u64 == 0 {
-                        session.pace(limits).await?;
+                        session.pace(deadline).await?;
                     }
                 }
             }
             Ok(Execution::done(Tag::Changed("PUBLISH", count)))
         };
-        self.in_transaction(limits, run).await
+        self.in_transaction(deadline, run).await
     }
 }
 
@@ -305,11 +308,11 @@ async fn delete(
         is_read_only: None,
         is_deferrable: None,
     })?;
-    let caller = session.caller([].into(), &session.limits());
-    table::share(&caller, topic.id).await?;
+    let context = session.statement_context([].into(), &session.deadline());
+    table::share(&context, topic.id).await?;
     if session.catalog().collection_by_id(topic.id) != Some(topic) {
         return Ok(false);
     }
-    write::topic::trim(&caller, topic, partition, oldest).await?;
+    write::topic::trim(&context, topic, partition, oldest).await?;
     session.commit_block().await.map(|()| true)
 }

@@ -92,7 +92,7 @@ impl Session {
     ) -> Option<Span> {
         let (tracing, activity) = (&self.inner.tracing, self.activity());
         // The node's own sessions begin no traces, and a routine's statements belong to the span of their caller.
-        if activity.origin.client.is_none() || self.inner.limits().is_some() {
+        if activity.origin.client.is_none() || self.inner.deadline().is_some() {
             return None;
         }
         let of_transaction = tracing.of_transaction.get();

@@ -31,7 +31,7 @@ const NATIVE_HINT: &str = "The SDK's Client::transaction does it; psql takes the
 #[derive(Default)]
 pub(super) struct Block {
     /// `None` outside of one, and in one that has failed for good.
-    open: Option<Rc<Transaction>>,
+    transaction: Option<Rc<Transaction>>,
     has_failed: bool,
     /// The client has not begun it: it is made of the statements of one message.
     is_implicit: bool,
@@ -71,7 +71,7 @@ impl Session {
     pub fn status(&self) -> Status {
         match &self.block {
             block if block.has_failed => Status::Failed,
-            block if block.open.is_some() && !block.is_implicit => Status::InTransaction,
+            block if block.transaction.is_some() && !block.is_implicit => Status::InTransaction,
             _ => Status::Idle,
         }
     }
@@ -91,7 +91,7 @@ impl Session {
 
     /// Whether statements run in a transaction that goes on after them.
     pub fn is_in_transaction(&self) -> bool {
-        self.block.open.is_some() || self.block.has_failed
+        self.block.transaction.is_some() || self.block.has_failed
     }
 
     /// The same for a transaction that ends with the message.
@@ -100,7 +100,7 @@ impl Session {
     }
 
     pub(super) fn transaction(&self) -> Option<&Rc<Transaction>> {
-        self.block.open.as_ref()
+        self.block.transaction.as_ref()
     }
 
     /// Whether the statements of a text are to be one transaction: there are several, and one of them
@@ -150,8 +150,8 @@ impl Session {
     /// A commit that is no statement.
     async fn commit_traced(&mut self) -> Result<()> {
         let span = self.trace_command("COMMIT");
-        let limits = self.limits();
-        let committed = self.commit(&limits).await;
+        let deadline = self.deadline();
+        let committed = self.commit(&deadline).await;
         if let (Some(mut span), Err(failure)) = (span, &committed) {
             span.fail(failure);
         }
@@ -161,10 +161,10 @@ impl Session {
     /// Writes rows of a system collection as a statement of the transaction; gives the number of those
     /// that changed.
     pub async fn write_system(&self, collection: CollectionId, rows: Vec<RowWrite>) -> Result<u64> {
-        let limits = self.limits();
-        let caller = self.caller([].into(), &limits);
-        match &caller.command {
-            Some(command) => write::write_system(&caller, command, collection, rows).await,
+        let deadline = self.deadline();
+        let context = self.statement_context([].into(), &deadline);
+        match &context.command {
+            Some(command) => write::write_system(&context, command, collection, rows).await,
             None => Err(Failure::internal("there is no transaction to write in")),
         }
     }
@@ -191,9 +191,13 @@ impl Session {
             return;
         }
         self.block.has_failed = true;
-        let keeps = self.block.open.as_ref().is_some_and(|o| o.has_savepoints());
-        if !keeps && let Some(open) = self.block.open.take() {
-            open.abort_later();
+        let keeps = self
+            .block
+            .transaction
+            .as_ref()
+            .is_some_and(|o| o.has_savepoints());
+        if !keeps && let Some(transaction) = self.block.transaction.take() {
+            transaction.abort_later();
         }
     }
 
@@ -247,7 +251,7 @@ impl Session {
         let isolation = modes.isolation.unwrap_or(self.settings.isolation());
         let read_only = self.settings.is_read_only();
         self.block = Block {
-            open: Some(Transaction::block(&self.worker, isolation, self.account())),
+            transaction: Some(Transaction::block(&self.worker, isolation, self.account())),
             is_read_only: modes.is_read_only.unwrap_or(read_only),
             isolation,
             is_deferrable: modes
@@ -256,14 +260,18 @@ impl Session {
             settings: Some(self.settings.clone()),
             ..Block::default()
         };
-        let txn = self.block.open.as_ref().map(|open| open.id);
+        let txn = self
+            .block
+            .transaction
+            .as_ref()
+            .map(|transaction| transaction.id);
         self.locks.owner.set_txn(txn);
         self.show_modes();
     }
 
     /// `SHOW transaction_isolation` and the other modes.
     fn show_modes(&mut self) {
-        if self.block.open.is_some() {
+        if self.block.transaction.is_some() {
             self.settings.show_transaction(Some(self.modes()));
         }
     }
@@ -276,8 +284,8 @@ impl Session {
         }
         self.named.end_transaction(undoes);
         self.locks.owner.set_txn(None);
-        if let Some(open) = block.open {
-            open.abort_later();
+        if let Some(transaction) = block.transaction {
+            transaction.abort_later();
         }
         if undoes {
             if let Some(settings) = block.settings {
@@ -296,35 +304,37 @@ impl Session {
         }
     }
 
-    pub(super) async fn commit(&mut self, limits: &Deadline) -> Result<()> {
+    pub(super) async fn commit(&mut self, deadline: &Deadline) -> Result<()> {
         let has_triggers = self
             .transaction()
-            .is_some_and(|open| open.deferred.has_triggers());
-        if has_triggers && let Err(failure) = Box::pin(self.run_deferred(true, limits)).await {
+            .is_some_and(|transaction| transaction.deferred.has_triggers());
+        if has_triggers && let Err(failure) = Box::pin(self.run_deferred(true, deadline)).await {
             self.roll_back().await;
             return Err(redacted(&self.catalog(), self.info.role, failure));
         }
         // After the triggers, which may read and create temporary tables.
         if self.at_commit
-            && let Err(failure) = Box::pin(self.before_commit(limits)).await
+            && let Err(failure) = Box::pin(self.before_commit(deadline)).await
         {
             self.roll_back().await;
             return Err(failure);
         }
         if self
             .transaction()
-            .is_some_and(|open| !open.deferred.messages.is_empty())
-            && let Err(failure) =
-                Box::pin(write::topic::append(&self.caller([].into(), limits))).await
+            .is_some_and(|transaction| !transaction.deferred.messages.is_empty())
+            && let Err(failure) = Box::pin(write::topic::append(
+                &self.statement_context([].into(), deadline),
+            ))
+            .await
         {
             self.roll_back().await;
             return Err(failure.without_retry());
         }
-        let committed = match self.block.open.clone() {
-            Some(open) => {
-                let mut caller = self.caller([].into(), limits);
-                caller.command = None;
-                open.commit(&caller).await
+        let committed = match self.block.transaction.clone() {
+            Some(transaction) => {
+                let mut context = self.statement_context([].into(), deadline);
+                context.command = None;
+                transaction.commit(&context).await
             }
             None => Ok(()),
         };
@@ -336,8 +346,8 @@ impl Session {
     }
 
     async fn roll_back(&mut self) {
-        if let Some(open) = self.block.open.clone() {
-            Box::pin(open.roll_back()).await;
+        if let Some(transaction) = self.block.transaction.clone() {
+            Box::pin(transaction.roll_back()).await;
         }
         self.leave(true);
     }
@@ -387,7 +397,7 @@ impl Session {
     pub(super) async fn control(
         &mut self,
         control: &Control,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         self.check_protocol(control)?;
         let is_explicit = self.is_in_transaction() && !self.block.is_implicit;
@@ -422,7 +432,7 @@ impl Session {
                 let commits = matches!(control, Control::Commit { .. });
                 let commits = commits && !self.block.has_failed;
                 match commits {
-                    true => self.commit(limits).await?,
+                    true => self.commit(deadline).await?,
                     false => self.roll_back().await,
                 }
                 if *chain {
@@ -441,7 +451,7 @@ impl Session {
                 "RELEASE"
             }
             Control::RollbackTo(name) => {
-                if is_explicit && self.block.open.is_none() {
+                if is_explicit && self.block.transaction.is_none() {
                     return Err(Failure::new(
                         SqlState::InvalidSavepoint,
                         format!("savepoint \"{name}\" does not exist"),
@@ -464,7 +474,7 @@ impl Session {
             } => {
                 match self.is_in_transaction() {
                     true => {
-                        Box::pin(self.set_constraints(names, *are_deferred, limits)).await?;
+                        Box::pin(self.set_constraints(names, *are_deferred, deadline)).await?;
                     }
                     false => notices.push(no_transaction("SET CONSTRAINTS")),
                 }
@@ -496,8 +506,8 @@ impl Session {
     }
 
     fn require_transaction(&self) -> Result<&Rc<Transaction>> {
-        let open = self.transaction();
-        open.ok_or_else(|| Failure::internal("a savepoint outside of a transaction"))
+        let transaction = self.transaction();
+        transaction.ok_or_else(|| Failure::internal("a savepoint outside of a transaction"))
     }
 
     /// Sets a savepoint in the open transaction.
@@ -530,8 +540,8 @@ impl Session {
 
     /// Undoes everything since the newest savepoint of this name, which stays.
     pub(super) async fn roll_back_to(&mut self, name: &str) -> Result<()> {
-        let open = self.require_transaction()?.clone();
-        let from = open.roll_back_to(name).await?;
+        let transaction = self.require_transaction()?.clone();
+        let from = transaction.roll_back_to(name).await?;
         self.named.undo(from);
         let savepoints = &mut self.block.savepoints;
         if let Some(at) = savepoints.iter().rposition(|s| s.name == *name) {
@@ -552,7 +562,7 @@ impl Session {
         &mut self,
         commits: bool,
         chain: bool,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<()> {
         if self.require_transaction()?.has_savepoints() {
             let what = if commits { "commit" } else { "roll back" };
@@ -569,7 +579,7 @@ impl Session {
         };
         let mut ended = Ok(());
         match commits {
-            true => ended = self.commit(limits).await,
+            true => ended = self.commit(deadline).await,
             false => self.roll_back().await,
         }
         self.begin(modes);
@@ -605,7 +615,7 @@ impl Session {
         &mut self,
         names: &[String],
         are_deferred: bool,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<()> {
         let catalog = self.catalog();
         let all = || {
@@ -645,18 +655,24 @@ impl Session {
             }
         }
         let names = &with_those_of_partitions(&catalog, names);
-        let caller = self.caller([].into(), limits);
-        if let Some(command) = &caller.command {
-            let deferred = &command.open.deferred;
-            deferred.set_mode(&caller, command.within.command, names, are_deferred)?;
+        let context = self.statement_context([].into(), deadline);
+        if let Some(command) = &context.command {
+            let deferred = &command.transaction.deferred;
+            deferred.set_mode(
+                &context,
+                command.transaction_ref.command,
+                names,
+                are_deferred,
+            )?;
         }
-        Box::pin(self.run_deferred(false, limits)).await
+        Box::pin(self.run_deferred(false, deadline)).await
     }
 
     /// The transaction that the client has begun; 25P01 when there is none.
     fn block_for(&self, what: &str) -> Result<&Rc<Transaction>> {
-        let open = self.block.open.as_ref();
-        open.filter(|_| !self.block.is_implicit)
+        let transaction = self.block.transaction.as_ref();
+        transaction
+            .filter(|_| !self.block.is_implicit)
             .ok_or_else(|| no_transaction(what))
     }
 
@@ -683,11 +699,11 @@ impl Session {
 
     /// Fails with 25001 unless the transaction is still at its beginning.
     fn check_may_become_writable(&self) -> Result<()> {
-        let message = match &self.block.open {
-            Some(open) if open.has_savepoints() => {
+        let message = match &self.block.transaction {
+            Some(transaction) if transaction.has_savepoints() => {
                 "cannot set transaction read-write mode inside a read-only transaction"
             }
-            Some(open) if open.last_command() > 0 => {
+            Some(transaction) if transaction.last_command() > 0 => {
                 "transaction read-write mode must be set before any query"
             }
             _ => return Ok(()),
@@ -696,8 +712,8 @@ impl Session {
     }
 
     pub(super) fn shape(&mut self, modes: &Modes) -> Result<()> {
-        if let (Some(isolation), Some(open)) = (modes.isolation, &self.block.open) {
-            open.set_isolation(isolation)?;
+        if let (Some(isolation), Some(transaction)) = (modes.isolation, &self.block.transaction) {
+            transaction.set_isolation(isolation)?;
             self.block.isolation = isolation;
         }
         if let Some(read_only) = modes.is_read_only {

@@ -32,7 +32,7 @@ impl Session {
         &mut self,
         statement: SchemaStatement,
         tag: &'static str,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         let SchemaStatement::Truncate {
             tables, cascade, ..
@@ -51,19 +51,19 @@ impl Session {
         let empty =
             move |ddl, mut stop| async move { statement::run(&ddl, statement, &mut stop).await };
         let run = async |session: &mut Session, _| {
-            session.change_schema(tag, limits, lock).await?;
+            session.change_schema(tag, deadline, lock).await?;
             let (named, all) = locked.take();
             let tables = session.truncate_triggers(&named, &all)?;
             session
-                .fire_truncate(&tables, Timing::Before, limits)
+                .fire_truncate(&tables, Timing::Before, deadline)
                 .await?;
-            let done = session.change_schema(tag, limits, empty).await?;
+            let done = session.change_schema(tag, deadline, empty).await?;
             session
-                .fire_truncate(&tables, Timing::After, limits)
+                .fire_truncate(&tables, Timing::After, deadline)
                 .await?;
             Ok(done)
         };
-        self.in_transaction(limits, run).await
+        self.in_transaction(deadline, run).await
     }
 
     /// `named`: the tables that the statement names. Like a referential action, `CASCADE` runs the triggers of any other
@@ -100,20 +100,20 @@ impl Session {
         &mut self,
         tables: &Truncated,
         timing: Timing,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<()> {
-        let (catalog, mut caller) = (self.catalog(), self.caller([].into(), limits));
-        let requests = caller.open_channel();
+        let (catalog, mut context) = (self.catalog(), self.statement_context([].into(), deadline));
+        let requests = context.open_channel();
         let work = async {
             let (firing, none) = ((timing, Event::Truncate), Transitions::default());
             for (table, triggers, role) in tables {
                 // An emptied table has another id.
                 let table = catalog.collection(&table.name).unwrap_or(table);
-                for_statement(&caller, table, triggers, firing, &none, *role).await?;
+                for_statement(&context, table, triggers, firing, &none, *role).await?;
             }
             Ok(())
         };
-        self.serving(requests, limits, work).await
+        self.serving(requests, deadline, work).await
     }
 
     /// Writes the encoded rows of a `COPY` as one `INSERT`, and returns how many its triggers have let through. `begun`: the
@@ -125,32 +125,37 @@ impl Session {
         begun: &StatementContext,
     ) -> Result<u64> {
         let run = async |session: &mut Session, _| {
-            let mut caller = session.caller(insert.schema_versions().clone(), &begun.limits);
-            (caller.sequences, caller.catalog_version) =
+            let mut context =
+                session.statement_context(insert.schema_versions().clone(), &begun.deadline);
+            (context.sequences, context.catalog_version) =
                 (begun.sequences.clone(), begun.catalog_version);
-            let (environment, requests) = (session.environment(), caller.open_channel());
+            let (environment, requests) = (session.environment(), context.open_channel());
             let plan = async || {
                 let mut plan = super::written_again(insert.plan_rows(rows(), &environment)?)?;
                 plan.command = Command::Copy;
                 Ok(plan)
             };
-            let work = async { crate::write::write(&caller, plan().await?, plan).await };
-            session.serving(requests, &begun.limits, work).await
+            let work = async { crate::write::write(&context, plan().await?, plan).await };
+            session.serving(requests, &begun.deadline, work).await
         };
-        Ok(self.in_transaction(&begun.limits, run).await?.affected)
+        Ok(self.in_transaction(&begun.deadline, run).await?.affected)
     }
 
     /// Runs the deferred checks and triggers that are due. `is_commit`: all of them are.
-    pub(super) async fn run_deferred(&mut self, is_commit: bool, limits: &Deadline) -> Result<()> {
-        let mut caller = self.caller([].into(), limits);
-        let Some(command) = caller.command.clone() else {
+    pub(super) async fn run_deferred(
+        &mut self,
+        is_commit: bool,
+        deadline: &Deadline,
+    ) -> Result<()> {
+        let mut context = self.statement_context([].into(), deadline);
+        let Some(command) = context.command.clone() else {
             return Ok(());
         };
-        let requests = caller.open_channel();
+        let requests = context.open_channel();
         self.serving(
             requests,
-            limits,
-            deferred::run_due(&caller, &command, is_commit),
+            deadline,
+            deferred::run_due(&context, &command, is_commit),
         )
         .await
     }

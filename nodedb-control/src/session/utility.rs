@@ -165,7 +165,7 @@ impl Session {
         &mut self,
         prepared: &Rc<Prepared>,
         parameters: &Arc<[Value]>,
-        limits: Deadline,
+        deadline: Deadline,
     ) -> Result<Execution> {
         let parsed = &prepared.parsed;
         let tag = parsed.syntax.tag;
@@ -175,59 +175,59 @@ impl Session {
         self.check_confined(parsed)?;
         self.may_run(parsed)?;
         match &parsed.statement {
-            Statement::Transaction(control) => self.control(control, &limits).await,
+            Statement::Transaction(control) => self.control(control, &deadline).await,
             // On the heap, so that a COMMIT is not moved about with room for what follows.
             Statement::Schema(statement) => {
-                Box::pin(self.run_schema_change(statement, (prepared, parameters), &limits)).await
+                Box::pin(self.run_schema_change(statement, (prepared, parameters), &deadline)).await
             }
             Statement::Routine(statement) => {
-                Box::pin(self.change_routine(statement, tag, &limits)).await
+                Box::pin(self.change_routine(statement, tag, &deadline)).await
             }
             Statement::ExplainAlter(altered) => {
-                Box::pin(self.explain_alter(altered, &limits)).await
+                Box::pin(self.explain_alter(altered, &deadline)).await
             }
             Statement::Live(_) => Err(super::live::refused()),
-            Statement::Do(block) => Box::pin(self.run_do(block, &limits)).await,
-            Statement::Lock(lock) => Box::pin(self.lock_tables(lock, &limits)).await,
+            Statement::Do(block) => Box::pin(self.run_do(block, &deadline)).await,
+            Statement::Lock(lock) => Box::pin(self.lock_tables(lock, &deadline)).await,
             Statement::Notification(statement) => {
                 self.check_leading(tag)?;
-                Box::pin(self.run_notification(statement, tag, &limits)).await
+                Box::pin(self.run_notification(statement, tag, &deadline)).await
             }
             Statement::Setting(statement) => Box::pin(self.run_setting(statement)).await,
             Statement::Maintenance(statement) => {
-                Box::pin(self.run_maintenance(statement, &limits)).await
+                Box::pin(self.run_maintenance(statement, &deadline)).await
             }
             Statement::Stream(statement) => {
-                Box::pin(self.change_streams(statement, tag, &limits)).await
+                Box::pin(self.change_streams(statement, tag, &deadline)).await
             }
             Statement::Sql(_) | Statement::Explain { .. } => {
                 Err(Failure::internal("a query was not bound"))
             }
             Statement::Consumer(statement) => {
-                Box::pin(self.run_consumer_statement(statement, &limits)).await
+                Box::pin(self.run_consumer_statement(statement, &deadline)).await
             }
             Statement::AccessToken(token) => {
-                Box::pin(self.run_token_statement(token, &limits)).await
+                Box::pin(self.run_token_statement(token, &deadline)).await
             }
             Statement::Cursor(cursor) => {
-                Box::pin(self.run_cursor(prepared, cursor, parameters, &limits)).await
+                Box::pin(self.run_cursor(prepared, cursor, parameters, &deadline)).await
             }
             Statement::Prepared(statement) => {
-                Box::pin(self.run_prepared(&parsed.text, statement, &limits)).await
+                Box::pin(self.run_prepared(&parsed.text, statement, &deadline)).await
             }
             Statement::SetConfig(set) => {
-                Box::pin(self.set_config(prepared, set, parameters, &limits)).await
+                Box::pin(self.set_config(prepared, set, parameters, &deadline)).await
             }
             Statement::Publish(publish) => {
-                Box::pin(self.run_publish(prepared, publish, parameters, &limits)).await
+                Box::pin(self.run_publish(prepared, publish, parameters, &deadline)).await
             }
             Statement::ReadStream(read) => {
-                Box::pin(stream::read(self, read, parameters, limits)).await
+                Box::pin(stream::read(self, read, parameters, deadline)).await
             }
             // Listeners that can receive rows begin it themselves.
             Statement::CopyTo(copy) => match &copy.file {
                 Some(path) => {
-                    Box::pin(self.copy_to_file(copy, &prepared.parsed.text, path, &limits)).await
+                    Box::pin(self.copy_to_file(copy, &prepared.parsed.text, path, &deadline)).await
                 }
                 None => Err(Failure::unsupported("COPY over this protocol")),
             },
@@ -249,7 +249,7 @@ impl Session {
     async fn run_maintenance(
         &mut self,
         statement: &Maintenance,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         match statement {
             // Compaction is automatic, and the planner asks for row counts itself, so only the names are checked.
@@ -271,17 +271,17 @@ impl Session {
             Maintenance::Backup(directory) => {
                 self.check_alone("BACKUP")?;
                 self.check_leading("BACKUP")?;
-                self.backup(directory, limits).await
+                self.backup(directory, deadline).await
             }
             Maintenance::Checkpoint => {
-                self.ask_all(limits, |_| Op::Checkpoint).await?;
+                self.ask_all(deadline, |_| Op::Checkpoint).await?;
                 Ok(Execution::done(Tag::Plain("CHECKPOINT")))
             }
-            Maintenance::Check(table) => self.check(table, limits).await,
-            Maintenance::CheckCluster => self.check_cluster(limits).await,
-            Maintenance::CheckAudit => self.check_audit(limits).await,
+            Maintenance::Check(table) => self.check(table, deadline).await,
+            Maintenance::CheckCluster => self.check_cluster(deadline).await,
+            Maintenance::CheckAudit => self.check_audit(deadline).await,
             Maintenance::Describe(table) => self.describe(table),
-            Maintenance::ResumeJobs => self.resume_jobs(limits).await,
+            Maintenance::ResumeJobs => self.resume_jobs(deadline).await,
             Maintenance::ShowJobs => self.show_jobs(),
             Maintenance::ShowCollections => self.show_collections(),
             Maintenance::ShowStreams => self.show_streams(),
@@ -289,14 +289,14 @@ impl Session {
     }
 
     /// Runs `RESUME JOBS`. It does nothing on a node that holds none.
-    async fn resume_jobs(&self, limits: &Deadline) -> Result<Execution> {
+    async fn resume_jobs(&self, deadline: &Deadline) -> Result<Execution> {
         const TAG: &str = "RESUME JOBS";
         self.check_alone(TAG)?;
         self.check_writable(TAG)?;
         let jobs = &self.worker.node.sessions.consumers.held;
         if let Some(database) = jobs.database() {
             let row = store::row_write(COUNTERS, &persist::restored::row(database, restored::ALL))?;
-            let by = By::new(self.caller([].into(), limits), self.activity());
+            let by = By::new(self.statement_context([].into(), deadline), self.activity());
             match by.autocommit(TAG, "restored copy", COUNTERS, row).await {
                 Err(failure) if failure.code() != SqlState::UniqueViolation => return Err(failure),
                 // Another session may have stored the row.
@@ -310,10 +310,10 @@ impl Session {
         &self,
         statement: &StreamStatement,
         tag: &'static str,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         self.check_alone(tag)?;
-        let by = || By::new(self.caller([].into(), limits), self.activity());
+        let by = || By::new(self.statement_context([].into(), deadline), self.activity());
         match statement {
             StreamStatement::Create {
                 name,
@@ -337,7 +337,7 @@ impl Session {
                 let by = by();
                 let task =
                     |_, mut stop| async move { ddl::stream::create(&by, &new, &mut stop).await };
-                Session::change(&self.worker, tag, limits, self.is_loading(), task).await
+                Session::change(&self.worker, tag, deadline, self.is_loading(), task).await
             }
             StreamStatement::Drop { names, if_exists } => {
                 let mut notices = Vec::new();
@@ -347,7 +347,7 @@ impl Session {
                         ddl::stream::drop(&by, &name, if_exists, &mut stop).await
                     };
                     notices.extend(
-                        Session::change(&self.worker, tag, limits, false, task)
+                        Session::change(&self.worker, tag, deadline, false, task)
                             .await?
                             .notices,
                     );

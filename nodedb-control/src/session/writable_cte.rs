@@ -80,23 +80,23 @@ impl Session {
         writes: &[Command],
         columns: Option<Arc<[ResultColumn]>>,
         parameters: &Arc<[Value]>,
-        limits: &Deadline,
+        deadline: &Deadline,
         sequences: Option<Arc<Calls>>,
     ) -> Result<Execution> {
         self.check_parts(bound, writes)?;
         let mut environment = self.environment();
         environment.sequences = sequences.clone().map(|calls| calls as _);
-        let mut caller = self.planned_caller(bound.schema_versions().clone(), limits);
-        caller.sequences.clone_from(&sequences);
+        let mut context = self.planned_context(bound.schema_versions().clone(), deadline);
+        context.sequences.clone_from(&sequences);
         let parts = Planned {
-            planner: self.planner(bound, parameters, limits, sequences.as_ref()),
+            planner: self.planner(bound, parameters, deadline, sequences.as_ref()),
             environment,
             before: writes.len(),
         };
-        let done = writable_cte::run(&caller, &parts).await?;
+        let done = writable_cte::run(&context, &parts).await?;
         match bound.command() {
             Command::Select => {
-                caller.wait_for_sequences().await?;
+                context.wait_for_sequences().await?;
                 let columns = columns.unwrap_or_else(|| [].into());
                 let execution = Execution::ready(columns, Tag::Rows("SELECT"), done.returning);
                 Ok(execution.with_memory(done.memory))

@@ -39,7 +39,7 @@ pub struct StatementContext {
     pub session: nodedb_types::SessionId,
     /// Recorded with its writes, in the WAL and in CDC events.
     pub actor: nodedb_types::ActorId,
-    pub limits: Deadline,
+    pub deadline: Deadline,
     pub schema_versions: SchemaVersions,
     /// The version of the catalog that the statement was planned for.
     pub catalog_version: u64,
@@ -49,7 +49,7 @@ pub struct StatementContext {
     pub asked_all: Rc<Cell<bool>>,
     /// Set inside a transaction.
     pub command: Option<Command>,
-    pub patience: LockTimeouts,
+    pub lock_timeouts: LockTimeouts,
     /// How exact its nearest-neighbour searches are.
     pub accuracy: Accuracy,
     /// The isolation level for autocommit.
@@ -125,9 +125,9 @@ impl StatementContext {
             self.session,
             self.actor,
             guard.snapshot(),
-            &self.limits,
+            &self.deadline,
             schema_versions,
-            command.map(|command| command.within.clone()),
+            command.map(|command| command.transaction_ref.clone()),
         );
         (statement, guard)
     }
@@ -138,7 +138,7 @@ impl StatementContext {
             self.session,
             self.actor,
             self.worker.node.clock.now(),
-            &self.limits,
+            &self.deadline,
             self.schema_versions.clone(),
             None,
         )
@@ -146,21 +146,23 @@ impl StatementContext {
 
     /// A statement that writes within its transaction, and looks at what that has read.
     pub(crate) fn within_statement(&self) -> Arc<Statement> {
-        let within = self.command.as_ref().map(|command| match &self.routines {
+        let transaction_ref = self.command.as_ref().map(|command| match &self.routines {
             Some(routines) if routines.have_passed(command) => command.renumbered(),
-            _ => command.within.clone(),
+            _ => command.transaction_ref.clone(),
         });
         let snapshot = match &self.command {
-            Some(command) if command.within.keeps_snapshot => command.open.snapshot().snapshot(),
+            Some(command) if command.transaction_ref.keeps_snapshot => {
+                command.transaction.snapshot().snapshot()
+            }
             _ => self.worker.node.clock.now(),
         };
         self.worker.statement(
             self.session,
             self.actor,
             snapshot,
-            &self.limits,
+            &self.deadline,
             self.schema_versions.clone(),
-            within,
+            transaction_ref,
         )
     }
 
@@ -170,7 +172,7 @@ impl StatementContext {
             return Ok(());
         };
         let reserved = Box::pin(calls.wait_reserved(&self.worker));
-        self.limits.guard(reserved).await?
+        self.deadline.guard(reserved).await?
     }
 
     fn tables(&self) -> impl Iterator<Item = CollectionId> + Clone {
@@ -197,7 +199,7 @@ impl StatementContext {
             return true;
         }
         let catalog = match &self.command {
-            Some(command) => command.open.catalog(),
+            Some(command) => command.transaction.catalog(),
             None => self.worker.catalog.load(),
         };
         self.schema_versions.iter().any(|(id, version)| {

@@ -46,7 +46,7 @@ impl CountedWrite {
 impl StatementContext {
     fn counted_catalog(&self) -> Arc<Snapshot> {
         match &self.command {
-            Some(command) => command.open.catalog(),
+            Some(command) => command.transaction.catalog(),
             None => self.worker.catalog.load(),
         }
     }

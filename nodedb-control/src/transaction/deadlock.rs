@@ -24,38 +24,44 @@ const TABLES: usize = usize::MAX;
 /// Awaits work that may wait for locks, until the deadline. Fails with 40P01 if the transaction is chosen as the victim
 /// of a wait-for cycle.
 pub(crate) async fn unless_deadlocked<T>(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    unless_in_cycle(caller, command.within.txn, command.patience, work).await
+    unless_in_cycle(
+        context,
+        command.transaction_ref.txn,
+        command.lock_timeouts,
+        work,
+    )
+    .await
 }
 
 /// The same for `who`, which may be a session without a transaction.
 pub(super) async fn unless_in_cycle<T>(
-    caller: &StatementContext,
+    context: &StatementContext,
     who: TxnId,
-    patience: LockTimeouts,
+    lock_timeouts: LockTimeouts,
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
     let checked = async {
         let mut work = std::pin::pin!(work);
-        let first = patience.deadlock_after_ns.unwrap_or(u64::MAX);
+        let first = lock_timeouts.deadlock_after_ns.unwrap_or(u64::MAX);
         let mut pause = first;
         let mut shown = None;
         loop {
-            let at = caller.worker.runtime.now_ns().saturating_add(pause);
-            let alarm = caller.worker.runtime.sleep_until(at);
+            let at = context.worker.runtime.now_ns().saturating_add(pause);
+            let alarm = context.worker.runtime.sleep_until(at);
             if let Either::Left((done, _)) = select(work.as_mut(), alarm).await {
                 return done;
             }
-            let victims = &caller.worker.node.victims;
+            let victims = &context.worker.node.victims;
             let departed = victims.departed();
             // Rarely needed, so on the heap: many futures hold this one.
-            if let Some(cycle) = Box::pin(cycle(caller, who, &mut shown)).await?
+            if let Some(cycle) = Box::pin(cycle(context, who, &mut shown)).await?
                 && victims.enter(who, &cycle, departed)
             {
-                caller.worker.database_counters().deadlocks.add(1);
+                context.worker.database_counters().deadlocks.add(1);
                 return Err(
                     Failure::new(SqlState::DeadlockDetected, "deadlock detected")
                         .with_detail(format!(
@@ -69,37 +75,37 @@ pub(super) async fn unless_in_cycle<T>(
             pause = first.saturating_mul(if is_conclusive { LATER_CHECKS } else { 1 });
         }
     };
-    caller.limits.guard(checked).await?
+    context.deadline.guard(checked).await?
 }
 
 /// The transactions of a wait-for cycle through `txn`. Each edge is in two consecutive reports, so all existed at the
 /// same time. `shown` gets the wait for row locks that `pg_locks` shows.
 async fn cycle(
-    caller: &StatementContext,
+    context: &StatementContext,
     txn: TxnId,
     shown: &mut Option<RowLockWait>,
 ) -> Result<Option<BTreeSet<TxnId>>> {
-    let first = lock_waits(caller).await?;
+    let first = lock_waits(context).await?;
     let of_rows = first
         .iter()
         .filter(|(place, wait)| *place < ADVISORY && wait.waiter == txn);
     let holders: BTreeSet<TxnId> = of_rows.map(|(_, wait)| wait.holder).collect();
     drop(shown.take());
-    let activity = caller.worker.node.sessions.activity(caller.session);
+    let activity = context.worker.node.sessions.activity(context.session);
     *shown = activity.map(|activity| activity.wait_for_rows(holders.into_iter().collect()));
     if find_cycle(&first, txn).is_none() {
         return Ok(None);
     }
-    let mut second = lock_waits(caller).await?;
+    let mut second = lock_waits(context).await?;
     second.retain(|wait| first.contains(wait));
     Ok(find_cycle(&second, txn))
 }
 
-async fn lock_waits(caller: &StatementContext) -> Result<Vec<(usize, LockWait)>> {
-    let dispatcher = &caller.worker.dispatcher;
-    let statement = caller
+async fn lock_waits(context: &StatementContext) -> Result<Vec<(usize, LockWait)>> {
+    let dispatcher = &context.worker.dispatcher;
+    let statement = context
         .worker
-        .system_statement(caller.worker.node.clock.now());
+        .system_statement(context.worker.node.clock.now());
     let readers = dispatcher.broadcast(&statement, |_| Op::Waits).await;
     let waits = readers.into_iter().map(|r| dispatcher.lock_waits(r));
     let mut all = Vec::new();
@@ -110,9 +116,9 @@ async fn lock_waits(caller: &StatementContext) -> Result<Vec<(usize, LockWait)>>
     {
         all.extend(waits?.into_iter().map(|wait| (core, wait)));
     }
-    let relations = caller.worker.node.relations.waits();
+    let relations = context.worker.node.relations.waits();
     all.extend(relations.into_iter().map(|wait| (TABLES, wait)));
-    let advisory = caller.worker.node.advisory.waits();
+    let advisory = context.worker.node.advisory.waits();
     all.extend(advisory.into_iter().map(|wait| (ADVISORY, wait)));
     Ok(all)
 }

@@ -31,7 +31,7 @@ pub trait DeferredCheck {
     /// Runs the check. Returns false without running it if the constraint is still deferred, unless `is_commit`.
     fn run<'a>(
         &'a self,
-        caller: &'a StatementContext,
+        context: &'a StatementContext,
         command: &'a Command,
         is_commit: bool,
     ) -> LocalBoxFuture<'a, Result<bool>>;
@@ -80,8 +80,8 @@ impl Deferred {
         self.entries.borrow().is_empty()
     }
 
-    fn charge(&self, caller: &StatementContext, bytes: usize) -> Result<Charge> {
-        let mut memory = Charge::new(self.account.get_or_init(|| caller.account()).clone());
+    fn charge(&self, context: &StatementContext, bytes: usize) -> Result<Charge> {
+        let mut memory = Charge::new(self.account.get_or_init(|| context.account()).clone());
         memory.add(bytes).map_err(|failure| {
             failure.with_hint(
                 "Run the deferred checks earlier with SET CONSTRAINTS ALL IMMEDIATE, or commit.",
@@ -93,11 +93,11 @@ impl Deferred {
     /// Queues a check for the statement with this number. Fails with 53200.
     pub(crate) fn push(
         &self,
-        caller: &StatementContext,
+        context: &StatementContext,
         command: CommandNumber,
         check: Rc<dyn DeferredCheck>,
     ) -> Result<()> {
-        let _memory = self.charge(caller, size_of::<Entry>() + check.bytes())?;
+        let _memory = self.charge(context, size_of::<Entry>() + check.bytes())?;
         self.entries.borrow_mut().push(Entry {
             check,
             command,
@@ -118,13 +118,13 @@ impl Deferred {
     /// `SET CONSTRAINTS` as the statement with this number. No names mean all constraints. Fails with 53200.
     pub(crate) fn set_mode(
         &self,
-        caller: &StatementContext,
+        context: &StatementContext,
         command: CommandNumber,
         names: &[String],
         are_deferred: bool,
     ) -> Result<()> {
         let bytes = names.iter().map(|name| size_of::<String>() + name.len());
-        let _memory = self.charge(caller, size_of::<Mode>() + bytes.sum::<usize>())?;
+        let _memory = self.charge(context, size_of::<Mode>() + bytes.sum::<usize>())?;
         self.modes.borrow_mut().push(Mode {
             command,
             names: names.to_vec(),
@@ -215,36 +215,39 @@ impl Transaction {
 }
 
 /// Runs all deferred checks of a transaction before it commits.
-pub(super) async fn check_all(caller: &StatementContext, open: &Rc<Transaction>) -> Result<()> {
-    let command = open.command(caller.patience);
-    let mut caller = caller.clone();
-    caller.command = Some(command.clone());
-    run_due(&caller, &command, true).await
+pub(super) async fn check_all(
+    context: &StatementContext,
+    transaction: &Rc<Transaction>,
+) -> Result<()> {
+    let command = transaction.command(context.lock_timeouts);
+    let mut context = context.clone();
+    context.command = Some(command.clone());
+    run_due(&context, &command, true).await
 }
 
 /// Runs the checks that are no longer deferred, or all of them at the commit. That includes the checks that they queue.
 pub(crate) async fn run_due(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     is_commit: bool,
 ) -> Result<()> {
     let Deferred {
         entries, running, ..
-    } = &command.open.deferred;
+    } = &command.transaction.deferred;
     let running = running.clone();
     for at in 0.. {
         let check = match entries.borrow_mut().get_mut(at) {
             None => break,
             Some(entry) if entry.passed_in.is_some() => continue,
             Some(entry) => {
-                entry.passed_in = Some(command.within.command);
+                entry.passed_in = Some(command.transaction_ref.command);
                 entry.check.clone()
             }
         };
         // A check sees what the triggers before it have written.
-        let caller = caller.after_routines();
+        let context = context.after_routines();
         let has_run = check
-            .run(&caller, caller.require_command()?, is_commit)
+            .run(&context, context.require_command()?, is_commit)
             .await;
         if has_run != Ok(true)
             && let Some(entry) = entries.borrow_mut().get_mut(at)
@@ -255,7 +258,7 @@ pub(crate) async fn run_due(
     }
     // Each running call holds one reference, and the transaction another.
     let is_outermost = Rc::strong_count(&running) == 2;
-    if is_outermost && !command.open.has_savepoints() {
+    if is_outermost && !command.transaction.has_savepoints() {
         entries
             .borrow_mut()
             .retain(|entry| entry.passed_in.is_none());

@@ -120,9 +120,9 @@ pub struct Transaction {
 /// A statement of an open transaction.
 #[derive(Clone)]
 pub struct Command {
-    pub open: Rc<Transaction>,
-    pub within: Arc<TransactionRef>,
-    pub(super) patience: LockTimeouts,
+    pub transaction: Rc<Transaction>,
+    pub transaction_ref: Arc<TransactionRef>,
+    pub(super) lock_timeouts: LockTimeouts,
     /// It reads what is committed by now, whatever the isolation.
     is_newest: bool,
     /// All its parts read here.
@@ -196,9 +196,9 @@ impl Transaction {
         isolation: Isolation,
         account: Arc<MemoryAccount>,
     ) -> Rc<Transaction> {
-        let open = Transaction::new(worker, isolation);
-        open.reads.charge_to(account);
-        open
+        let transaction = Transaction::new(worker, isolation);
+        transaction.reads.charge_to(account);
+        transaction
     }
 
     /// The catalog as its statements see it.
@@ -315,25 +315,25 @@ impl Transaction {
     }
 
     /// Begins its next statement.
-    pub fn command(self: &Rc<Self>, patience: LockTimeouts) -> Command {
+    pub fn command(self: &Rc<Self>, lock_timeouts: LockTimeouts) -> Command {
         let command = self.last.get() + 1;
         self.last.set(command);
         let savepoints = self.savepoints.borrow();
         let reading = self.reading.borrow();
         let points = savepoints.iter().map(|s| s.command);
         let points: BTreeSet<_> = points.chain(reading.keys().copied()).collect();
-        let within = TransactionRef {
+        let transaction_ref = TransactionRef {
             txn: self.id,
             command,
             first: command,
             points: points.into_iter().collect(),
             keeps_snapshot: self.isolation() != Isolation::ReadCommitted,
-            lock_timeout_ns: patience.lock_timeout_ns,
+            lock_timeout_ns: lock_timeouts.lock_timeout_ns,
         };
         Command {
-            open: self.clone(),
-            within: Arc::new(within),
-            patience,
+            transaction: self.clone(),
+            transaction_ref: Arc::new(transaction_ref),
+            lock_timeouts,
             is_newest: false,
             snapshot: None,
         }
@@ -496,17 +496,17 @@ impl Transaction {
         Ok(())
     }
 
-    /// Makes all of it durable and visible, or nothing. `caller`: of the statement that ends it.
-    pub async fn commit(self: &Rc<Self>, caller: &StatementContext) -> Result<()> {
+    /// Makes all of it durable and visible, or nothing. `context`: of the statement that ends it.
+    pub async fn commit(self: &Rc<Self>, context: &StatementContext) -> Result<()> {
         self.end_cursors();
         if !self.deferred.messages.is_empty() {
             Box::pin(self.roll_back()).await;
             return Err(Failure::internal("a commit without its messages"));
         }
-        if let Some(calls) = &caller.sequences {
+        if let Some(calls) = &context.sequences {
             let notifications = calls.notifications.take();
             self.outbox
-                .notify(self.last.get(), notifications, || caller.account())?;
+                .notify(self.last.get(), notifications, || context.account())?;
         }
         if self.written.get() == 0 {
             // Before its locks are released, so that the next holder's notifications come later.
@@ -516,14 +516,14 @@ impl Transaction {
                 Box::pin(self.outbox.publish(
                     ticket,
                     now,
-                    (caller.session, self.worker.database()),
+                    (context.session, self.worker.database()),
                 ))
                 .await;
             }
             return Ok(());
         }
         if !self.deferred.is_empty()
-            && let Err(failure) = Box::pin(deferred::check_all(caller, self)).await
+            && let Err(failure) = Box::pin(deferred::check_all(context, self)).await
         {
             Box::pin(self.roll_back()).await;
             return Err(failure);
@@ -533,37 +533,40 @@ impl Transaction {
             self.relations.take();
             return Ok(());
         }
-        let (open, by) = (self.clone(), caller.clone());
+        let (transaction, by) = (self.clone(), context.clone());
         let check = self.validate();
         let task = async move {
-            let is_small = open.written.get() <= threshold(SMALL_ROWS_MAX, 1);
-            let node = &open.worker.node;
+            let is_small = transaction.written.get() <= threshold(SMALL_ROWS_MAX, 1);
+            let node = &transaction.worker.node;
             let announced =
-                stream_history::announce(&node.stream_commits, &node.clock, &open.schema);
-            let tables = open.restricted_tables();
+                stream_history::announce(&node.stream_commits, &node.clock, &transaction.schema);
+            let tables = transaction.restricted_tables();
             let policies = (!tables.is_empty()).then(|| node.policy_changes.announce(Some(tables)));
-            let (ticket, session) = (open.ticket(), (by.session, open.worker.database()));
-            let committed = two_phase::end(by, open.id, shards, check, is_small).await;
+            let (ticket, session) = (
+                transaction.ticket(),
+                (by.session, transaction.worker.database()),
+            );
+            let committed = two_phase::end(by, transaction.id, shards, check, is_small).await;
             let steps = match &committed {
-                Ok(commit_ts) => open.publish(*commit_ts),
-                Err(_) => open.schema.undo(0),
+                Ok(commit_ts) => transaction.publish(*commit_ts),
+                Err(_) => transaction.schema.undo(0),
             };
             drop((announced, policies));
-            open.deferred.synced.take();
-            open.deferred.messages.announce(&node.topics);
+            transaction.deferred.synced.take();
+            transaction.deferred.messages.announce(&node.topics);
             if let (Some(ticket), Ok(commit_ts)) = (ticket, &committed) {
-                Box::pin(open.outbox.publish(ticket, *commit_ts, session)).await;
+                Box::pin(transaction.outbox.publish(ticket, *commit_ts, session)).await;
             }
-            sweep(&open.worker, steps).await;
-            open.worker.node.victims.remove(open.id);
+            sweep(&transaction.worker, steps).await;
+            transaction.worker.node.victims.remove(transaction.id);
             // Released after publishing, so that a waiter sees the new catalog.
-            open.relations.take();
-            if committed.is_ok() && open.is_audited.get() {
-                audit::seal_soon(&open.worker);
+            transaction.relations.take();
+            if committed.is_ok() && transaction.is_audited.get() {
+                audit::seal_soon(&transaction.worker);
             }
             committed.map(drop)
         };
-        two_phase::unhindered(caller, Box::pin(task)).await
+        two_phase::unhindered(context, Box::pin(task)).await
     }
 
     /// The tables in which an older plan could see rows that this transaction both writes and hides. It has locked every
@@ -606,7 +609,7 @@ impl Transaction {
         let snapshot = self.snapshot.borrow();
         let since = snapshot.as_ref()?.snapshot();
         let reads = match self.isolation() {
-            Isolation::Serializable => self.reads.take(self.worker.node.facts.shards),
+            Isolation::Serializable => self.reads.take(self.worker.node.config.shards),
             _ => return None,
         };
         (!reads.is_empty()).then(|| Validate {
@@ -682,21 +685,21 @@ async fn abort(worker: Rc<Worker>, txn: TxnId, cores: Vec<CoreId>, steps: Vec<Le
 impl Command {
     /// Keeps what it sees until the result is dropped.
     pub fn cursor(&self) -> Cursor {
-        self.open.cursor_at(self.within.command)
+        self.transaction.cursor_at(self.transaction_ref.command)
     }
 
     /// What it has read, where that matters.
     pub fn reads(&self) -> Option<&Reads> {
-        let is_serializable = self.open.isolation() == Isolation::Serializable;
-        (is_serializable && !self.is_newest).then_some(&self.open.reads)
+        let is_serializable = self.transaction.isolation() == Isolation::Serializable;
+        (is_serializable && !self.is_newest).then_some(&self.transaction.reads)
     }
 
     /// Whether the rows that it sees satisfy the foreign keys. An older snapshot may be from before a key was added, or
     /// have rows that refer to one that the transaction has deleted. Its own writes may not be checked yet.
     pub(crate) fn sees_foreign_keys_hold(&self) -> bool {
         self.snapshot.is_none()
-            && self.open.isolation() == Isolation::ReadCommitted
-            && self.open.relations.borrow().is_empty()
+            && self.transaction.isolation() == Isolation::ReadCommitted
+            && self.transaction.relations.borrow().is_empty()
     }
 
     /// The same command, reading what is committed by now.
@@ -715,18 +718,18 @@ impl Command {
     pub fn snapshot(&self) -> SnapshotGuard {
         match &self.snapshot {
             Some(snapshot) => snapshot.clone(),
-            None if self.is_newest => self.open.worker.slot.acquire(),
-            None => self.open.snapshot(),
+            None if self.is_newest => self.transaction.worker.slot.acquire(),
+            None => self.transaction.snapshot(),
         }
     }
 
     /// Fails with 40001 when a transaction that reads at one snapshot is about to change a row that it
     /// does not see.
     pub(super) fn check_seen(&self, rows: &[StagedRow]) -> Result<()> {
-        if !self.is_newest || !self.within.keeps_snapshot {
+        if !self.is_newest || !self.transaction_ref.keeps_snapshot {
             return Ok(());
         }
-        let snapshot = self.open.snapshot().snapshot();
+        let snapshot = self.transaction.snapshot().snapshot();
         let is_seen = |row: &StagedRow| match row.expected {
             Expected::Version { version, .. } => version <= snapshot,
             Expected::Absent => true,
@@ -746,12 +749,12 @@ impl Command {
             .constraint
             .as_ref()
             .is_some_and(|name| arbiters.contains(name));
-        let catalog = self.open.catalog();
+        let catalog = self.transaction.catalog();
         let table = object
             .table
             .as_ref()
             .and_then(|name| catalog.collection(name));
-        let is_read = table.is_some_and(|table| self.open.reads.has_read(table.id));
+        let is_read = table.is_some_and(|table| self.transaction.reads.has_read(table.id));
         match is_arbiter || is_read {
             true => changed_meanwhile(),
             false => failure.without_retry(),
@@ -766,22 +769,22 @@ impl Command {
 
     /// What it writes under after routines have run statements, because the cores need ascending numbers.
     fn renumbered(&self) -> Arc<TransactionRef> {
-        let mut within = Arc::unwrap_or_clone(self.again().within);
-        within.first = self.within.command;
-        Arc::new(within)
+        let mut transaction_ref = Arc::unwrap_or_clone(self.again().transaction_ref);
+        transaction_ref.first = self.transaction_ref.command;
+        Arc::new(transaction_ref)
     }
 
     /// A command that reads at this one's snapshot, and also sees all that the transaction has written so far.
     pub(crate) fn with_own_writes(&self) -> Command {
         Command {
-            within: self.again().within,
+            transaction_ref: self.again().transaction_ref,
             ..self.clone()
         }
     }
 
     /// The statement that runs in its place, at a new snapshot.
     pub(crate) fn again(&self) -> Command {
-        self.open.command(self.patience)
+        self.transaction.command(self.lock_timeouts)
     }
 }
 

@@ -258,6 +258,6 @@ impl RoutineCalls {
 
     /// Whether routines have run statements since this command began.
     pub(super) fn have_passed(&self, command: &Command) -> bool {
-        self.shared.last_inner.get() > command.within.command
+        self.shared.last_inner.get() > command.transaction_ref.command
     }
 }

@@ -48,18 +48,18 @@ struct TwoPhaseCommit {
 
 /// Commits a statement's rows.
 pub(crate) async fn commit(
-    caller: StatementContext,
+    context: StatementContext,
     collection: CollectionId,
     rows: Vec<StagedRow>,
 ) -> Result<()> {
     let mut shards: Vec<ShardId> = rows.iter().map(|row| row.shard).collect();
     shards.sort_unstable();
     shards.dedup();
-    let txn = TxnId(caller.worker.node.clock.next().0);
-    let transaction = TwoPhaseCommit::new(&caller, txn, shards);
+    let txn = TxnId(context.worker.node.clock.next().0);
+    let transaction = TwoPhaseCommit::new(&context, txn, shards);
     match transaction.stage(collection, rows).await {
-        Ok(()) => transaction.finish(&caller, None).await.map(drop),
-        Err(failure) => transaction.abort(&caller, failure).await,
+        Ok(()) => transaction.finish(&context, None).await.map(drop),
+        Err(failure) => transaction.abort(&context, failure).await,
     }
 }
 
@@ -67,33 +67,33 @@ pub(crate) async fn commit(
 /// serializable one has read. `is_small`: one core after the other logs it as fast as all at once.
 /// Returns the commit timestamp.
 pub(super) async fn end(
-    caller: StatementContext,
+    context: StatementContext,
     txn: TxnId,
     shards: Vec<ShardId>,
     check: Option<Validate>,
     is_small: bool,
 ) -> Result<CommitTs> {
-    let mut transaction = TwoPhaseCommit::new(&caller, txn, shards);
+    let mut transaction = TwoPhaseCommit::new(&context, txn, shards);
     transaction.last_decides = is_small && check.is_none();
-    transaction.finish(&caller, check).await
+    transaction.finish(&context, check).await
 }
 
 impl TwoPhaseCommit {
     /// `shards`: ascending, each once.
-    fn new(caller: &StatementContext, txn: TxnId, shards: Vec<ShardId>) -> TwoPhaseCommit {
-        let dispatcher = caller.worker.dispatcher.clone();
+    fn new(context: &StatementContext, txn: TxnId, shards: Vec<ShardId>) -> TwoPhaseCommit {
+        let dispatcher = context.worker.dispatcher.clone();
         let cores = dispatcher.owners(shards.iter().copied());
-        let mut outcome = caller
+        let mut outcome = context
             .worker
-            .system_statement(caller.worker.node.clock.now());
-        if let Some(trace) = &caller.limits.trace
+            .system_statement(context.worker.node.clock.now());
+        if let Some(trace) = &context.deadline.trace
             && let Some(outcome) = Arc::get_mut(&mut outcome)
         {
             outcome.trace = Some(trace.clone());
         }
         TwoPhaseCommit {
             dispatcher,
-            statement: caller.write_statement(),
+            statement: context.write_statement(),
             outcome,
             txn,
             shards: shards.into(),
@@ -110,49 +110,49 @@ impl TwoPhaseCommit {
     /// Prepares, logs the decision and sends the outcome.
     async fn finish(
         mut self,
-        caller: &StatementContext,
+        context: &StatementContext,
         check: Option<Validate>,
     ) -> Result<CommitTs> {
         // The last moment at which a client that went away, or ran out of time, stops it.
-        if let Err(failure) = caller.limits.check() {
-            return self.abort(caller, failure).await;
+        if let Err(failure) = context.deadline.check() {
+            return self.abort(context, failure).await;
         }
         let chunks = match self.prepare(check.is_none()).await {
             Ok(Vote::Committed(commit_ts)) => {
                 let committed = self.coordinator();
                 self.cores.retain(|core| Some(*core) != committed);
                 if !self.cores.is_empty() {
-                    self.send_outcome_later(caller, Outcome::Committed(commit_ts));
+                    self.send_outcome_later(context, Outcome::Committed(commit_ts));
                 }
                 return Ok(commit_ts);
             }
             Err(failure) if failure.code() == SqlState::StatementCompletionUnknown => {
-                (caller.worker.node.fatal)(&failure);
+                (context.worker.node.fatal)(&failure);
                 return Err(failure);
             }
             Ok(Vote::Ready(chunks)) if chunks.len() > LOAD_CHUNKS_MAX => {
                 let message = "transaction has loaded too many rows";
                 let failure = Failure::new(SqlState::ProgramLimitExceeded, message);
-                return self.abort(caller, failure).await;
+                return self.abort(context, failure).await;
             }
             Ok(Vote::Ready(chunks)) => chunks,
-            Err(failure) => return self.abort(caller, failure).await,
+            Err(failure) => return self.abort(context, failure).await,
         };
-        let commit_ts = caller.worker.node.clock.next();
+        let commit_ts = context.worker.node.clock.next();
         self.statement.note_commit(commit_ts);
         if let Some(check) = check
-            && let Err(failure) = Box::pin(self.validate(caller, check, commit_ts)).await
+            && let Err(failure) = Box::pin(self.validate(context, check, commit_ts)).await
         {
-            return self.abort(caller, failure).await;
+            return self.abort(context, failure).await;
         }
         if let Err(failure) = self.decide(commit_ts, chunks).await {
             if [SqlState::DiskFull, SqlState::ReadOnly].contains(&failure.code()) {
-                return self.abort(caller, failure).await;
+                return self.abort(context, failure).await;
             }
-            (caller.worker.node.fatal)(&failure);
+            (context.worker.node.fatal)(&failure);
             return Err(failure);
         }
-        self.send_outcome_later(caller, Outcome::Committed(commit_ts));
+        self.send_outcome_later(context, Outcome::Committed(commit_ts));
         Ok(commit_ts)
     }
 
@@ -239,16 +239,16 @@ impl TwoPhaseCommit {
     /// Asks every core whether what was read is still so at the commit.
     async fn validate(
         &self,
-        caller: &StatementContext,
+        context: &StatementContext,
         check: Validate,
         commit_ts: CommitTs,
     ) -> Result<()> {
-        let limits = &caller.limits;
-        let statement = caller.worker.statement(
-            caller.session,
-            caller.actor,
+        let deadline = &context.deadline;
+        let statement = context.worker.statement(
+            context.session,
+            context.actor,
             commit_ts,
-            limits,
+            deadline,
             [].into(),
             None,
         );
@@ -275,17 +275,17 @@ impl TwoPhaseCommit {
 
     /// Aborts and gives the failure that was the reason. While the disk is full a participant that
     /// has voted cannot log the outcome; the statement's end does not wait for that.
-    async fn abort<T>(self, caller: &StatementContext, why: Failure) -> Result<T> {
+    async fn abort<T>(self, context: &StatementContext, why: Failure) -> Result<T> {
         match why.code() {
-            SqlState::DiskFull => self.send_outcome_later(caller, Outcome::Aborted),
+            SqlState::DiskFull => self.send_outcome_later(context, Outcome::Aborted),
             _ => Box::pin(self.send_outcome(Outcome::Aborted)).await,
         }
         Err(why)
     }
 
     /// Tells every participant in a task of its own.
-    fn send_outcome_later(self, caller: &StatementContext, outcome: Outcome) {
-        let runtime = caller.worker.runtime.clone();
+    fn send_outcome_later(self, context: &StatementContext, outcome: Outcome) {
+        let runtime = context.worker.runtime.clone();
         runtime.spawn(Box::pin(async move {
             self.send_outcome(outcome).await;
         }));
@@ -309,10 +309,10 @@ impl TwoPhaseCommit {
 /// Runs a commit in a task of its own: a client that goes away stops it only before the first
 /// Prepare.
 pub(crate) async fn unhindered(
-    caller: &StatementContext,
+    context: &StatementContext,
     task: impl Future<Output = Result<()>> + 'static,
 ) -> Result<()> {
-    crate::runtime::spawn(&*caller.worker.runtime, task)
+    crate::runtime::spawn(&*context.worker.runtime, task)
         .await
         .unwrap_or_else(|| {
             Err(Failure::new(

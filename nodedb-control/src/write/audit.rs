@@ -25,7 +25,7 @@ pub const TRUNCATE: &str = "TRUNCATE TABLE";
 /// Who runs a statement, and what it says.
 #[derive(Clone)]
 pub struct By {
-    pub caller: StatementContext,
+    pub context: StatementContext,
     activity: Arc<Activity>,
     statement: Arc<str>,
     executed_us: i64,
@@ -33,10 +33,10 @@ pub struct By {
 
 impl By {
     /// `activity`: of the caller's session, which runs the statement.
-    pub fn new(caller: StatementContext, activity: &Arc<Activity>) -> By {
+    pub fn new(context: StatementContext, activity: &Arc<Activity>) -> By {
         let present = activity.present();
         By {
-            caller,
+            context,
             activity: activity.clone(),
             statement: present.statement,
             executed_us: present.statement_us,
@@ -46,19 +46,19 @@ impl By {
     /// Adds the statement's row to a transaction. `command`: its tag.
     async fn add(
         &self,
-        within: &Command,
+        outer_command: &Command,
         command: &str,
         objects: &str,
         row_count: Option<u64>,
     ) -> Result<()> {
         let text = |text: &str| Value::Text(text.to_owned());
-        let info = &self.caller.info;
+        let info = &self.context.info;
         let client = self.activity.origin.client;
         // Statements that no text stands for begin with a NUL. Passwords were left out by the parser.
         let statement = self.statement.trim_start_matches('\0');
         // No other row gets it.
-        let timestamp = self.caller.worker.node.clock.next();
-        let objects = match self.caller.worker.database() {
+        let timestamp = self.context.worker.node.clock.next();
+        let objects = match self.context.worker.database() {
             DatabaseId::DEFAULT => objects.to_owned(),
             _ if command.ends_with(" DATABASE") => objects.to_owned(),
             _ => format!("in database {}: {objects}", info.database),
@@ -78,14 +78,22 @@ impl By {
             Value::Null,
         ];
         let row = store::row_write(AUDIT, &row)?;
-        write_system(&self.caller, within, AUDIT, vec![row]).await?;
-        within.open.note_audited();
+        write_system(&self.context, outer_command, AUDIT, vec![row]).await?;
+        outer_command.transaction.note_audited();
         Ok(())
     }
 
     /// Adds the row of a statement that has changed the catalog. `before`: the catalog until then.
-    pub async fn changed(&self, within: &Command, command: &str, before: &Snapshot) -> Result<()> {
-        let changes = within.open.schema.since(within.within.command);
+    pub async fn changed(
+        &self,
+        outer_command: &Command,
+        command: &str,
+        before: &Snapshot,
+    ) -> Result<()> {
+        let changes = outer_command
+            .transaction
+            .schema
+            .since(outer_command.transaction_ref.command);
         let mut objects: Vec<String> = Vec::new();
         for change in &changes {
             let object = match command {
@@ -103,7 +111,10 @@ impl By {
         match objects.is_empty() {
             // Nothing has changed, as with `DROP TABLE IF EXISTS a, b`.
             true => Ok(()),
-            false => self.add(within, command, &objects.join(", "), None).await,
+            false => {
+                self.add(outer_command, command, &objects.join(", "), None)
+                    .await
+            }
         }
     }
 
@@ -126,18 +137,18 @@ impl By {
         object: &str,
         rows: Vec<(CollectionId, RowWrite)>,
     ) -> Result<()> {
-        let open = Transaction::new(&self.caller.worker, Isolation::ReadCommitted);
-        let within = open.command(self.caller.patience);
+        let transaction = Transaction::new(&self.context.worker, Isolation::ReadCommitted);
+        let outer_command = transaction.command(self.context.lock_timeouts);
         let write = async {
             for (collection, row) in rows {
-                write_system(&self.caller, &within, collection, vec![row]).await?;
+                write_system(&self.context, &outer_command, collection, vec![row]).await?;
             }
-            self.add(&within, command, object, None).await
+            self.add(&outer_command, command, object, None).await
         };
         match write.await {
-            Ok(()) => open.commit(&self.caller).await,
+            Ok(()) => transaction.commit(&self.context).await,
             Err(failure) => {
-                open.roll_back().await;
+                transaction.roll_back().await;
                 Err(failure)
             }
         }
@@ -146,18 +157,18 @@ impl By {
 
 /// Adds the row of a statement that has changed rows of a table which asks for it.
 pub async fn written(
-    caller: &StatementContext,
-    within: &Command,
+    context: &StatementContext,
+    outer_command: &Command,
     table: &Collection,
     command: plan::Command,
     row_count: u64,
 ) -> Result<()> {
-    let sessions = &caller.worker.node.sessions;
-    let activity = sessions.activity(caller.session);
+    let sessions = &context.worker.node.sessions;
+    let activity = sessions.activity(context.session);
     let activity = activity.ok_or_else(shutdown::terminated)?;
-    let by = By::new(caller.clone(), &activity);
+    let by = By::new(context.clone(), &activity);
     let object = named("table", &table.name);
-    by.add(within, word(command), &object, Some(row_count))
+    by.add(outer_command, word(command), &object, Some(row_count))
         .await
 }
 

@@ -12,30 +12,30 @@ use crate::transaction::{Command, StatementContext, Transaction};
 
 /// Commits if `statement` succeeds. Its last argument is the number of earlier runs.
 pub(super) async fn run<T>(
-    caller: &StatementContext,
+    context: &StatementContext,
     isolation: Isolation,
     mut statement: impl AsyncFnMut(&StatementContext, &Command, u32) -> Result<T>,
 ) -> Result<T> {
     let mut tries = 0;
     loop {
-        let open = Transaction::new(&caller.worker, isolation);
-        let command = open.command(caller.patience);
-        let _within = caller.locks.owner.within(open.id);
-        let mut caller = caller.clone();
-        caller.command = Some(command.clone());
-        let failure = match statement(&caller, &command, tries).await {
+        let transaction = Transaction::new(&context.worker, isolation);
+        let command = transaction.command(context.lock_timeouts);
+        let _within = context.locks.owner.within(transaction.id);
+        let mut context = context.clone();
+        context.command = Some(command.clone());
+        let failure = match statement(&context, &command, tries).await {
             Ok(done) => {
-                open.commit(&caller).await?;
+                transaction.commit(&context).await?;
                 return Ok(done);
             }
             Err(failure) => failure,
         };
-        open.roll_back().await;
+        transaction.roll_back().await;
         if failure.code() != SqlState::DeadlockDetected {
             return Err(failure);
         }
         tries += 1;
-        Counters::add(&caller.worker.node.counters.retries, 1);
-        Box::pin(pause(&caller, tries)).await?;
+        Counters::add(&context.worker.node.counters.retries, 1);
+        Box::pin(pause(&context, tries)).await?;
     }
 }

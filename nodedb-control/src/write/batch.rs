@@ -61,12 +61,12 @@ impl Batches {
         kind: Kind<'_>,
         operations: impl Iterator<Item = PlacedOperation>,
         bytes: usize,
-        caller: impl FnOnce() -> StatementContext,
+        context: impl FnOnce() -> StatementContext,
     ) -> impl Future<Output = Vec<Outcome>> {
         let mut open = self.open.borrow_mut();
         let found = open.iter().rposition(|batch| batch.takes(kind));
         let at = found.unwrap_or_else(|| {
-            open.push(Batch::open(kind, caller()));
+            open.push(Batch::open(kind, context()));
             open.len() - 1
         });
         let content = &mut *open[at].content.borrow_mut();
@@ -85,10 +85,10 @@ impl Batches {
 }
 
 impl Batch {
-    fn open(kind: Kind<'_>, mut caller: StatementContext) -> Rc<Batch> {
-        let runtime = caller.worker.runtime.clone();
-        caller.catalog_version = kind.catalog_version;
-        caller.limits.cancel = Arc::default();
+    fn open(kind: Kind<'_>, mut context: StatementContext) -> Rc<Batch> {
+        let runtime = context.worker.runtime.clone();
+        context.catalog_version = kind.catalog_version;
+        context.deadline.cancel = Arc::default();
         let batch = Rc::new(Batch {
             catalog_version: kind.catalog_version,
             on: kind.on.clone(),
@@ -97,7 +97,7 @@ impl Batch {
             content: RefCell::default(),
             may_go: Notify::new(),
         });
-        runtime.spawn(Box::pin(batch.clone().run(caller)));
+        runtime.spawn(Box::pin(batch.clone().run(context)));
         batch
     }
 
@@ -113,14 +113,14 @@ impl Batch {
             && !self.content.borrow().is_full()
     }
 
-    /// `caller`: the context of the first client, with a cancel flag of its own.
-    async fn run(self: Rc<Batch>, caller: StatementContext) {
-        let Batches { open, sent } = &caller.worker.batches;
+    /// `context`: the context of the first client, with a cancel flag of its own.
+    async fn run(self: Rc<Batch>, context: StatementContext) {
+        let Batches { open, sent } = &context.worker.batches;
         let is_behind_another = || {
             let sent = sent.borrow();
             sent.iter().any(|sent| sent.is_like(&self.on, self.writes))
         };
-        let runtime = &*caller.worker.runtime;
+        let runtime = &*context.worker.runtime;
         let gathered = async {
             while is_behind_another() && !self.content.borrow().is_full() {
                 self.may_go.notified().await;
@@ -131,10 +131,10 @@ impl Batch {
         }
         open.borrow_mut().retain(|batch| !Rc::ptr_eq(batch, &self));
         sent.borrow_mut().push(self.clone());
-        let on_cores = Sent(&caller.worker.batches, self.clone());
+        let on_cores = Sent(&context.worker.batches, self.clone());
         let content = self.content.take();
         let count = content.operations.len();
-        let outcomes = self.send(caller.clone(), content.operations).await;
+        let outcomes = self.send(context.clone(), content.operations).await;
         // The next batch goes before the clients of this one write their replies.
         drop(on_cores);
         let mut outcomes = outcomes.unwrap_or_else(|_| vec![None; count]).into_iter();
@@ -147,21 +147,21 @@ impl Batch {
     /// Fails only before anything is sent.
     async fn send(
         &self,
-        mut caller: StatementContext,
+        mut context: StatementContext,
         operations: Vec<PlacedOperation>,
     ) -> Result<Vec<Outcome>> {
-        caller.limits.deadline_ns = Some(caller.worker.runtime.now_ns() + WAIT_NS);
-        let (caller, dispatcher) = (&caller, &caller.worker.dispatcher);
+        context.deadline.deadline_ns = Some(context.worker.runtime.now_ns() + WAIT_NS);
+        let (context, dispatcher) = (&context, &context.worker.dispatcher);
         let mut shared = Vec::new();
         let (statement, _guard) = match self.writes {
             true => {
                 for collection in &*self.on.collections {
-                    shared.extend(table::enter_planned(caller, *collection).await?);
+                    shared.extend(table::enter_planned(context, *collection).await?);
                 }
-                (caller.write_statement(), None)
+                (context.write_statement(), None)
             }
             false => {
-                let (statement, guard) = caller.snapshot();
+                let (statement, guard) = context.snapshot();
                 (statement, Some(guard))
             }
         };

@@ -13,7 +13,7 @@ const CHUNK_BYTES: usize = 4 << 20;
 
 /// Checks the rows that an `INSERT` proposes.
 pub(super) async fn proposed(
-    caller: &StatementContext,
+    context: &StatementContext,
     checks: &CheckQueries,
     writes: &[RowWrite],
 ) -> Result<()> {
@@ -21,25 +21,25 @@ pub(super) async fn proposed(
         RowAction::Insert { row, .. } | RowAction::Put { row } => Some(&**row),
         RowAction::Rewrite(_) => None,
     });
-    encoded(caller, checks, Checked::Proposed, rows).await
+    encoded(context, checks, Checked::Proposed, rows).await
 }
 
 /// Checks the existing rows that an upsert has found, before any of its expressions sees them.
 pub(super) async fn conflicting(
-    caller: &StatementContext,
+    context: &StatementContext,
     checks: &CheckQueries,
     existing: &[RecordBatch],
 ) -> Result<()> {
     let kind = Checked::Conflicting;
     for batch in existing.iter().filter(|_| checks.covers(kind)) {
-        run(caller, checks, kind, CheckedRows::Batch(batch.clone())).await?;
+        run(context, checks, kind, CheckedRows::Batch(batch.clone())).await?;
     }
     Ok(())
 }
 
 /// Checks the rows that a command is about to stage.
 pub(super) async fn staged(
-    caller: &StatementContext,
+    context: &StatementContext,
     checks: &CheckQueries,
     command: Command,
     rows: &[StagedRow],
@@ -51,13 +51,13 @@ pub(super) async fn staged(
     };
     for kind in [Checked::Inserted, Checked::Updated] {
         let own = rows.iter().filter(|row| kind_of(row) == kind);
-        encoded(caller, checks, kind, own.filter_map(|r| r.row.as_deref())).await?;
+        encoded(context, checks, kind, own.filter_map(|r| r.row.as_deref())).await?;
     }
     Ok(())
 }
 
 async fn encoded(
-    caller: &StatementContext,
+    context: &StatementContext,
     checks: &CheckQueries,
     kind: Checked,
     rows: impl Iterator<Item = &[u8]>,
@@ -69,17 +69,17 @@ async fn encoded(
             bytes += row.len();
             chunk.push(row.into());
         }
-        run(caller, checks, kind, CheckedRows::Encoded(chunk)).await?;
+        run(context, checks, kind, CheckedRows::Encoded(chunk)).await?;
     }
     Ok(())
 }
 
 async fn run(
-    caller: &StatementContext,
+    context: &StatementContext,
     checks: &CheckQueries,
     kind: Checked,
     rows: CheckedRows,
 ) -> Result<()> {
-    let found = Box::pin(read::collect(caller.clone(), checks.plan(kind, rows)?)).await?;
+    let found = Box::pin(read::collect(context.clone(), checks.plan(kind, rows)?)).await?;
     checks.verify(kind, &found)
 }

@@ -46,7 +46,7 @@ pub(super) struct Check {
 
 /// The checks that a write needs.
 pub(super) fn checks(command: &Command, written: &Written, is_immediate: bool) -> Vec<Check> {
-    let catalog = command.open.catalog();
+    let catalog = command.transaction.catalog();
     let indexes = catalog
         .indexes_of(written.collection.id)
         .filter(|index| index.properties.exclusion.is_some());
@@ -81,12 +81,16 @@ pub(super) fn checks(command: &Command, written: &Written, is_immediate: bool) -
 
 /// Runs a check, or queues it for the commit if its constraint is deferred.
 pub(super) async fn check_or_defer(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     check: Check,
 ) -> Result<()> {
-    if !check.run(caller, command, check.is_immediate).await? {
-        (command.open.deferred).push(caller, command.within.command, Rc::new(check))?;
+    if !check.run(context, command, check.is_immediate).await? {
+        (command.transaction.deferred).push(
+            context,
+            command.transaction_ref.command,
+            Rc::new(check),
+        )?;
     }
     Ok(())
 }
@@ -102,12 +106,12 @@ impl DeferredCheck for Check {
 
     fn run<'a>(
         &'a self,
-        caller: &'a StatementContext,
+        context: &'a StatementContext,
         command: &'a Command,
         is_commit: bool,
     ) -> LocalBoxFuture<'a, Result<bool>> {
         Box::pin(async move {
-            let catalog = command.open.catalog();
+            let catalog = command.transaction.catalog();
             // A constraint that was dropped since needs no check.
             if let Some(table) = catalog.collection_by_id(self.table)
                 && let Some(index) = catalog
@@ -117,18 +121,18 @@ impl DeferredCheck for Check {
             {
                 if !is_commit
                     && command
-                        .open
+                        .transaction
                         .deferred
                         .is_deferred(&index.name, exclusion.timing)
                 {
                     return Ok(false);
                 }
-                lock(caller, command, (index, exclusion), &self.rows).await?;
-                let mut caller = caller.clone();
-                caller.command = Some(command.again().at_newest());
+                lock(context, command, (index, exclusion), &self.rows).await?;
+                let mut context = context.clone();
+                context.command = Some(command.again().at_newest());
                 for rows in self.rows.chunks(threshold(ROWS_AT_A_TIME, 2)) {
                     if let Some(keys) =
-                        conflict(&caller, table, (index, exclusion), Some(rows)).await?
+                        conflict(&context, table, (index, exclusion), Some(rows)).await?
                     {
                         return Err(violation(table, (index, exclusion), &keys, false));
                     }
@@ -141,30 +145,30 @@ impl DeferredCheck for Check {
 
 /// Checks all rows of a table that the transaction has locked, if the index is that of such a constraint.
 pub(crate) async fn check_all(
-    caller: &StatementContext,
+    context: &StatementContext,
     table: &Collection,
     index: &Index,
 ) -> Result<()> {
-    first_conflict(caller, table, index)
+    first_conflict(context, table, index)
         .await?
         .map_or(Ok(()), Err)
 }
 
 /// The failure for two rows of a table that violate the constraint of an index, if there are any.
 pub(crate) async fn first_conflict(
-    caller: &StatementContext,
+    context: &StatementContext,
     table: &Collection,
     index: &Index,
 ) -> Result<Option<Failure>> {
     let Some(exclusion) = &index.properties.exclusion else {
         return Ok(None);
     };
-    let keys = conflict(caller, table, (index, exclusion), None).await?;
+    let keys = conflict(context, table, (index, exclusion), None).await?;
     Ok(keys.map(|keys| violation(table, (index, exclusion), &keys, true)))
 }
 
 async fn lock(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     (index, exclusion): (&Index, &Exclusion),
     rows: &[Vec<Value>],
@@ -188,14 +192,14 @@ async fn lock(
     for keys in keys.chunks(parts::ROWS_AT_A_TIME) {
         let insert = |key: &Value| store::row_write(system::NAMES, &[key.clone(), Value::Int8(0)]);
         write_system(
-            caller,
+            context,
             command,
             system::NAMES,
             keys.iter().map(insert).collect::<Result<_>>()?,
         )
         .await?;
         write_system(
-            caller,
+            context,
             command,
             system::NAMES,
             keys.iter().map(store::row_delete).collect::<Result<_>>()?,
@@ -207,7 +211,7 @@ async fn lock(
 
 /// The keys of two rows that conflict, as text. The first is one of `among`, if that is given.
 async fn conflict(
-    caller: &StatementContext,
+    context: &StatementContext,
     table: &Collection,
     (index, exclusion): (&Index, &Exclusion),
     among: Option<&[Vec<Value>]>,
@@ -274,7 +278,7 @@ async fn conflict(
         Sql::join(" AND ", holds),
     );
     let found = RunAs::owner_of(table)
-        .query(caller, &query, among.unwrap_or_default().concat())
+        .query(context, &query, among.unwrap_or_default().concat())
         .await?;
     let Some(batch) = found.iter().find(|batch| batch.num_rows() > 0) else {
         return Ok(None);

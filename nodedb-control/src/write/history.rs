@@ -29,7 +29,7 @@ type Edge = [Value; 3];
 
 /// Records the changes of one write if its table is system-versioned. They have the values of all columns then.
 pub(super) async fn record(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     table: &Collection,
     changes: &[Change],
@@ -39,7 +39,7 @@ pub(super) async fn record(
     };
     let (history, first, types) = (versioning.history, versioning.first, table.types());
     let at_a_time = threshold(CHANGES_AT_A_TIME, 2);
-    let role = caller.info.acts_for.as_ref().unwrap_or(&caller.info.user);
+    let role = context.info.acts_for.as_ref().unwrap_or(&context.info.user);
     let now: Edge = [
         Value::TimestampTz(PENDING_US),
         Value::Int8(PENDING_COMMIT),
@@ -58,7 +58,7 @@ pub(super) async fn record(
             on_conflict: OnConflict::Fail,
         };
         Ok::<_, Failure>(RowWrite {
-            shard: shard_of(caller, &row.key),
+            shard: shard_of(context, &row.key),
             key: version_key(&row.key, version)?,
             action,
         })
@@ -71,7 +71,7 @@ pub(super) async fn record(
     for rows in old.collect::<Vec<_>>().chunks(at_a_time) {
         let current = rows.iter().map(|row| {
             Ok(store::deletion(
-                shard_of(caller, &row.key),
+                shard_of(context, &row.key),
                 version_key(&row.key, 0)?,
             ))
         });
@@ -82,7 +82,7 @@ pub(super) async fn record(
             .chain([OutputColumn::Key])
             .collect();
         for batch in put_returning(
-            caller,
+            context,
             command,
             history,
             current.collect::<Result<_>>()?,
@@ -119,7 +119,7 @@ pub(super) async fn record(
                 versions.push(insert(row, &now, &never, 0)?);
             }
         }
-        put(caller, command, history, versions).await?;
+        put(context, command, history, versions).await?;
     }
     Ok(())
 }

@@ -18,45 +18,45 @@ use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext};
 
 /// Runs operations atomically and returns their answers. Fails with 40001 (retry) if the schema has changed since
-/// `caller` was made.
+/// `context` was made.
 pub async fn run(
-    caller: &StatementContext,
+    context: &StatementContext,
     on: &OperationTables,
     operations: &[PlacedOperation],
 ) -> Result<Vec<Box<[u8]>>> {
     if operations.is_empty() {
         return Ok(Vec::new());
     }
-    if let Some(command) = &caller.command {
-        return Box::pin(within(caller.clone(), command.clone(), on, operations)).await;
+    if let Some(command) = &context.command {
+        return Box::pin(within(context.clone(), command.clone(), on, operations)).await;
     }
-    let Some(core) = caller.worker.dispatcher.single_core(operations) else {
-        return Box::pin(in_own_transaction(caller, on, operations)).await;
+    let Some(core) = context.worker.dispatcher.single_core(operations) else {
+        return Box::pin(in_own_transaction(context, on, operations)).await;
     };
     for tries in 1.. {
-        match at_once(caller, core, on, operations).await {
-            Err(failure) if failure.retry() && !caller.stale() => {}
+        match at_once(context, core, on, operations).await {
+            Err(failure) if failure.retry() && !context.stale() => {}
             other => return other,
         }
-        Counters::add(&caller.worker.node.counters.retries, 1);
+        Counters::add(&context.worker.node.counters.retries, 1);
         if tries >= UNLOCKED_TRIES {
             break;
         }
-        Box::pin(pause(caller, tries)).await?;
+        Box::pin(pause(context, tries)).await?;
     }
-    Box::pin(in_own_transaction(caller, on, operations)).await
+    Box::pin(in_own_transaction(context, on, operations)).await
 }
 
 /// Runs operations that need not be atomic together, with one commit per core. Returns the result of each.
 pub async fn run_apart(
-    caller: &StatementContext,
+    context: &StatementContext,
     on: &OperationTables,
     operations: &[PlacedOperation],
 ) -> Vec<Result<Box<[u8]>>> {
-    let dispatcher = &caller.worker.dispatcher;
+    let dispatcher = &context.worker.dispatcher;
     let (parts, positions) = dispatcher.scatter_with_positions(operations.to_vec());
     let parts = parts.into_iter().map(|(_, part)| async move {
-        match run(caller, on, &part).await {
+        match run(context, on, &part).await {
             Ok(answers) => answers.into_iter().map(Ok).collect(),
             Err(failure) => vec![Err(failure); part.len()],
         }
@@ -66,15 +66,15 @@ pub async fn run_apart(
 
 /// Runs operations that only read. Outside of a transaction they lock nothing and read at one snapshot.
 pub async fn look(
-    caller: &StatementContext,
+    context: &StatementContext,
     on: &OperationTables,
     operations: &[PlacedOperation],
 ) -> Result<Vec<Box<[u8]>>> {
-    if caller.command.is_some() {
-        return run(caller, on, operations).await;
+    if context.command.is_some() {
+        return run(context, on, operations).await;
     }
-    let (statement, _guard) = caller.snapshot();
-    let dispatcher = &caller.worker.dispatcher;
+    let (statement, _guard) = context.snapshot();
+    let dispatcher = &context.worker.dispatcher;
     let look = |operations| {
         Op::Look(Run {
             collections: on.collections.clone(),
@@ -86,30 +86,30 @@ pub async fn look(
     if let Some(core) = dispatcher.single_core(operations) {
         let op = look(operations.to_vec());
         let reader = dispatcher.send(core, &statement, op).await;
-        return caller.limits.guard(dispatcher.answers(reader)).await?;
+        return context.deadline.guard(dispatcher.answers(reader)).await?;
     }
     let (parts, positions) = dispatcher.scatter_with_positions(operations.to_vec());
     let all = parts.run(Pace::Parallel, async |core, part| {
         let reader = dispatcher.send(core, &statement, look(part)).await;
         dispatcher.answers(reader).await
     });
-    Ok(positions.gather(caller.limits.guard(all).await??))
+    Ok(positions.gather(context.deadline.guard(all).await??))
 }
 
 async fn at_once(
-    caller: &StatementContext,
+    context: &StatementContext,
     core: CoreId,
     on: &OperationTables,
     operations: &[PlacedOperation],
 ) -> Result<Vec<Box<[u8]>>> {
-    let mut caller = caller.clone();
+    let mut context = context.clone();
     let mut shared = Vec::with_capacity(on.collections.len());
     for collection in &*on.collections {
-        shared.extend(table::enter_planned(&caller, *collection).await?);
+        shared.extend(table::enter_planned(&context, *collection).await?);
     }
-    caller.shared = Some(Rc::new(shared));
-    let dispatcher = &caller.worker.dispatcher;
-    let statement = caller.write_statement();
+    context.shared = Some(Rc::new(shared));
+    let dispatcher = &context.worker.dispatcher;
+    let statement = context.write_statement();
     let op = Op::Run(Run {
         collections: on.collections.clone(),
         operations: operations.to_vec(),
@@ -118,7 +118,7 @@ async fn at_once(
     });
     // As every write it is not given up once it is sent.
     let reader = dispatcher.send(core, &statement, op).await;
-    let under_way = table::UnderWay::new(&caller, &statement);
+    let under_way = table::UnderWay::new(&context, &statement);
     let answers = dispatcher.answers(reader).await;
     under_way.end();
     answers
@@ -126,34 +126,34 @@ async fn at_once(
 
 /// Runs operations as a transaction of their own.
 async fn in_own_transaction(
-    caller: &StatementContext,
+    context: &StatementContext,
     on: &OperationTables,
     operations: &[PlacedOperation],
 ) -> Result<Vec<Box<[u8]>>> {
     autocommit::run(
-        caller,
+        context,
         Isolation::ReadCommitted,
-        async |caller, command, _| within(caller.clone(), command.clone(), on, operations).await,
+        async |context, command, _| within(context.clone(), command.clone(), on, operations).await,
     )
     .await
 }
 
 /// Runs operations as a statement of a transaction, which keeps the locks of all their rows.
 async fn within(
-    mut caller: StatementContext,
+    mut context: StatementContext,
     mut command: Command,
     on: &OperationTables,
     operations: &[PlacedOperation],
 ) -> Result<Vec<Box<[u8]>>> {
     for collection in &*on.collections {
-        table::enter_planned(&caller, *collection).await?;
+        table::enter_planned(&context, *collection).await?;
     }
     for tries in 1.. {
-        caller.limits.check()?;
+        context.deadline.check()?;
         let undo_point = command.cursor();
-        match attempt(&caller, &command, on, operations).await {
+        match attempt(&context, &command, on, operations).await {
             Err(failure) if failure.retry() => {
-                try_again(&mut caller, &mut command, undo_point, tries, failure).await?;
+                try_again(&mut context, &mut command, undo_point, tries, failure).await?;
             }
             other => return other,
         }
@@ -162,17 +162,17 @@ async fn within(
 }
 
 async fn attempt(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     on: &OperationTables,
     operations: &[PlacedOperation],
 ) -> Result<Vec<Box<[u8]>>> {
-    let dispatcher = &caller.worker.dispatcher;
-    let statement = &caller.within_statement();
+    let dispatcher = &context.worker.dispatcher;
+    let statement = &context.within_statement();
     // The operations on one key are on one core, where they keep their order.
     operations
         .iter()
-        .for_each(|operation| command.open.write(operation.shard));
+        .for_each(|operation| command.transaction.write(operation.shard));
     let pace = Pace::for_locking(operations.len());
     let (parts, positions) = dispatcher.scatter_with_positions(operations.to_vec());
     let all = parts.run(pace, async |core, part| {
@@ -185,5 +185,5 @@ async fn attempt(
         let reader = dispatcher.send(core, statement, op).await;
         dispatcher.answers(reader).await
     });
-    Ok(positions.gather(unless_deadlocked(caller, command, all).await?))
+    Ok(positions.gather(unless_deadlocked(context, command, all).await?))
 }

@@ -49,7 +49,7 @@ struct CoreLoad {
 
 /// See the module.
 pub struct Load {
-    caller: StatementContext,
+    context: StatementContext,
     command: Command,
     /// Until the end of a load with a transaction of its own.
     own_transaction: Option<WithinTxn>,
@@ -67,40 +67,43 @@ pub struct Load {
 
 impl Load {
     /// Begins to write rows; `None` for a table whose constraints need all rows at once. Fails with 40001 (retry)
-    /// when the catalog is another one than `caller` says.
-    pub async fn begin(caller: &StatementContext, table: &Arc<Collection>) -> Result<Option<Load>> {
-        let mut caller = caller.clone();
+    /// when the catalog is another one than `context` says.
+    pub async fn begin(
+        context: &StatementContext,
+        table: &Arc<Collection>,
+    ) -> Result<Option<Load>> {
+        let mut context = context.clone();
         let mut own_transaction = None;
-        let command = match &caller.command {
+        let command = match &context.command {
             Some(command) => command.clone(),
             None => {
-                let open = Transaction::new(&caller.worker, caller.isolation);
-                own_transaction = Some(caller.locks.owner.within(open.id));
-                open.command(caller.patience)
+                let transaction = Transaction::new(&context.worker, context.isolation);
+                own_transaction = Some(context.locks.owner.within(transaction.id));
+                transaction.command(context.lock_timeouts)
             }
         };
-        caller.command = Some(command.clone());
-        table::enter_planned(&caller, table.id).await?;
-        let catalog = command.open.catalog();
+        context.command = Some(command.clone());
+        table::enter_planned(&context, table.id).await?;
+        let catalog = command.transaction.catalog();
         catalog.check_enforcing_indexes(table.id)?;
         let Some(constraints) = NewRows::new(&catalog, table) else {
             return Ok(None);
         };
-        let facts = &caller.worker.node.facts;
+        let config = &context.worker.node.config;
         let entries = constraints
             .entries
             .iter()
             .map(|entries| entries.collection.id);
         let target = |collection| Target {
             collection,
-            shards: vec![RowList::default(); usize::from(facts.shards)],
+            shards: vec![RowList::default(); usize::from(config.shards)],
         };
         let mut parts = Vec::new();
-        let mut part_of_shard = vec![0; usize::from(facts.shards)];
-        for (core, shards) in caller
+        let mut part_of_shard = vec![0; usize::from(config.shards)];
+        for (core, shards) in context
             .worker
             .dispatcher
-            .scatter((0..facts.shards).map(ShardId))
+            .scatter((0..config.shards).map(ShardId))
         {
             for shard in &shards {
                 part_of_shard[usize::from(shard.0)] = parts.len();
@@ -113,7 +116,7 @@ impl Load {
             });
         }
         Ok(Some(Load {
-            statement: caller.within_statement(),
+            statement: context.within_statement(),
             command,
             own_transaction,
             relation: (&*table.name).into(),
@@ -124,7 +127,7 @@ impl Load {
             parts,
             part_of_shard,
             rows: 0,
-            caller,
+            context,
         }))
     }
 
@@ -158,7 +161,7 @@ impl Load {
             let Some(entry) = entries.entry(own.collect(), row.key)? else {
                 continue;
             };
-            let shard = shard_of(&self.caller, &entry.key);
+            let shard = shard_of(&self.context, &entry.key);
             let (key, row) = (&entry.key[..], &entry.row[..]);
             self.put(at + 1, shard, LoadRow { key, row, line });
         }
@@ -173,7 +176,7 @@ impl Load {
 
     /// Sends what makes a request. Waits while a core has enough to do.
     pub async fn send_full(&mut self) -> Result<()> {
-        let request_bytes = self.caller.worker.node.facts.load_bytes_min / 2;
+        let request_bytes = self.context.worker.node.config.load_bytes_min / 2;
         let mut is_sent = false;
         for part in 0..self.parts.len() {
             if self.parts[part].bytes > request_bytes {
@@ -184,7 +187,7 @@ impl Load {
         match is_sent {
             true => {
                 self.constraints
-                    .check_references(&self.caller, &self.command)
+                    .check_references(&self.context, &self.command)
                     .await
             }
             false => Ok(()),
@@ -193,7 +196,7 @@ impl Load {
 
     async fn send(&mut self, part: usize) -> Result<()> {
         // A start must not give a value of a sequence again that a row has.
-        self.caller.wait_for_sequences().await?;
+        self.context.wait_for_sequences().await?;
         let bytes = std::mem::take(&mut self.parts[part].bytes);
         for target in 0..self.targets.len() {
             let mut shards = Vec::new();
@@ -205,7 +208,7 @@ impl Load {
                 // The next request will have about as many.
                 let next = RowList::with_room_of(rows);
                 shards.push((id, std::mem::replace(rows, next)));
-                self.command.open.write(id);
+                self.command.transaction.write(id);
             }
             if shards.is_empty() {
                 continue;
@@ -218,7 +221,7 @@ impl Load {
                 relation: self.relation.clone(),
                 shards,
             });
-            let dispatcher = &self.caller.worker.dispatcher;
+            let dispatcher = &self.context.worker.dispatcher;
             let reader = dispatcher
                 .send(self.parts[part].core, &self.statement, op)
                 .await;
@@ -236,8 +239,8 @@ impl Load {
         let Some((target, reader)) = self.parts[part].under_way.pop_front() else {
             return Ok(());
         };
-        let done = self.caller.worker.dispatcher.done(reader);
-        let done = unless_deadlocked(&self.caller, &self.command, done).await;
+        let done = self.context.worker.dispatcher.done(reader);
+        let done = unless_deadlocked(&self.context, &self.command, done).await;
         done.map_err(|failure| match target.checked_sub(1) {
             Some(index) => self.constraints.entries[index].failure(&self.table, failure),
             None => failure,
@@ -263,14 +266,14 @@ impl Load {
             }
         }
         self.constraints
-            .check_references(&self.caller, &self.command)
+            .check_references(&self.context, &self.command)
             .await?;
-        self.caller
+        self.context
             .count_write(CountedWrite::load(self.table.id), self.rows);
         let pipeline = Pipeline::after_load(&self.table, self.rows);
-        Box::pin(pipeline.finish(&self.caller, &self.command)).await?;
+        Box::pin(pipeline.finish(&self.context, &self.command)).await?;
         match self.own_transaction {
-            Some(_) => self.command.open.commit(&self.caller).await,
+            Some(_) => self.command.transaction.commit(&self.context).await,
             None => Ok(()),
         }
     }
@@ -278,7 +281,7 @@ impl Load {
     /// Leaves nothing of a load that has failed; gives the failure back.
     pub async fn give_up(self, failure: Failure) -> Failure {
         if self.own_transaction.is_some() {
-            self.command.open.roll_back().await;
+            self.command.transaction.roll_back().await;
         }
         failure
     }

@@ -84,13 +84,13 @@ pub struct Done {
 
 /// Runs a write until it is durable or has failed. `again` makes the plan anew for another try.
 pub async fn write(
-    caller: &StatementContext,
+    context: &StatementContext,
     first: WritePlan,
     again: impl AsyncFn() -> Result<WritePlan>,
 ) -> Result<Done> {
-    if let Some(command) = &caller.command {
-        enter(caller, &first).await?;
-        return Box::pin(staged::write(caller, command, first, again)).await;
+    if let Some(command) = &context.command {
+        enter(context, &first).await?;
+        return Box::pin(staged::write(context, command, first, again)).await;
     }
     // Only a transaction can write several collections, time its lock waits and keep a read set.
     let needs_pipeline = pipeline::is_needed(&first);
@@ -98,8 +98,8 @@ pub async fn write(
     let is_one_row = matches!(&first.source, WriteSource::Keyed(rows) if rows.len() == 1);
     let needs_locks = first.is_conditional_upsert && !(is_one_row && first.returning.is_none());
     // A transaction waits for locks, where this path would plan again and repeat the call.
-    let has_set = caller.sequences.as_ref().is_some_and(|s| s.has_set());
-    let notifies = caller
+    let has_set = context.sequences.as_ref().is_some_and(|s| s.has_set());
+    let notifies = context
         .sequences
         .as_ref()
         .is_some_and(|s| s.notifications.is_open());
@@ -107,14 +107,14 @@ pub async fn write(
         || has_set
         || notifies
         || needs_locks
-        || caller.patience.lock_timeout_ns.is_some()
-        || caller.isolation == Isolation::Serializable
+        || context.lock_timeouts.lock_timeout_ns.is_some()
+        || context.isolation == Isolation::Serializable
     {
-        return Box::pin(staged::autocommit(caller, first, again)).await;
+        return Box::pin(staged::autocommit(context, first, again)).await;
     }
-    let mut caller = caller.clone();
-    let shared = table::enter_planned(&caller, first.collection.table_id()).await?;
-    caller.shared = shared.map(|held| Rc::new(held) as _);
+    let mut context = context.clone();
+    let shared = table::enter_planned(&context, first.collection.table_id()).await?;
+    context.shared = shared.map(|held| Rc::new(held) as _);
     let takes_conflicts = first.takes_conflicts();
     // With ON CONFLICT a key is there already only if it came since it was looked for, or if the
     // statement itself changes another row's key to it.
@@ -127,35 +127,35 @@ pub async fn write(
     let mut plan = first;
     let mut tries = 0;
     loop {
-        caller.limits.check()?;
+        context.deadline.check()?;
         let counted = CountedWrite::of(&plan);
-        let failure = match attempt(&caller, plan).await {
+        let failure = match attempt(&context, plan).await {
             Err(failure) if failure.retry() && tries < STATEMENT_RETRIES_MAX => failure,
             Err(failure) if came_between(&failure) => failure,
-            other => return other.inspect(|done| caller.count_write(counted, done.affected)),
+            other => return other.inspect(|done| context.count_write(counted, done.affected)),
         };
         // A changed schema is the session's to deal with: it binds the statement again.
-        if caller.stale() || failure.needs_new_plan() {
+        if context.stale() || failure.needs_new_plan() {
             return Err(failure);
         }
         tries += 1;
-        Counters::add(&caller.worker.node.counters.retries, 1);
-        Box::pin(pause(&caller, tries)).await?;
+        Counters::add(&context.worker.node.counters.retries, 1);
+        Box::pin(pause(&context, tries)).await?;
         plan = Box::pin(again()).await?;
         if tries >= UNLOCKED_TRIES && failure.code() == SqlState::SerializationFailure {
-            caller.shared = None;
-            return Box::pin(staged::autocommit(&caller, plan, again)).await;
+            context.shared = None;
+            return Box::pin(staged::autocommit(&context, plan, again)).await;
         }
     }
 }
 
 /// Takes the shared locks of the tables that a write in a transaction can change. If the catalog has changed, it fails so
 /// that the session binds the statement again. So it must not be called inside a loop that only plans again.
-async fn enter(caller: &StatementContext, plan: &WritePlan) -> Result<()> {
-    table::enter_planned(caller, plan.collection.table_id()).await?;
+async fn enter(context: &StatementContext, plan: &WritePlan) -> Result<()> {
+    table::enter_planned(context, plan.collection.table_id()).await?;
     if let WriteSource::Partitions(write) = &plan.source {
         for leaf in write.leaves() {
-            table::enter_planned(caller, leaf).await?;
+            table::enter_planned(context, leaf).await?;
         }
     }
     Ok(())
@@ -167,29 +167,29 @@ pub(crate) struct WholeStatement;
 impl Writer for WholeStatement {
     async fn run(
         &mut self,
-        caller: &StatementContext,
+        context: &StatementContext,
         first: WritePlan,
         again: impl AsyncFn() -> Result<WritePlan>,
     ) -> Result<()> {
-        write(caller, first, again).await.map(drop)
+        write(context, first, again).await.map(drop)
     }
 }
 
 /// Exponential backoff. The session id adds jitter.
-async fn pause(caller: &StatementContext, tries: u32) -> Result<()> {
-    let spread = caller.session.0 % 7 + 1;
+async fn pause(context: &StatementContext, tries: u32) -> Result<()> {
+    let spread = context.session.0 % 7 + 1;
     let ns = (BACKOFF_NS << tries.min(8)) * (8 + spread) / 16;
-    let at = caller.worker.runtime.now_ns() + ns;
-    let sleep = caller.worker.runtime.sleep_until(at);
-    caller.limits.guard(sleep).await
+    let at = context.worker.runtime.now_ns() + ns;
+    let sleep = context.worker.runtime.sleep_until(at);
+    context.deadline.guard(sleep).await
 }
 
-async fn attempt(caller: &StatementContext, plan: WritePlan) -> Result<Done> {
-    caller.wait_for_sequences().await?;
+async fn attempt(context: &StatementContext, plan: WritePlan) -> Result<Done> {
+    context.wait_for_sequences().await?;
     match plan.source {
         WriteSource::Keyed(rows) => {
             keyed(
-                caller,
+                context,
                 Target {
                     collection: plan.collection,
                     returning: plan.returning,
@@ -208,7 +208,7 @@ async fn attempt(caller: &StatementContext, plan: WritePlan) -> Result<Done> {
             };
             // On the heap like all that is longer than a write by key, which most writes are: their
             // future is moved, and should have no room for the others.
-            Box::pin(from_read(caller, target, *read, &sink)).await
+            Box::pin(from_read(context, target, *read, &sink)).await
         }
     }
 }
@@ -232,15 +232,15 @@ enum Drained {
 }
 
 async fn from_read(
-    caller: &StatementContext,
+    context: &StatementContext,
     target: Target,
     plan: Plan,
     sink: &Arc<nodedb_planner::plan::Sink>,
 ) -> Result<Done> {
-    match drain(caller, plan, sink).await? {
-        Drained::Writes(writes) => keyed(caller, target, writes).await,
+    match drain(context, plan, sink).await? {
+        Drained::Writes(writes) => keyed(context, target, writes).await,
         Drained::Staged { rows, done, .. } => {
-            commit(caller, &target, rows).await?;
+            commit(context, &target, rows).await?;
             Ok(done)
         }
     }
@@ -248,31 +248,31 @@ async fn from_read(
 
 /// Reads all that a write is made from.
 async fn drain(
-    caller: &StatementContext,
+    context: &StatementContext,
     plan: Plan,
     sink: &Arc<nodedb_planner::plan::Sink>,
 ) -> Result<Drained> {
-    fold_all(caller, read::start(caller.clone(), plan).await?, sink).await
+    fold_all(context, read::start(context.clone(), plan).await?, sink).await
 }
 
 /// Hands each batch to the sink.
 async fn fold_all(
-    caller: &StatementContext,
+    context: &StatementContext,
     mut batches: impl futures::Stream<Item = Result<RecordBatch>> + Unpin,
     sink: &Arc<nodedb_planner::plan::Sink>,
 ) -> Result<Drained> {
-    let limits = caller.limits.clone();
+    let deadline = context.deadline.clone();
     let mut writes = Vec::new();
     let mut staged = Staged::default();
     let mut returning = Vec::new();
-    let account = caller.account();
+    let account = context.account();
     let (mut held, mut memory) = (Charge::new(account.clone()), Charge::new(account));
     let mut bytes = 0;
-    while let Some(batch) = limits.guard(batches.next()).await? {
+    while let Some(batch) = deadline.guard(batches.next()).await? {
         let (own, batch) = (sink.clone(), batch?);
         let cost = cost_if(is_large(&batch), sink.cost());
         let fold = move || own.fold(&batch);
-        let more = match caller.computer().run(cost, fold).await? {
+        let more = match context.computer().run(cost, fold).await? {
             Folded::Writes(rows) => {
                 let more = rows.iter().map(write_bytes).sum();
                 writes.extend(rows);
@@ -291,10 +291,10 @@ async fn fold_all(
             }
         };
         bytes += more;
-        check_size(caller, bytes)?;
+        check_size(context, bytes)?;
         held.add(more)?;
     }
-    caller.wait_for_sequences().await?;
+    context.wait_for_sequences().await?;
     if !writes.is_empty() {
         return sink.check_distinct(writes).map(Drained::Writes);
     }
@@ -312,11 +312,11 @@ async fn fold_all(
 
 /// What the client is told of rows that were staged at once.
 fn done_of(
-    caller: &StatementContext,
+    context: &StatementContext,
     affected: u64,
     returning: Option<RecordBatch>,
 ) -> Result<Done> {
-    let mut memory = Charge::new(caller.account());
+    let mut memory = Charge::new(context.account());
     if let Some(rows) = &returning {
         memory.add(rows.get_array_memory_size())?;
     }
@@ -328,40 +328,40 @@ fn done_of(
 }
 
 /// Writes by full key.
-async fn keyed(caller: &StatementContext, target: Target, rows: Vec<RowWrite>) -> Result<Done> {
+async fn keyed(context: &StatementContext, target: Target, rows: Vec<RowWrite>) -> Result<Done> {
     if rows.is_empty() {
         return Ok(Done::default());
     }
     let bytes: usize = rows.iter().map(write_bytes).sum();
-    check_size(caller, bytes)?;
-    let core = caller.worker.dispatcher.single_core(&rows);
+    check_size(context, bytes)?;
+    let core = context.worker.dispatcher.single_core(&rows);
     // What RETURNING computes may fail, and then nothing is written.
     let returning = target.returning.as_ref();
     let is_plain =
         returning.is_none_or(|r| r.projection.is_plain() && !r.projection.repeats_columns());
     if let Some(core) = core.filter(|_| is_plain && bytes <= threshold(ONE_TURN_BYTES_MAX, 64)) {
-        return one_turn(caller, core, target, rows).await;
+        return one_turn(context, core, target, rows).await;
     }
-    Box::pin(over_cores(caller, target, rows)).await
+    Box::pin(over_cores(context, target, rows)).await
 }
 
 /// Writes by full key that one turn of one core does not take.
 async fn over_cores(
-    caller: &StatementContext,
+    context: &StatementContext,
     target: Target,
     rows: Vec<RowWrite>,
 ) -> Result<Done> {
-    let (statement, _guard) = caller.snapshot();
-    let existing = existing(caller, &statement, &target, &rows, Vec::new()).await?;
-    let staged = stage(caller, &target, &[], None, rows, existing).await?;
-    let done = done_of(caller, staged.affected, staged.returning)?;
-    commit(caller, &target, staged.rows).await?;
+    let (statement, _guard) = context.snapshot();
+    let existing = existing(context, &statement, &target, &rows, Vec::new()).await?;
+    let staged = stage(context, &target, &[], None, rows, existing).await?;
+    let done = done_of(context, staged.affected, staged.returning)?;
+    commit(context, &target, staged.rows).await?;
     Ok(done)
 }
 
 /// Decides on writes by key from the rows that are there.
 async fn stage(
-    caller: &StatementContext,
+    context: &StatementContext,
     target: &Target,
     watched: &[usize],
     arbiters: Option<(Arbiters, Vec<Taken>)>,
@@ -369,7 +369,7 @@ async fn stage(
     existing: Vec<RecordBatch>,
 ) -> Result<Staged> {
     let (collection, returning) = (target.collection.clone(), target.returning.clone());
-    let (now_us, watched) = (now_us(&caller.worker.node.clock), watched.to_vec());
+    let (now_us, watched) = (now_us(&context.worker.node.clock), watched.to_vec());
     let computes = arbiters.is_some()
         || writes.iter().any(RowWrite::reads)
         || returning.as_ref().is_some_and(|r| !r.projection.is_plain());
@@ -389,7 +389,7 @@ async fn stage(
         staging.stage(writes, &existing)
     };
     if has_large {
-        return Box::pin(offload(&caller.worker, &caller.limits, move || {
+        return Box::pin(offload(&context.worker, &context.deadline, move || {
             stage(writes)
         }))
         .await;
@@ -397,20 +397,20 @@ async fn stage(
     if !computes {
         return stage(writes);
     }
-    caller
+    context
         .computer()
         .run(cost, move || stage(writes.clone()))
         .await
 }
 
 async fn one_turn(
-    caller: &StatementContext,
+    context: &StatementContext,
     core: CoreId,
     target: Target,
     rows: Vec<RowWrite>,
 ) -> Result<Done> {
-    let dispatcher = &caller.worker.dispatcher;
-    let statement = caller.write_statement();
+    let dispatcher = &context.worker.dispatcher;
+    let statement = context.write_statement();
     let op = Op::Write(WriteBatch {
         collection: target.collection.id,
         rows,
@@ -419,7 +419,7 @@ async fn one_turn(
     // Not given up once it is sent: what became of it must be known. The core ends it at its
     // deadline if it has not begun by then.
     let reader = dispatcher.send(core, &statement, op).await;
-    let under_way = table::UnderWay::new(caller, &statement);
+    let under_way = table::UnderWay::new(context, &statement);
     let written = dispatcher.written(reader).await;
     under_way.end();
     let (batches, affected) = written?;
@@ -440,7 +440,7 @@ async fn one_turn(
 /// The rows that are there already under the keys of `writes` and under others. Plain inserts need not know them:
 /// that their keys are free is checked when they are prepared.
 async fn existing(
-    caller: &StatementContext,
+    context: &StatementContext,
     statement: &Arc<Statement>,
     target: &Target,
     writes: &[RowWrite],
@@ -473,17 +473,17 @@ async fn existing(
         filter: None,
         output: existing_output(&target.collection),
     };
-    let fetch = Box::pin(read::fetch(caller, statement, get));
-    caller.limits.guard(fetch).await?
+    let fetch = Box::pin(read::fetch(context, statement, get));
+    context.deadline.guard(fetch).await?
 }
 
 /// Commits staged rows.
-async fn commit(caller: &StatementContext, target: &Target, rows: Vec<StagedRow>) -> Result<()> {
+async fn commit(context: &StatementContext, target: &Target, rows: Vec<StagedRow>) -> Result<()> {
     if rows.is_empty() {
         return Ok(());
     }
-    let task = two_phase::commit(caller.clone(), target.collection.id, rows);
-    two_phase::unhindered(caller, task).await
+    let task = two_phase::commit(context.clone(), target.collection.id, rows);
+    two_phase::unhindered(context, task).await
 }
 
 /// Rows that one core writes, in parts that each fit a frame of its log.
@@ -512,8 +512,8 @@ pub(crate) fn write_bytes(write: &RowWrite) -> usize {
     write.key.len() + row + 64
 }
 
-fn check_size(caller: &StatementContext, bytes: usize) -> Result<()> {
-    let max = caller.worker.node.facts.statement_bytes_max;
+fn check_size(context: &StatementContext, bytes: usize) -> Result<()> {
+    let max = context.worker.node.config.statement_bytes_max;
     if bytes <= max {
         return Ok(());
     }

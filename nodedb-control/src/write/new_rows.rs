@@ -71,7 +71,7 @@ impl NewRows {
     /// Locks what was noted, unless its foreign key is deferred; 23503 when it is not there.
     pub async fn check_references(
         &mut self,
-        caller: &StatementContext,
+        context: &StatementContext,
         command: &Command,
     ) -> Result<()> {
         for (reference, own) in self.collection.references.iter().zip(&mut self.references) {
@@ -87,7 +87,7 @@ impl NewRows {
                 reference: reference.clone(),
                 keys,
             };
-            check_or_defer(caller, command, present, false).await?;
+            check_or_defer(context, command, present, false).await?;
         }
         Ok(())
     }

@@ -23,7 +23,7 @@ const BATCH_ROWS: usize = 1024;
 
 struct Writer<'a> {
     pipeline: &'a mut Pipeline,
-    caller: &'a StatementContext,
+    context: &'a StatementContext,
     command: &'a Command,
     done: Done,
     /// Of the rows that are returned or moved.
@@ -32,21 +32,21 @@ struct Writer<'a> {
 
 pub(super) async fn write(
     pipeline: &mut Pipeline,
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     write: PartitionedWrite,
 ) -> Result<Done> {
     let command = &command.clone().at_one_snapshot();
-    let caller = &StatementContext {
+    let context = &StatementContext {
         command: Some(command.clone()),
-        ..caller.clone()
+        ..context.clone()
     };
     // Triggers write with higher numbers, and leave what later leaves see.
     let _cursor = command.cursor();
-    let memory = Charge::new(caller.account());
+    let memory = Charge::new(context.account());
     let mut writer = Writer {
         pipeline,
-        caller,
+        context,
         command,
         done: Done::default(),
         memory,
@@ -57,8 +57,8 @@ pub(super) async fn write(
     }
     let mut moved = Vec::new();
     for (leaf, input) in write.updated {
-        let ((batches, _memory), router) = (read_all(caller, input).await?, write.router.clone());
-        let (plans, leaving) = caller
+        let ((batches, _memory), router) = (read_all(context, input).await?, write.router.clone());
+        let (plans, leaving) = context
             .computer()
             .run(Cost::Unknown, move || router.separate(leaf, &batches))
             .await?;
@@ -75,7 +75,7 @@ pub(super) async fn write(
     writer.done.affected -= moved.iter().map(|rows| rows.num_rows() as u64).sum::<u64>();
     match write.inserted {
         Some(input) => {
-            let (batches, _memory) = read_all(caller, input).await?;
+            let (batches, _memory) = read_all(context, input).await?;
             writer.insert(write.router, batches).await?;
         }
         None => writer.insert(write.router, moved).await?,
@@ -89,11 +89,11 @@ pub(super) async fn write(
 impl Writer<'_> {
     /// Runs the write of a leaf, and gives the rows that it returns.
     async fn leaf(&mut self, plan: WritePlan) -> Result<Vec<RecordBatch>> {
-        self.caller.limits.check()?;
+        self.context.deadline.check()?;
 
         let done = Box::pin(
             self.pipeline
-                .write(self.caller, self.command, plan, Form::Tracked),
+                .write(self.context, self.command, plan, Form::Tracked),
         )
         .await?;
         self.done.affected += done.affected;
@@ -110,7 +110,7 @@ impl Writer<'_> {
     async fn insert(&mut self, router: Arc<dyn Router>, batches: Vec<RecordBatch>) -> Result<()> {
         let (mut returned, mut order) = (Vec::new(), Vec::new());
         for routed in self
-            .caller
+            .context
             .computer()
             .run(Cost::Unknown, move || router.route(&batches))
             .await?

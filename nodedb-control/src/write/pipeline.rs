@@ -49,19 +49,19 @@ fn calling_returning(plan: &WritePlan) -> Option<&Arc<Returning>> {
 
 /// Runs a statement that has a single write through all stages, once.
 pub(super) async fn run(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     plan: WritePlan,
 ) -> Result<Done> {
-    caller.wait_for_sequences().await?;
+    context.wait_for_sequences().await?;
     if !is_needed(&plan) {
         command
-            .open
+            .transaction
             .deferred
-            .note_write(command.within.command, &plan.collection);
+            .note_write(command.transaction_ref.command, &plan.collection);
         let counted = CountedWrite::of(&plan);
-        let done = staged::write_in_place(caller, command, plan).await;
-        return done.inspect(|done| caller.count_write(counted, done.affected));
+        let done = staged::write_in_place(context, command, plan).await;
+        return done.inspect(|done| context.count_write(counted, done.affected));
     }
     // Boxed, so that the future of a plain write stays small.
     Box::pin(async move {
@@ -70,8 +70,8 @@ pub(super) async fn run(
             true => Form::Tracked,
             false => Form::InPlace,
         };
-        let done = pipeline.write(caller, command, plan, form).await?;
-        pipeline.finish(caller, command).await?;
+        let done = pipeline.write(context, command, plan, form).await?;
+        pipeline.finish(context, command).await?;
         Ok(done)
     })
     .await
@@ -104,7 +104,7 @@ impl Pipeline {
     /// Stages 1 and 2.
     pub async fn write(
         &mut self,
-        caller: &StatementContext,
+        context: &StatementContext,
         command: &Command,
         plan: WritePlan,
         form: Form,
@@ -112,16 +112,19 @@ impl Pipeline {
         let (collection, watched) = (plan.collection.clone(), plan.watched.clone());
         let (kind, counted) = (plan.command, CountedWrite::of(&plan));
         let (returning, portion) = (calling_returning(&plan).cloned(), plan.portion.clone());
-        if caller.routines.is_some() {
+        if context.routines.is_some() {
             let entry = self.in_use.entry(collection.id);
-            entry.or_insert_with(|| command.open.use_tables([collection.id]));
+            entry.or_insert_with(|| command.transaction.use_tables([collection.id]));
         }
-        let triggers = plan.triggers.clone().filter(|_| trigger::are_fired(caller));
+        let triggers = plan
+            .triggers
+            .clone()
+            .filter(|_| trigger::are_fired(context));
         if let Some(triggers) = &triggers {
-            Box::pin(self.announce(caller, &collection, triggers)).await?;
+            Box::pin(self.announce(context, &collection, triggers)).await?;
         }
         if plan.arbiters.is_some() && !self.queue.is_empty() {
-            Box::pin(self.index_earlier(caller, command, &collection)).await?;
+            Box::pin(self.index_earlier(context, command, &collection)).await?;
         }
         let mut is_indexed = matches!(plan.source, WriteSource::RowByRow(_));
         let form = if is_indexed { Form::Tracked } else { form };
@@ -133,21 +136,21 @@ impl Pipeline {
                 },
                 _,
             ) => (
-                Box::pin(super::partitions::write(self, caller, command, *write)).await?,
+                Box::pin(super::partitions::write(self, context, command, *write)).await?,
                 Vec::new(),
             ),
             (plan, Form::InPlace) => (
-                staged::write_in_place(caller, command, plan).await?,
+                staged::write_in_place(context, command, plan).await?,
                 Vec::new(),
             ),
-            (plan, Form::Tracked) => tracked::write(caller, command, plan).await?,
+            (plan, Form::Tracked) => tracked::write(context, command, plan).await?,
         };
-        caller.count_write(counted, done.affected);
+        context.count_write(counted, done.affected);
         if !is_indexed && collection.properties.versioning.is_some() {
-            Box::pin(history::record(caller, command, &collection, &changes)).await?;
+            Box::pin(history::record(context, command, &collection, &changes)).await?;
         }
-        if !is_indexed && caller.routines.is_some() {
-            unique::update_all(caller, command, (&collection, &watched), &changes).await?;
+        if !is_indexed && context.routines.is_some() {
+            unique::update_all(context, command, (&collection, &watched), &changes).await?;
             is_indexed = true;
         }
         if let Some(memory) = self.held.last_mut().filter(|_| triggers.is_some()) {
@@ -161,7 +164,7 @@ impl Pipeline {
             .as_ref()
             .and_then(|returning| returning.calls.as_ref())
         {
-            let routines = caller.require_routines()?.port(caller.nested_role());
+            let routines = context.require_routines()?.port(context.nested_role());
             for rows in &mut done.returning {
                 *rows = calls.call(rows, &*routines).await?;
                 if let Some(memory) = &mut done.memory {
@@ -178,7 +181,7 @@ impl Pipeline {
             merged_at: Vec::new(),
             is_indexed,
             triggers,
-            role: caller.nested_role(),
+            role: context.nested_role(),
             portion,
         });
         Ok(done)
@@ -187,7 +190,7 @@ impl Pipeline {
     /// Runs stage 3 for the earlier writes of a table, so that an `ON CONFLICT` finds their unique entries.
     async fn index_earlier(
         &mut self,
-        caller: &StatementContext,
+        context: &StatementContext,
         command: &Command,
         table: &Arc<Collection>,
     ) -> Result<()> {
@@ -195,8 +198,13 @@ impl Pipeline {
             if earlier.collection.id == table.id
                 && !std::mem::replace(&mut earlier.is_indexed, true)
             {
-                unique::update_all(caller, command, (table, &earlier.watched), &earlier.changes)
-                    .await?;
+                unique::update_all(
+                    context,
+                    command,
+                    (table, &earlier.watched),
+                    &earlier.changes,
+                )
+                .await?;
             }
         }
         Ok(())
@@ -205,21 +213,21 @@ impl Pipeline {
     /// Stage 1.
     async fn announce(
         &mut self,
-        caller: &StatementContext,
+        context: &StatementContext,
         table: &Arc<Collection>,
         triggers: &Triggers,
     ) -> Result<()> {
-        self.held.push(Charge::new(caller.account()));
+        self.held.push(Charge::new(context.account()));
         for event in &triggers.events {
             if !self.announced.contains(&(table.id, *event)) {
                 self.announced.push((table.id, *event));
                 trigger::for_statement(
-                    caller,
+                    context,
                     table,
                     triggers,
                     (Timing::Before, *event),
                     &Default::default(),
-                    caller.nested_role(),
+                    context.nested_role(),
                 )
                 .await?;
             }
@@ -263,21 +271,26 @@ impl Pipeline {
     }
 
     /// Stages 3 to 7.
-    pub async fn finish(mut self, caller: &StatementContext, command: &Command) -> Result<()> {
+    pub async fn finish(mut self, context: &StatementContext, command: &Command) -> Result<()> {
         let (mut checks, mut exclusions) = (Vec::new(), Vec::new());
         let mut actions = foreign_key::Actions::default();
         while let Some(written) = self.queue.pop_front() {
             let table = &written.collection;
             command
-                .open
+                .transaction
                 .deferred
-                .note_write(command.within.command, table);
+                .note_write(command.transaction_ref.command, table);
             // Triggers may have written since the statement began, and the checks must see that.
-            let caller = &*caller.after_routines();
-            let command = caller.command.as_ref().unwrap_or(command);
+            let context = &*context.after_routines();
+            let command = context.command.as_ref().unwrap_or(command);
             if !written.is_indexed {
-                unique::update_all(caller, command, (table, &written.watched), &written.changes)
-                    .await?;
+                unique::update_all(
+                    context,
+                    command,
+                    (table, &written.watched),
+                    &written.changes,
+                )
+                .await?;
             }
             if !written.changes.is_empty()
                 && !written
@@ -286,11 +299,11 @@ impl Pipeline {
                     .is_some_and(Triggers::are_instead)
             {
                 // A pulled row that conflicts is left out, which only an immediate check allows.
-                let is_pulled = sync::is_pulled(caller, table);
+                let is_pulled = sync::is_pulled(context, table);
                 exclusions.extend(exclusion::checks(command, &written, is_pulled));
                 for changes in written.steps().filter(|_| !is_pulled) {
                     foreign_key::enforce(
-                        caller,
+                        context,
                         command,
                         &written,
                         changes,
@@ -302,26 +315,26 @@ impl Pipeline {
                 }
             }
             if table.properties.takes_part_in_sync() {
-                Box::pin(sync::record(caller, command, &written)).await?;
+                Box::pin(sync::record(context, command, &written)).await?;
             }
             if let Some(ends) = &written.portion {
                 Box::pin(portion::insert_remainders(
-                    caller, command, &written, ends, &mut self,
+                    context, command, &written, ends, &mut self,
                 ))
                 .await?;
             }
             if table.is_audited && written.affected > 0 {
                 let entry =
-                    audit::written(caller, command, table, written.command, written.affected);
+                    audit::written(context, command, table, written.command, written.affected);
                 Box::pin(entry).await?;
             }
             if let Some(triggers) = &written.triggers {
                 for check in std::mem::take(&mut exclusions) {
-                    Box::pin(exclusion::check_or_defer(caller, command, check)).await?;
+                    Box::pin(exclusion::check_or_defer(context, command, check)).await?;
                 }
                 for check in std::mem::take(&mut checks) {
                     Box::pin(foreign_key::check_or_defer(
-                        caller,
+                        context,
                         command,
                         check,
                         self.has_nested,
@@ -332,17 +345,20 @@ impl Pipeline {
                     .queue
                     .iter()
                     .any(|later| trigger::fire_alike(later, &written));
-                Box::pin(trigger::after(caller, command, &written, triggers, is_last)).await?;
+                Box::pin(trigger::after(
+                    context, command, &written, triggers, is_last,
+                ))
+                .await?;
             }
         }
-        let caller = &*caller.after_routines();
-        let command = caller.command.as_ref().unwrap_or(command);
+        let context = &*context.after_routines();
+        let command = context.command.as_ref().unwrap_or(command);
         for check in exclusions {
-            Box::pin(exclusion::check_or_defer(caller, command, check)).await?;
+            Box::pin(exclusion::check_or_defer(context, command, check)).await?;
         }
         for check in checks {
             Box::pin(foreign_key::check_or_defer(
-                caller,
+                context,
                 command,
                 check,
                 self.has_nested,
@@ -357,12 +373,12 @@ impl Pipeline {
 impl Writer for Pipeline {
     async fn run(
         &mut self,
-        caller: &StatementContext,
+        context: &StatementContext,
         first: WritePlan,
         _again: impl AsyncFn() -> Result<WritePlan>,
     ) -> Result<()> {
         self.has_nested = true;
-        let written = self.write(caller, caller.require_command()?, first, Form::Tracked);
+        let written = self.write(context, context.require_command()?, first, Form::Tracked);
         Box::pin(written).await.map(drop)
     }
 }

@@ -13,7 +13,7 @@ const VALUES_AT_A_TIME: usize = 2048;
 
 /// The inserts fire triggers and are checked by constraints. They add no new data, so they need no privilege.
 pub(super) async fn insert_remainders(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     written: &Written,
     [from, to]: &[Value; 2],
@@ -63,14 +63,14 @@ pub(super) async fn insert_remainders(
             names,
             rows
         );
-        let caller = StatementContext {
+        let context = StatementContext {
             command: Some(command.again()),
-            ..caller.clone()
+            ..context.clone()
         };
-        let run_as = RunAs::role_of(&caller).with_table(&table.name);
+        let run_as = RunAs::role_of(&context).with_table(&table.name);
         run_as
             .write(
-                &caller,
+                &context,
                 &insert,
                 values.iter().copied().cloned().collect(),
                 writer,

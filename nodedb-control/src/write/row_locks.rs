@@ -25,44 +25,44 @@ use crate::transaction::{Command, StatementContext, Transaction, changed_meanwhi
 const CHUNK: u64 = 1024;
 
 /// Runs the query for the session's transaction; outside of one the locks end with the statement.
-pub async fn select(caller: &StatementContext, plan: &LockPlan) -> Result<Done> {
-    if let Some(command) = &caller.command {
-        return rows(caller, command.clone(), plan).await;
+pub async fn select(context: &StatementContext, plan: &LockPlan) -> Result<Done> {
+    if let Some(command) = &context.command {
+        return rows(context, command.clone(), plan).await;
     }
-    let open = Transaction::new(&caller.worker, Isolation::ReadCommitted);
-    let command = open.command(caller.patience);
-    let mut caller = caller.clone();
-    caller.command = Some(command.clone());
-    let done = rows(&caller, command, plan).await;
-    open.roll_back().await;
+    let transaction = Transaction::new(&context.worker, Isolation::ReadCommitted);
+    let command = transaction.command(context.lock_timeouts);
+    let mut context = context.clone();
+    context.command = Some(command.clone());
+    let done = rows(&context, command, plan).await;
+    transaction.roll_back().await;
     done
 }
 
-async fn rows(caller: &StatementContext, command: Command, plan: &LockPlan) -> Result<Done> {
-    let (mut caller, mut command) = (caller.clone(), command);
-    let mut most = begin(&caller, plan).await?;
+async fn rows(context: &StatementContext, command: Command, plan: &LockPlan) -> Result<Done> {
+    let (mut context, mut command) = (context.clone(), command);
+    let mut most = begin(&context, plan).await?;
     loop {
-        match attempt(&caller, &command, plan, most).await? {
+        match attempt(&context, &command, plan, most).await? {
             Attempt::Done(done) => return Ok(done),
             Attempt::TooFew => most = more_than(most),
             Attempt::Changed => {}
         }
-        Counters::add(&caller.worker.node.counters.retries, 1);
+        Counters::add(&context.worker.node.counters.retries, 1);
         command = command.again();
-        caller.command = Some(command.clone());
+        context.command = Some(command.clone());
     }
 }
 
 /// Runs the query as a part of a statement, at that statement's snapshot. If a row has changed since, it fails in such a
 /// way that the whole statement runs again.
 pub(super) async fn part(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     plan: &LockPlan,
 ) -> Result<Done> {
-    let mut most = begin(caller, plan).await?;
+    let mut most = begin(context, plan).await?;
     loop {
-        match attempt(caller, command, plan, most).await? {
+        match attempt(context, command, plan, most).await? {
             Attempt::Done(done) => return Ok(done),
             Attempt::TooFew => most = more_than(most),
             Attempt::Changed => return Err(changed_meanwhile().retryable()),
@@ -71,9 +71,9 @@ pub(super) async fn part(
 }
 
 /// Takes the table locks, which the transaction keeps. Returns how many rows to read first; `None`: all.
-async fn begin(caller: &StatementContext, plan: &LockPlan) -> Result<Option<u64>> {
+async fn begin(context: &StatementContext, plan: &LockPlan) -> Result<Option<u64>> {
     for collection in plan.targets.iter().flat_map(|target| target.collections()) {
-        table::enter_planned(caller, collection).await?;
+        table::enter_planned(context, collection).await?;
     }
     Ok(wanted(plan).map(|wanted| plan.first_read(wanted)))
 }
@@ -96,17 +96,17 @@ enum Attempt {
 
 /// Reads the first `most` rows, and locks as many as are wanted.
 async fn attempt(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     plan: &LockPlan,
     most: Option<u64>,
 ) -> Result<Attempt> {
-    caller.limits.check()?;
-    let mut memory = Charge::new(caller.account());
+    context.deadline.check()?;
+    let mut memory = Charge::new(context.account());
     let mut batches = Vec::new();
     let mut read = 0;
-    let mut stream = read::start(caller.clone(), plan.read(most)?).await?;
-    while let Some(batch) = caller.limits.guard(stream.next()).await? {
+    let mut stream = read::start(context.clone(), plan.read(most)?).await?;
+    while let Some(batch) = context.deadline.guard(stream.next()).await? {
         let batch = batch?;
         memory.add(batch.get_array_memory_size())?;
         read += batch.num_rows() as u64;
@@ -116,7 +116,7 @@ async fn attempt(
     let mut left = wanted(plan).unwrap_or(u64::MAX);
     let mut shown = Vec::new();
     for batch in &batches {
-        let Some(held) = hold(caller, command, plan, batch, &mut left).await? else {
+        let Some(held) = hold(context, command, plan, batch, &mut left).await? else {
             return Ok(Attempt::Changed);
         };
         let kept = filter_record_batch(batch, &BooleanArray::from(held));
@@ -135,7 +135,7 @@ async fn attempt(
 
 /// Locks rows of a batch, in order, until so many are held; says which are. `None`: one was changed since.
 async fn hold(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     plan: &LockPlan,
     batch: &RecordBatch,
@@ -155,7 +155,7 @@ async fn hold(
         for (target, (collection, positions)) in groups {
             let rows = target.rows(batch, &positions)?;
             let outcomes = lock_rows(
-                caller,
+                context,
                 command,
                 LockRows {
                     collection,
@@ -182,7 +182,7 @@ async fn hold(
 
 /// Asks each core for its rows; gives the outcomes in the rows' order.
 pub(super) async fn lock_rows(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     all: LockRows,
 ) -> Result<Vec<Locked>> {
@@ -192,9 +192,10 @@ pub(super) async fn lock_rows(
         lock,
         waiting,
     } = all;
-    let dispatcher = &caller.worker.dispatcher;
-    let statement = caller.within_statement();
-    rows.iter().for_each(|row| command.open.enter(row.shard));
+    let dispatcher = &context.worker.dispatcher;
+    let statement = context.within_statement();
+    rows.iter()
+        .for_each(|row| command.transaction.enter(row.shard));
     let pace = match waiting == LockWaiting::Wait {
         true => Pace::for_locking(rows.len()),
         false => Pace::Parallel,
@@ -211,7 +212,7 @@ pub(super) async fn lock_rows(
         let reader = dispatcher.send(core, statement, op).await;
         dispatcher.locked(reader).await
     });
-    Ok(positions.gather(unless_deadlocked(caller, command, all).await?))
+    Ok(positions.gather(unless_deadlocked(context, command, all).await?))
 }
 
 /// Without the first rows.

@@ -37,18 +37,18 @@ pub(crate) fn is_unseen_duplicate(failure: &Failure) -> bool {
 
 /// Runs a write of an open transaction. `again` makes the plan anew for another try.
 pub async fn write(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     first: WritePlan,
     again: impl AsyncFn() -> Result<WritePlan>,
 ) -> Result<Done> {
-    let (mut caller, mut command, mut plan) = (caller.clone(), command.clone(), first);
+    let (mut context, mut command, mut plan) = (context.clone(), command.clone(), first);
     let mut tries = 0;
     let arbiters = plan.takes_conflicts_of();
     // A core that is asked to write by key decides on what is there then. What is staged for a unique key
     // may meet one that has come since.
     let mut conflicts = match !arbiters.is_empty() && plan.is_tracked() {
-        true if !command.within.keeps_snapshot => CONFLICT_TRIES,
+        true if !command.transaction_ref.keeps_snapshot => CONFLICT_TRIES,
         _ => 0,
     };
     let mut came_between = |failure: &Failure| {
@@ -57,9 +57,9 @@ pub async fn write(
         is_conflict
     };
     loop {
-        caller.limits.check()?;
+        context.deadline.check()?;
         let undo_point = command.cursor();
-        let failure = match pipeline::run(&caller, &command, plan).await {
+        let failure = match pipeline::run(&context, &command, plan).await {
             Err(failure) if is_unseen_duplicate(&failure) => {
                 return Err(command.unseen_duplicate(failure, &arbiters));
             }
@@ -68,7 +68,7 @@ pub async fn write(
         };
         tries += 1;
         Box::pin(try_again(
-            &mut caller,
+            &mut context,
             &mut command,
             undo_point,
             tries,
@@ -82,24 +82,24 @@ pub async fn write(
 /// Takes back what a try has written, and makes the command for the next one. `tries`: so far. Gives back
 /// `failure` where the schema has changed, which is the session's to deal with: it binds the statement again.
 pub(crate) async fn try_again(
-    caller: &mut StatementContext,
+    context: &mut StatementContext,
     command: &mut Command,
     undo_point: Cursor,
     tries: u32,
     failure: Failure,
 ) -> Result<()> {
-    let is_stale = caller.stale() || failure.needs_new_plan();
-    command.open.undo(&undo_point, !is_stale).await?;
+    let is_stale = context.stale() || failure.needs_new_plan();
+    command.transaction.undo(&undo_point, !is_stale).await?;
     if is_stale {
         return Err(failure);
     }
-    Counters::add(&caller.worker.node.counters.retries, 1);
+    Counters::add(&context.worker.node.counters.retries, 1);
     if tries > QUICK_TRIES {
-        Box::pin(pause(caller, tries)).await?;
+        Box::pin(pause(context, tries)).await?;
     }
     *command = command.again();
-    caller.command = Some(command.clone());
-    if let Some(routines) = &caller.routines {
+    context.command = Some(command.clone());
+    if let Some(routines) = &context.routines {
         routines.read_as(command.clone());
     }
     Ok(())
@@ -107,26 +107,30 @@ pub(crate) async fn try_again(
 
 /// Runs one write as a transaction of its own.
 pub async fn autocommit(
-    caller: &StatementContext,
+    context: &StatementContext,
     first: WritePlan,
     again: impl AsyncFn() -> Result<WritePlan>,
 ) -> Result<Done> {
     let mut first = Some(first);
-    autocommit::run(caller, caller.isolation, async |caller, command, tries| {
-        let plan = match first.take() {
-            Some(plan) => plan,
-            None => Box::pin(again()).await?,
-        };
-        command.open.sorts_locks.set(tries > 0);
-        super::enter(caller, &plan).await?;
-        write(caller, command, plan, &again).await
-    })
+    autocommit::run(
+        context,
+        context.isolation,
+        async |context, command, tries| {
+            let plan = match first.take() {
+                Some(plan) => plan,
+                None => Box::pin(again()).await?,
+            };
+            command.transaction.sorts_locks.set(tries > 0);
+            super::enter(context, &plan).await?;
+            write(context, command, plan, &again).await
+        },
+    )
     .await
 }
 
 /// The write stage for statements whose changes no later stage needs.
 pub(super) async fn write_in_place(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     plan: WritePlan,
 ) -> Result<Done> {
@@ -139,20 +143,20 @@ pub(super) async fn write_in_place(
         WriteSource::RowByRow(_) | WriteSource::Ready { .. } | WriteSource::Partitions(_) => {
             return Err(Failure::internal("a tracked write in place"));
         }
-        WriteSource::Read { read, sink } => match Box::pin(drain(caller, *read, &sink)).await? {
+        WriteSource::Read { read, sink } => match Box::pin(drain(context, *read, &sink)).await? {
             Drained::Writes(rows) => rows,
             Drained::Staged { rows, done, .. } => {
-                Box::pin(stage(caller, command, &target, rows)).await?;
+                Box::pin(stage(context, command, &target, rows)).await?;
                 return Ok(done);
             }
         },
     };
-    keyed(caller, command, target, rows).await
+    keyed(context, command, target, rows).await
 }
 
 /// The pace of a write of so many rows. `may_wait`: some of them exist, so another transaction may have locked them.
 fn pace(command: &Command, rows: usize, may_wait: bool) -> Pace {
-    match (command.open.sorts_locks.get(), may_wait) {
+    match (command.transaction.sorts_locks.get(), may_wait) {
         (true, _) => Pace::CoreByCore,
         (false, true) => Pace::for_locking(rows),
         (false, false) => Pace::Parallel,
@@ -161,7 +165,7 @@ fn pace(command: &Command, rows: usize, may_wait: bool) -> Pace {
 
 /// Writes by full key: each core decides on its rows.
 async fn keyed(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     target: Target,
     rows: Vec<RowWrite>,
@@ -170,22 +174,23 @@ async fn keyed(
         return Ok(Done::default());
     }
     let bytes = rows.iter().map(write_bytes).sum();
-    check_size(caller, bytes)?;
-    let dispatcher = &caller.worker.dispatcher;
-    let statement = caller.within_statement();
+    check_size(context, bytes)?;
+    let dispatcher = &context.worker.dispatcher;
+    let statement = context.within_statement();
     if let Some(reads) = command.reads() {
         // A row that is not changed, or not there, is only read.
         let read = rows.iter().filter(|row| row.reads());
         let read = read.map(|row| (row.shard, &*row.key));
         reads.note_keys(target.collection.id, read);
     }
-    rows.iter().for_each(|row| command.open.write(row.shard));
-    let is_plain = target.returning.is_none() && !command.open.sorts_locks.get();
+    rows.iter()
+        .for_each(|row| command.transaction.write(row.shard));
+    let is_plain = target.returning.is_none() && !command.transaction.sorts_locks.get();
     let core = dispatcher.single_core(&rows);
     let Some(core) = core.filter(|_| is_plain && bytes <= threshold(STAGE_CHUNK_BYTES_MAX, 128))
     else {
         // Boxed, so that the future of the usual write stays small.
-        return Box::pin(in_parts(caller, command, &statement, target, rows)).await;
+        return Box::pin(in_parts(context, command, &statement, target, rows)).await;
     };
     let written = pin!(async {
         let op = Op::Write(WriteBatch {
@@ -196,7 +201,7 @@ async fn keyed(
         let reader = dispatcher.send(core, &statement, op).await;
         dispatcher.written(reader).await
     });
-    let (_, affected) = unless_deadlocked(caller, command, written).await?;
+    let (_, affected) = unless_deadlocked(context, command, written).await?;
     Ok(Done {
         affected,
         ..Done::default()
@@ -205,14 +210,14 @@ async fn keyed(
 
 /// The same for rows that take several requests, or are returned.
 async fn in_parts(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     statement: &Arc<Statement>,
     target: Target,
     rows: Vec<RowWrite>,
 ) -> Result<Done> {
-    let dispatcher = &caller.worker.dispatcher;
-    let is_sorted = command.open.sorts_locks.get();
+    let dispatcher = &context.worker.dispatcher;
+    let is_sorted = command.transaction.sorts_locks.get();
     let pace = pace(command, rows.len(), rows.iter().any(RowWrite::reads));
     let order: Vec<_> = match target.returning {
         Some(_) => rows.iter().map(|row| row.key.clone()).collect(),
@@ -247,16 +252,16 @@ async fn in_parts(
         }
         Ok((batches, written))
     });
-    let parts: Vec<(Vec<RecordBatch>, u64)> = unless_deadlocked(caller, command, all).await?;
+    let parts: Vec<(Vec<RecordBatch>, u64)> = unless_deadlocked(context, command, all).await?;
     let affected = parts.iter().map(|(_, rows)| rows).sum();
     let mut batches: Vec<RecordBatch> = parts.into_iter().flat_map(|(b, _)| b).collect();
-    let mut memory = Charge::new(caller.account());
+    let mut memory = Charge::new(context.account());
     let mut shown = Vec::new();
     if let Some(returning) = &target.returning {
         if !keeps_order {
             batches = in_order(&batches, &order)?;
         }
-        let computer = caller.computer();
+        let computer = context.computer();
         for batch in batches {
             let rows = computer.project(&returning.projection, batch).await?;
             memory.add(rows.get_array_memory_size())?;
@@ -273,44 +278,45 @@ async fn in_parts(
 /// Writes rows of a system collection as part of the transaction; gives the number of those that
 /// changed. Whatever the isolation, the newest versions count.
 pub async fn write_system(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     collection: CollectionId,
     mut rows: Vec<RowWrite>,
 ) -> Result<u64> {
     if collection != SYNC {
-        return write_system_part(caller, command, collection, rows).await;
+        return write_system_part(context, command, collection, rows).await;
     }
     for row in &mut rows {
-        sync::place(&caller.worker, row)?;
+        sync::place(&context.worker, row)?;
     }
     let mut changed = 0;
-    for (_, rows) in caller.worker.dispatcher.scatter(rows) {
-        changed += write_system_part(caller, command, collection, rows).await?;
+    for (_, rows) in context.worker.dispatcher.scatter(rows) {
+        changed += write_system_part(context, command, collection, rows).await?;
     }
     Ok(changed)
 }
 
 /// Writes rows of a system collection that belong to one core.
 async fn write_system_part(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     collection: CollectionId,
     rows: Vec<RowWrite>,
 ) -> Result<u64> {
-    let dispatcher = &caller.worker.dispatcher;
+    let dispatcher = &context.worker.dispatcher;
     let shard = rows.first().map_or(ShardId::CATALOG, |row| row.shard);
-    command.open.write(shard);
-    rows.iter().for_each(|row| command.open.write(row.shard));
-    let mut within = TransactionRef::clone(&command.within);
-    within.keeps_snapshot = false;
-    let statement = caller.worker.statement(
-        caller.session,
-        caller.actor,
-        caller.worker.node.clock.now(),
-        &caller.limits,
+    command.transaction.write(shard);
+    rows.iter()
+        .for_each(|row| command.transaction.write(row.shard));
+    let mut transaction_ref = TransactionRef::clone(&command.transaction_ref);
+    transaction_ref.keeps_snapshot = false;
+    let statement = context.worker.statement(
+        context.session,
+        context.actor,
+        context.worker.node.clock.now(),
+        &context.deadline,
         [].into(),
-        Some(Arc::new(within)),
+        Some(Arc::new(transaction_ref)),
     );
     let op = Op::Write(WriteBatch {
         collection,
@@ -318,26 +324,27 @@ async fn write_system_part(
         returning: None,
     });
     let reader = dispatcher.send_to(shard, &statement, op).await;
-    let written = unless_deadlocked(caller, command, dispatcher.written(reader));
+    let written = unless_deadlocked(context, command, dispatcher.written(reader));
     Ok(written.await?.1)
 }
 
 /// Gives each core what was computed from the versions that were read.
 pub(crate) async fn stage(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     target: &Target,
     rows: Vec<StagedRow>,
 ) -> Result<()> {
-    let dispatcher = &caller.worker.dispatcher;
-    let statement = caller.within_statement();
+    let dispatcher = &context.worker.dispatcher;
+    let statement = context.within_statement();
     let changes = |row: &StagedRow| row.expected != Expected::Absent;
     let pace = pace(command, rows.len(), rows.iter().any(changes));
-    rows.iter().for_each(|row| command.open.write(row.shard));
+    rows.iter()
+        .for_each(|row| command.transaction.write(row.shard));
     // Deletions go first: a statement may give a key to another row than the one that had it.
     let (deleted, written): (Vec<_>, Vec<_>) = rows.into_iter().partition(|r| r.row.is_none());
     let mut parts = dispatcher.scatter(deleted.into_iter().chain(written));
-    if command.open.sorts_locks.get() {
+    if command.transaction.sorts_locks.get() {
         // The sort is stable, so the deletion of a key stays before its write.
         parts.sort_by(|a, b| a.key.cmp(&b.key));
     }
@@ -346,7 +353,7 @@ pub(crate) async fn stage(
     let all = Box::pin(parts.run(pace, async |core, rows| {
         for rows in into_requests(rows, staged_bytes) {
             let op = Op::Stage(StageRows {
-                txn: command.within.txn,
+                txn: command.transaction_ref.txn,
                 collection: target.collection.id,
                 rows,
             });
@@ -355,7 +362,7 @@ pub(crate) async fn stage(
         }
         Ok(())
     }));
-    unless_deadlocked(caller, command, all).await?;
+    unless_deadlocked(context, command, all).await?;
     Ok(())
 }
 

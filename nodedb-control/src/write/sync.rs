@@ -39,42 +39,45 @@ pub struct LocalWrite {
 
 /// Marks the writes of a trigger in the outbox, until it is dropped.
 pub(super) struct Firing {
-    open: Rc<Transaction>,
+    transaction: Rc<Transaction>,
     outer: Option<Trigger>,
 }
 
 impl Firing {
-    pub fn enter(caller: &StatementContext, data: Option<&TriggerData>) -> Option<Firing> {
-        let (open, data) = (caller.command.as_ref()?.open.clone(), data?);
+    pub fn enter(context: &StatementContext, data: Option<&TriggerData>) -> Option<Firing> {
+        let (transaction, data) = (context.command.as_ref()?.transaction.clone(), data?);
         let subscribed = data.table.properties.subscribed.as_ref();
-        let outer = open.deferred.firing.replace(subscribed.map(|own| Trigger {
-            table: own.remote.clone(),
-            name: data.definition.name.to_string(),
-        }));
-        Some(Firing { open, outer })
+        let outer = transaction
+            .deferred
+            .firing
+            .replace(subscribed.map(|own| Trigger {
+                table: own.remote.clone(),
+                name: data.definition.name.to_string(),
+            }));
+        Some(Firing { transaction, outer })
     }
 }
 
 impl Drop for Firing {
     fn drop(&mut self) {
-        self.open.deferred.firing.replace(self.outer.take());
+        self.transaction.deferred.firing.replace(self.outer.take());
     }
 }
 
 /// Whether the write is a subscription's own. Its rows have passed the foreign keys of the server.
-pub(super) fn is_pulled(caller: &StatementContext, table: &Collection) -> bool {
-    caller.actor == ActorId::SYSTEM && table.properties.subscribed.is_some()
+pub(super) fn is_pulled(context: &StatementContext, table: &Collection) -> bool {
+    context.actor == ActorId::SYSTEM && table.properties.subscribed.is_some()
 }
 
 /// Writes rows of `sys.sync`, each key at most once.
 pub(crate) async fn put(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     rows: Vec<RowWrite>,
 ) -> Result<()> {
     for rows in into_requests(rows, write_bytes) {
         if !rows.is_empty() {
-            write_system(caller, command, SYNC, rows).await?;
+            write_system(context, command, SYNC, rows).await?;
         }
     }
     Ok(())
@@ -82,12 +85,12 @@ pub(crate) async fn put(
 
 /// Locks the row with these key bytes until the transaction ends. Returns whether there is one.
 pub(crate) async fn lock(
-    caller: &StatementContext,
+    context: &StatementContext,
     table: &Collection,
     key: &[u8],
 ) -> Result<bool> {
-    let facts = &caller.worker.node.facts;
-    let shard = table.shard_of(key, facts.key_seed, facts.shards);
+    let config = &context.worker.node.config;
+    let shard = table.shard_of(key, config.key_seed, config.shards);
     let rows = LockRows {
         collection: table.id,
         rows: vec![LockRow {
@@ -98,7 +101,7 @@ pub(crate) async fn lock(
         lock: Lock::NoKeyUpdate,
         waiting: LockWaiting::Wait,
     };
-    Ok(lock_rows(caller, caller.require_command()?, rows).await? == [Locked::Held])
+    Ok(lock_rows(context, context.require_command()?, rows).await? == [Locked::Held])
 }
 
 /// What has happened to one key. All columns are tracked, so a column's position is that of its value.
@@ -156,12 +159,12 @@ fn changes_key(table: &Collection, change: &Change) -> bool {
 }
 
 pub(super) async fn record(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     written: &Written,
 ) -> Result<()> {
     let (table, changes) = (&written.collection, &written.changes);
-    if written.affected == 0 || is_pulled(caller, table) {
+    if written.affected == 0 || is_pulled(context, table) {
         return Ok(());
     }
     let rows = changes
@@ -175,7 +178,7 @@ pub(super) async fn record(
     keys.dedup();
     // A load does not report its rows.
     command
-        .open
+        .transaction
         .note_synced(table.id, (!changes.is_empty()).then_some(keys));
     let subscribed = table.properties.subscribed.as_ref();
     if subscribed.is_some() && changes.iter().any(|change| changes_key(table, change)) {
@@ -190,15 +193,15 @@ pub(super) async fn record(
         for steps in steps.chunks(PAGE_ROWS) {
             match subscribed {
                 Some(subscribed) => {
-                    let row = |step| queued(caller, command, (table, subscribed), step);
+                    let row = |step| queued(context, command, (table, subscribed), step);
                     put(
-                        caller,
+                        context,
                         command,
                         budget::scope(|| steps.iter().map(row).collect())?,
                     )
                     .await?;
                 }
-                None => stamp(caller, command, table, steps).await?,
+                None => stamp(context, command, table, steps).await?,
             }
         }
     }
@@ -246,17 +249,17 @@ impl RowRewrite for Stamping {
 /// One statement can delete a key and insert it again, which an upsert would refuse. So it changes the stamps that exist,
 /// and then inserts the others.
 async fn stamp(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     table: &Collection,
     steps: &[Step<'_>],
 ) -> Result<()> {
-    let (worker, role) = (&caller.worker, caller.info.role.0);
+    let (worker, role) = (&context.worker, context.info.role.0);
     let all = Vec::from_iter(steps.iter().map(|step| {
         let stamping = Stamping {
             op: step.op,
             columns: step.columns.clone(),
-            replica: command.open.deferred.replay.replica.borrow().clone(),
+            replica: command.transaction.deferred.replay.replica.borrow().clone(),
             role,
             now_us: now_us(worker),
         };
@@ -268,7 +271,7 @@ async fn stamp(
     let rewrites = all
         .iter()
         .map(|(key, stamping)| store::row_rewrite(&Value::Bytea(key.clone()), stamping.clone()));
-    if write_system(caller, command, SYNC, rewrites.collect::<Result<_>>()?).await?
+    if write_system(context, command, SYNC, rewrites.collect::<Result<_>>()?).await?
         == all.len() as u64
     {
         return Ok(());
@@ -278,7 +281,7 @@ async fn stamp(
             .after(key, Stamps::default())
             .insert(OnConflict::Nothing)
     });
-    put(caller, command, inserts.collect::<Result<_>>()?).await
+    put(context, command, inserts.collect::<Result<_>>()?).await
 }
 
 /// A value as a JSON string in the text format, or null.
@@ -287,12 +290,12 @@ pub(crate) fn as_text(value: &Value) -> serde_json::Value {
 }
 
 fn queued(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     (table, subscribed): (&Collection, &Subscribed),
     step: &Step<'_>,
 ) -> Result<RowWrite> {
-    let (worker, values) = (&caller.worker, &step.row.values);
+    let (worker, values) = (&context.worker, &step.row.values);
     let member = |at: &usize| (table.columns[*at].name.clone(), as_text(&values[*at]));
     // The server computes a column that has neither a value nor a default here.
     let is_given = |at: &&usize| {
@@ -308,9 +311,9 @@ fn queued(
             table: subscribed.remote.clone(),
             key: table.key.iter().map(member).collect(),
             edit,
-            trigger: command.open.deferred.firing.borrow().clone(),
+            trigger: command.transaction.deferred.firing.borrow().clone(),
         },
-        statement: Some(command.within.command),
+        statement: Some(command.transaction_ref.command),
     };
     let data = to_json(&write).into_bytes();
     if data.len() > CHANGE_BYTES_MAX {

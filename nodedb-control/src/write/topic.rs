@@ -51,23 +51,23 @@ fn advance(topic: &Collection, partition: u16, by: Partition) -> Result<RowWrite
 }
 
 /// Appends the queued messages of the caller's transaction, which commits next.
-pub(crate) async fn append(caller: &StatementContext) -> Result<()> {
-    let open = &caller.require_command()?.open;
-    for (id, messages) in open.deferred.messages.take() {
+pub(crate) async fn append(context: &StatementContext) -> Result<()> {
+    let transaction = &context.require_command()?.transaction;
+    for (id, messages) in transaction.deferred.messages.take() {
         // The transaction may have dropped the topic itself.
-        if let Some(topic) = open.catalog().collection_by_id(id) {
-            append_to(caller, topic, messages).await?;
+        if let Some(topic) = transaction.catalog().collection_by_id(id) {
+            append_to(context, topic, messages).await?;
         }
     }
     Ok(())
 }
 
 async fn append_to(
-    caller: &StatementContext,
+    context: &StatementContext,
     topic: &Collection,
     messages: Vec<Message>,
 ) -> Result<()> {
-    let (worker, mut caller) = (&caller.worker, caller.clone());
+    let (worker, mut context) = (&context.worker, context.clone());
     let mut added = BTreeMap::<u16, Partition>::new();
     for message in &messages {
         let sum = added.entry(message.partition).or_default();
@@ -77,12 +77,12 @@ async fn append_to(
     let rows = added
         .iter()
         .map(|(partition, by)| advance(topic, *partition, *by));
-    let command = caller.require_command()?.again();
-    write_system(&caller, &command, PARTITIONS, rows.collect::<Result<_>>()?).await?;
+    let command = context.require_command()?.again();
+    write_system(&context, &command, PARTITIONS, rows.collect::<Result<_>>()?).await?;
 
     let command = command.again().at_newest();
-    caller.command = Some(command.clone());
-    let (statement, _snapshot) = caller.snapshot();
+    context.command = Some(command.clone());
+    let (statement, _snapshot) = context.snapshot();
     let mut partitions = partitions_at(worker, &statement, topic).await?;
     for (partition, by) in added {
         let found = partitions.get_mut(usize::from(partition));
@@ -112,29 +112,30 @@ async fn append_to(
             .by_ref()
             .take(ROWS_AT_A_TIME)
             .collect::<Result<_>>()?;
-        put_hidden(&caller, &command, topic.id, rows).await?;
+        put_hidden(&context, &command, topic.id, rows).await?;
     }
     Ok(())
 }
 
 /// Deletes the oldest messages of a partition, in the caller's transaction.
 pub(crate) async fn trim(
-    caller: &StatementContext,
+    context: &StatementContext,
     topic: &Collection,
     partition: u16,
     oldest: &[Message],
 ) -> Result<()> {
-    let (command, mut rows, mut by) = (caller.require_command()?, Vec::new(), Partition::default());
+    let (command, mut rows, mut by) =
+        (context.require_command()?, Vec::new(), Partition::default());
     for message in oldest {
-        let (shard, key) = row_key(&caller.worker, topic, partition, message.offset)?;
+        let (shard, key) = row_key(&context.worker, topic, partition, message.offset)?;
         rows.push(store::deletion(shard, key));
         by.first += 1;
         by.bytes -= message.bytes() as i64;
     }
-    put_hidden(caller, command, topic.id, rows).await?;
+    put_hidden(context, command, topic.id, rows).await?;
     // Last, so that publishers wait only for the commit.
     write_system(
-        caller,
+        context,
         command,
         PARTITIONS,
         vec![advance(topic, partition, by)?],

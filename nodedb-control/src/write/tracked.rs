@@ -83,7 +83,7 @@ pub(super) fn formatted(value: &Value) -> String {
 
 /// Writes the rows of a plan, and returns their changes in its tracked columns.
 pub(super) async fn write(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     plan: WritePlan,
 ) -> Result<(Done, Vec<Change>)> {
@@ -106,12 +106,12 @@ pub(super) async fn write(
                 checks,
                 watched: &watched,
             };
-            return Box::pin(write.run(caller, command, *rows)).await;
+            return Box::pin(write.run(context, command, *rows)).await;
         }
-        WriteSource::Read { read, sink } => Box::pin(drain(caller, *read, &sink)).await?,
+        WriteSource::Read { read, sink } => Box::pin(drain(context, *read, &sink)).await?,
         WriteSource::Ready { batches, sink } => {
             Box::pin(super::fold_all(
-                caller,
+                context,
                 futures::stream::iter(batches.into_iter().map(Ok)),
                 &sink,
             ))
@@ -122,18 +122,18 @@ pub(super) async fn write(
     let (staged, done, changes) = match drained {
         Drained::Writes(writes) => {
             if let Some(checks) = checks {
-                Box::pin(check_queries::proposed(caller, checks, &writes)).await?;
+                Box::pin(check_queries::proposed(context, checks, &writes)).await?;
             }
-            let staged = decided(caller, &target, &watched, plan.arbiters, checks, writes).await?;
+            let staged = decided(context, &target, &watched, plan.arbiters, checks, writes).await?;
             lock_read(
-                caller,
+                context,
                 command,
                 &target,
                 staged.unchanged,
                 Lock::NoKeyUpdate,
             )
             .await?;
-            let done = done_of(caller, staged.affected, staged.returning)?;
+            let done = done_of(context, staged.affected, staged.returning)?;
             (staged.rows, done, staged.changes)
         }
         Drained::Staged {
@@ -143,17 +143,23 @@ pub(super) async fn write(
         } => (rows, done, changes),
     };
     if let Some(checks) = checks {
-        Box::pin(check_queries::staged(caller, checks, plan.command, &staged)).await?;
+        Box::pin(check_queries::staged(
+            context,
+            checks,
+            plan.command,
+            &staged,
+        ))
+        .await?;
     }
     command.check_seen(&staged)?;
-    super::staged::stage(caller, command, &target, staged).await?;
+    super::staged::stage(context, command, &target, staged).await?;
     Ok((done, changes))
 }
 
 /// Locks rows in the versions that were read, such as those that an upsert has left unchanged. If one has a newer version,
 /// the statement runs again.
 pub(super) async fn lock_read(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     target: &Target,
     rows: Vec<LockRow>,
@@ -168,7 +174,7 @@ pub(super) async fn lock_read(
         lock,
         waiting: LockWaiting::Wait,
     };
-    let locked = Box::pin(lock_rows(caller, command, all)).await?;
+    let locked = Box::pin(lock_rows(context, command, all)).await?;
     match locked.contains(&Locked::Changed) {
         true => Err(transaction::changed_meanwhile().retryable()),
         false => Ok(()),
@@ -177,25 +183,25 @@ pub(super) async fn lock_read(
 
 /// Decides on writes by key from the rows that are there.
 pub(super) async fn decided(
-    caller: &StatementContext,
+    context: &StatementContext,
     target: &Target,
     watched: &[usize],
     arbiters: Option<Arbiters>,
     checks: Option<&CheckQueries>,
     writes: Vec<RowWrite>,
 ) -> Result<Staged> {
-    check_size(caller, writes.iter().map(write_bytes).sum())?;
+    check_size(context, writes.iter().map(write_bytes).sum())?;
     let has_on_conflict = writes.first().is_some_and(|write| matches!(&write.action, RowAction::Insert { on_conflict, .. } if !matches!(on_conflict, OnConflict::Fail)));
     let (statement, _guard) = if has_on_conflict || arbiters.is_some() {
         // A row that an earlier part or a routine of this statement has deleted is no conflict.
-        let command = caller.command.as_ref().map(Command::with_own_writes);
+        let command = context.command.as_ref().map(Command::with_own_writes);
         StatementContext {
             command,
-            ..caller.clone()
+            ..context.clone()
         }
         .snapshot()
     } else {
-        caller.snapshot()
+        context.snapshot()
     };
     let mut others = Vec::new();
     let taken = match &arbiters {
@@ -204,7 +210,7 @@ pub(super) async fn decided(
             let entries = arbiters.entries(&target.collection, &writes)?;
             let mut all: Vec<Taken> = Vec::new();
             for (index, entries) in arbiters.indexes.iter().zip(entries) {
-                let taken = taken(caller, &statement, &target.collection, index, entries);
+                let taken = taken(context, &statement, &target.collection, index, entries);
                 let taken = Box::pin(taken).await?;
                 others.extend(taken.values().cloned());
                 all.push(taken);
@@ -212,23 +218,23 @@ pub(super) async fn decided(
             Some((arbiters, all))
         }
     };
-    let facts = &caller.worker.node.facts;
+    let config = &context.worker.node.config;
     let place = |key: &[u8]| {
         let collection = &target.collection;
-        collection.shard_of(key, facts.key_seed, facts.shards)
+        collection.shard_of(key, config.key_seed, config.shards)
     };
     let others = others.into_iter().map(|key| (place(&key), key));
-    let existing = existing(caller, &statement, target, &writes, others.collect()).await?;
+    let existing = existing(context, &statement, target, &writes, others.collect()).await?;
     if let Some(checks) = checks {
-        Box::pin(check_queries::conflicting(caller, checks, &existing)).await?;
+        Box::pin(check_queries::conflicting(context, checks, &existing)).await?;
     }
     let arbiters = taken.map(|(arbiters, taken)| (arbiters.clone(), taken));
-    super::stage(caller, target, watched, arbiters, writes, existing).await
+    super::stage(context, target, watched, arbiters, writes, existing).await
 }
 
 /// The keys of the rows that have these entries in a unique index.
 async fn taken(
-    caller: &StatementContext,
+    context: &StatementContext,
     statement: &Arc<nodedb_bridge::request::Statement>,
     collection: &Collection,
     index: &Index,
@@ -237,7 +243,9 @@ async fn taken(
     let Some(unique) = index.entries(collection) else {
         return Err(Failure::internal("an arbiter that is not unique"));
     };
-    let keys = entries.into_iter().map(|key| (shard_of(caller, &key), key));
+    let keys = entries
+        .into_iter()
+        .map(|key| (shard_of(context, &key), key));
     let get = Get {
         collection: unique.id,
         keys: keys.collect(),
@@ -248,7 +256,7 @@ async fn taken(
         ]
         .into(),
     };
-    let batches = read::fetch(caller, statement, get).await?;
+    let batches = read::fetch(context, statement, get).await?;
     let bytes = |batch: &RecordBatch, column: usize, row: usize| -> Box<[u8]> {
         batch.column(column).as_binary::<i32>().value(row).into()
     };

@@ -22,9 +22,9 @@ use crate::persist::store;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::{Command, StatementContext};
 
-pub(super) fn shard_of(caller: &StatementContext, key: &[u8]) -> ShardId {
-    let facts = &caller.worker.node.facts;
-    key::shard_of(key, facts.key_seed, facts.shards)
+pub(super) fn shard_of(context: &StatementContext, key: &[u8]) -> ShardId {
+    let config = &context.worker.node.config;
+    key::shard_of(key, config.key_seed, config.shards)
 }
 
 /// The entries of one unique index.
@@ -111,9 +111,9 @@ impl Entries {
 }
 
 impl Entry {
-    pub fn insertion(self, caller: &StatementContext) -> RowWrite {
+    pub fn insertion(self, context: &StatementContext) -> RowWrite {
         RowWrite {
-            shard: shard_of(caller, &self.key),
+            shard: shard_of(context, &self.key),
             key: self.key.into(),
             action: RowAction::Insert {
                 row: self.row.into(),
@@ -125,18 +125,18 @@ impl Entry {
 
 /// Writes the entries of all unique indexes of a table. `watched`: the columns that `changes` have.
 pub(super) async fn update_all(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     (table, watched): (&Collection, &[usize]),
     changes: &[Change],
 ) -> Result<()> {
-    let catalog = command.open.catalog();
+    let catalog = command.transaction.catalog();
     // A deletion is allowed: it may remove the row that keeps REINDEX from succeeding.
     if changes.iter().any(|change| change.after.is_some()) {
         catalog.check_enforcing_indexes(table.id)?;
     }
     for index in catalog.indexes_of(table.id).filter(|_| !changes.is_empty()) {
-        Box::pin(update(caller, command, (table, watched), changes, index)).await?;
+        Box::pin(update(context, command, (table, watched), changes, index)).await?;
     }
     Ok(())
 }
@@ -144,7 +144,7 @@ pub(super) async fn update_all(
 /// Writes the entries of a unique index: those that go before those that come, so that rows can
 /// exchange their values.
 async fn update(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     (table, watched): (&Collection, &[usize]),
     changes: &[Change],
@@ -158,9 +158,12 @@ async fn update(
         Some(row) => entries.entry(row.of(watched, &entries.columns), &row.key),
         None => Ok(None),
     };
-    let (replay, number) = (&command.open.deferred.replay, command.within.command);
+    let (replay, number) = (
+        &command.transaction.deferred.replay,
+        command.transaction_ref.command,
+    );
     // A trigger may count on the failure of its own statement.
-    let postpones = replay.is_relaxed.get() && caller.trigger_depth == 0;
+    let postpones = replay.is_relaxed.get() && context.trigger_depth == 0;
     let named =
         |entry: &[u8], row: &Watched| (table.id, index.id, entry.into(), row.key[..].into());
     for change in changes {
@@ -174,29 +177,29 @@ async fn update(
         if let (Some(Entry { key, .. }), Some(row)) = (before, &change.before)
             && !replay.withdraw(number, || named(&key, row))
         {
-            old.push(store::deletion(shard_of(caller, &key), key.into()));
+            old.push(store::deletion(shard_of(context, &key), key.into()));
         }
         if let (Some(entry), Some(row)) = (after, &change.after) {
-            let insert = entry.insertion(caller);
+            let insert = entry.insertion(context);
             match postpones {
                 true => replay.postpone(number, named(&insert.key, row), insert),
                 false => new.push(insert),
             }
         }
     }
-    write_entries(caller, command, (table, &entries), [old, new]).await
+    write_entries(context, command, (table, &entries), [old, new]).await
 }
 
 /// Ends a relaxed replay, and inserts the entries that it has postponed.
-pub(crate) async fn write_postponed(caller: &StatementContext, command: &Command) -> Result<()> {
-    let catalog = command.open.catalog();
-    for ((table, id), new) in command.open.deferred.replay.finish() {
+pub(crate) async fn write_postponed(context: &StatementContext, command: &Command) -> Result<()> {
+    let catalog = command.transaction.catalog();
+    for ((table, id), new) in command.transaction.deferred.replay.finish() {
         // A trigger may have dropped the index.
         if let Some(table) = catalog.collection_by_id(table)
             && let Some(index) = catalog.indexes_of(table.id).find(|index| index.id == id)
             && let Some(entries) = Entries::of(table, index)
         {
-            write_entries(caller, command, (table, &entries), [Vec::new(), new]).await?;
+            write_entries(context, command, (table, &entries), [Vec::new(), new]).await?;
         }
     }
     Ok(())
@@ -204,13 +207,13 @@ pub(crate) async fn write_postponed(caller: &StatementContext, command: &Command
 
 /// Deletes entries and then inserts others. Fails with 23505 for a duplicate.
 async fn write_entries(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     (table, entries): (&Collection, &Entries),
     old_and_new: [Vec<RowWrite>; 2],
 ) -> Result<()> {
     for writes in old_and_new {
-        let written = put(caller, command, entries.collection.id, writes).await;
+        let written = put(context, command, entries.collection.id, writes).await;
         written.map_err(|failure| entries.failure(table, failure))?;
     }
     Ok(())
@@ -218,29 +221,29 @@ async fn write_entries(
 
 /// Writes rows of a hidden collection by their keys.
 pub(crate) async fn put(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     collection: CollectionId,
     writes: Vec<RowWrite>,
 ) -> Result<()> {
-    put_returning(caller, command, collection, writes, None)
+    put_returning(context, command, collection, writes, None)
         .await
         .map(drop)
 }
 
 /// The same, and returns these columns of the written rows in any order.
 pub(super) async fn put_returning(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     collection: CollectionId,
     writes: Vec<RowWrite>,
     returning: Option<Arc<[OutputColumn]>>,
 ) -> Result<Vec<RecordBatch>> {
-    let dispatcher = &caller.worker.dispatcher;
-    let statement = &caller.within_statement();
+    let dispatcher = &context.worker.dispatcher;
+    let statement = &context.within_statement();
     writes
         .iter()
-        .for_each(|write| command.open.write(write.shard));
+        .for_each(|write| command.transaction.write(write.shard));
     let parts = dispatcher.scatter(writes);
     let all = parts.run(Pace::Parallel, async |core, rows| {
         let mut batches = Vec::new();
@@ -255,5 +258,5 @@ pub(super) async fn put_returning(
         }
         Ok(batches)
     });
-    Ok(unless_deadlocked(caller, command, all).await?.concat())
+    Ok(unless_deadlocked(context, command, all).await?.concat())
 }

@@ -42,35 +42,39 @@ pub trait Parts {
 }
 
 /// Runs them, in the caller's transaction or in one of their own; gives what the last one did.
-pub async fn run(caller: &StatementContext, parts: &impl Parts) -> Result<Done> {
-    if let Some(command) = &caller.command {
-        return within(caller, command, parts).await;
+pub async fn run(context: &StatementContext, parts: &impl Parts) -> Result<Done> {
+    if let Some(command) = &context.command {
+        return within(context, command, parts).await;
     }
-    autocommit::run(caller, caller.isolation, async |caller, command, tries| {
-        if tries > 0 {
-            parts.again();
-        }
-        within(caller, command, parts).await
-    })
+    autocommit::run(
+        context,
+        context.isolation,
+        async |context, command, tries| {
+            if tries > 0 {
+                parts.again();
+            }
+            within(context, command, parts).await
+        },
+    )
     .await
 }
 
-async fn within(caller: &StatementContext, command: &Command, parts: &impl Parts) -> Result<Done> {
+async fn within(context: &StatementContext, command: &Command, parts: &impl Parts) -> Result<Done> {
     for collection in parts.collections() {
-        table::enter_planned(caller, collection).await?;
+        table::enter_planned(context, collection).await?;
     }
-    let (mut caller, mut command) = (caller.clone(), command.clone());
+    let (mut context, mut command) = (context.clone(), command.clone());
     let (mut tries, mut conflicts) = (0, 0);
     loop {
-        caller.limits.check()?;
+        context.deadline.check()?;
         let mut arbiters = Vec::new();
         // It also keeps what the parts see: what follows from their writes has higher numbers.
         let undo_point = command.cursor();
-        let done = attempt(&caller, &command, parts, &mut arbiters).await;
+        let done = attempt(&context, &command, parts, &mut arbiters).await;
         // An ON CONFLICT may meet a key that has come since its snapshot.
         let came_between = |failure: &Failure| {
             !arbiters.is_empty()
-                && !command.within.keeps_snapshot
+                && !command.transaction_ref.keeps_snapshot
                 && failure.code() == SqlState::UniqueViolation
         };
         let failure = match done {
@@ -85,21 +89,21 @@ async fn within(caller: &StatementContext, command: &Command, parts: &impl Parts
             other => return other,
         };
         tries += 1;
-        try_again(&mut caller, &mut command, undo_point, tries, failure).await?;
+        try_again(&mut context, &mut command, undo_point, tries, failure).await?;
         parts.again();
     }
 }
 
 async fn attempt(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     parts: &impl Parts,
     arbiters: &mut Vec<String>,
 ) -> Result<Done> {
     let command = &command.clone().at_one_snapshot();
-    let mut caller = caller.clone();
-    caller.command = Some(command.clone());
-    let caller = &caller;
+    let mut context = context.clone();
+    context.command = Some(command.clone());
+    let context = &context;
     let (mut written, mut pipeline) = (Vec::new(), Pipeline::default());
     // Rows that parts hold for those behind them.
     let mut memory = Vec::new();
@@ -109,13 +113,13 @@ async fn attempt(
         let done = match plan {
             Plan::Write(plan) => {
                 arbiters.extend(plan.takes_conflicts_of());
-                caller.wait_for_sequences().await?;
-                Box::pin(pipeline.write(caller, command, *plan, Form::Tracked)).await?
+                context.wait_for_sequences().await?;
+                Box::pin(pipeline.write(context, command, *plan, Form::Tracked)).await?
             }
-            Plan::Lock(plan) => Box::pin(row_locks::part(caller, command, &plan)).await?,
+            Plan::Lock(plan) => Box::pin(row_locks::part(context, command, &plan)).await?,
             plan => {
-                let rows = read::collect(caller.clone(), plan).await?;
-                let mut memory = Charge::new(caller.account());
+                let rows = read::collect(context.clone(), plan).await?;
+                let mut memory = Charge::new(context.account());
                 memory.add(rows.iter().map(RecordBatch::get_array_memory_size).sum())?;
                 Done {
                     affected: 0,
@@ -131,6 +135,6 @@ async fn attempt(
             last = done;
         }
     }
-    pipeline.finish(caller, command).await?;
+    pipeline.finish(context, command).await?;
     Ok(last)
 }

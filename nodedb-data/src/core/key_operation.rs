@@ -35,8 +35,8 @@ impl State {
         run: &Run,
         reply: &Reply,
     ) -> Result<()> {
-        if let Some(within) = &statement.within {
-            return Box::pin(self.run_within(statement, within, run, reply)).await;
+        if let Some(transaction_ref) = &statement.transaction_ref {
+            return Box::pin(self.run_within(statement, transaction_ref, run, reply)).await;
         }
         loop {
             // Two batches often have a key in common. Side by side, one would have to begin again.
@@ -79,12 +79,12 @@ impl State {
     async fn run_within(
         &self,
         statement: &Statement,
-        within: &TransactionRef,
+        transaction_ref: &TransactionRef,
         run: &Run,
         reply: &Reply,
     ) -> Result<()> {
         // Control counts on it that this core knows the transaction from now on.
-        let writer = self.writer(statement, within, reply);
+        let writer = self.writer(statement, transaction_ref, reply);
         self.read_only.check()?;
         self.check_schema_versions(statement)?;
         let mut source = InTransaction {

@@ -66,7 +66,7 @@ impl Drop for BusyGuard {
 pub struct Writer<'a> {
     state: &'a State,
     busy: BusyGuard,
-    within: &'a TransactionRef,
+    transaction_ref: &'a TransactionRef,
     statement: &'a Statement,
     reply: &'a Reply,
 }
@@ -99,11 +99,11 @@ impl State {
 
     /// The table as the statement sees it.
     pub fn view(&self, statement: &Statement, table: Rc<Table>) -> Rc<dyn Rows> {
-        let Some(within) = &statement.within else {
+        let Some(transaction_ref) = &statement.transaction_ref else {
             return table;
         };
-        match self.own_rows(within.txn, &table) {
-            Some(own) => Rc::new(View::new(table, own, within.command)),
+        match self.own_rows(transaction_ref.txn, &table) {
+            Some(own) => Rc::new(View::new(table, own, transaction_ref.command)),
             None => table,
         }
     }
@@ -117,14 +117,14 @@ impl State {
         statement: &Statement,
         see: &mut impl FnMut(&OutputRow<'_>) -> Result<()>,
     ) -> Result<Option<bool>> {
-        let Some(within) = &statement.within else {
+        let Some(transaction_ref) = &statement.transaction_ref else {
             return Ok(None);
         };
-        let Some(own) = self.own_rows(within.txn, table) else {
+        let Some(own) = self.own_rows(transaction_ref.txn, table) else {
             return Ok(None);
         };
         let own = own.borrow();
-        let Some(seen) = own.by_key(key, within.command) else {
+        let Some(seen) = own.by_key(key, transaction_ref.command) else {
             return Ok(None);
         };
         let Some(seen) = seen else {
@@ -157,13 +157,13 @@ impl State {
     pub fn writer<'a>(
         &'a self,
         statement: &'a Statement,
-        within: &'a TransactionRef,
+        transaction_ref: &'a TransactionRef,
         reply: &'a Reply,
     ) -> Writer<'a> {
         Writer {
             state: self,
-            busy: BusyGuard::new(self.know(within.txn, statement)),
-            within,
+            busy: BusyGuard::new(self.know(transaction_ref.txn, statement)),
+            transaction_ref,
             statement,
             reply,
         }
@@ -173,12 +173,12 @@ impl State {
     pub async fn write_within(
         &self,
         statement: &Statement,
-        within: &TransactionRef,
+        transaction_ref: &TransactionRef,
         batch: &mut WriteBatch,
         reply: &Reply,
     ) -> Result<()> {
         // Control counts on it that this core knows the transaction from now on.
-        let writer = self.writer(statement, within, reply);
+        let writer = self.writer(statement, transaction_ref, reply);
         self.read_only.check()?;
         self.check_schema_versions(statement)?;
         let mut output = None;
@@ -214,11 +214,11 @@ impl State {
     pub async fn stage_within(
         &self,
         statement: &Statement,
-        within: &TransactionRef,
+        transaction_ref: &TransactionRef,
         chunk: StageRows,
         reply: &Reply,
     ) -> Result<()> {
-        let writer = self.writer(statement, within, reply);
+        let writer = self.writer(statement, transaction_ref, reply);
         self.read_only.check()?;
         self.check_schema_versions(statement)?;
         for mut row in chunk.rows {
@@ -240,12 +240,12 @@ impl State {
         lock: LockRows,
         reply: &Reply,
     ) -> Result<()> {
-        let Some(within) = &statement.within else {
+        let Some(transaction_ref) = &statement.transaction_ref else {
             return Err(Failure::internal(
                 "rows are locked outside of a transaction",
             ));
         };
-        let writer = self.writer(statement, within, reply);
+        let writer = self.writer(statement, transaction_ref, reply);
         self.read_only.check()?;
         self.check_schema_versions(statement)?;
         let mut outcomes = Vec::with_capacity(lock.rows.len());
@@ -340,7 +340,7 @@ impl Writer<'_> {
 
     /// The statement's number.
     pub fn command(&self) -> CommandNumber {
-        self.within.command
+        self.transaction_ref.command
     }
 
     /// Fails when the transaction has ended, or nobody waits for the answer any more.
@@ -419,7 +419,7 @@ impl Writer<'_> {
             }
             let now = state.timers.now_ns();
             if late_at.is_none() {
-                let timeout = self.within.lock_timeout_ns;
+                let timeout = self.transaction_ref.lock_timeout_ns;
                 late_at = timeout.map(|timeout| now.saturating_add(timeout));
             }
             if late_at.is_some_and(|at| at <= now) {
@@ -482,7 +482,7 @@ impl Writer<'_> {
         key: &Arc<[u8]>,
         lock: Lock,
     ) -> Result<LockableRow> {
-        let mut is_unseen = !self.within.keeps_snapshot;
+        let mut is_unseen = !self.transaction_ref.keeps_snapshot;
         loop {
             let free = self.free(table, key, lock, LockWaiting::Wait).await?;
             let free =
@@ -523,8 +523,9 @@ impl Writer<'_> {
             })
         });
         // A routine of the statement has deleted it. Running the statement again would only repeat that.
-        let is_same = is_same || free.is_again && self.within.first < self.within.command;
-        if !is_same && self.within.keeps_snapshot {
+        let is_same =
+            is_same || free.is_again && self.transaction_ref.first < self.transaction_ref.command;
+        if !is_same && self.transaction_ref.keeps_snapshot {
             // A row that is gone by now, and not by this transaction.
             let is_gone = !free.is_own && self.is_visible(table, &row.key).await?;
             if row.read.is_some() || is_gone {
@@ -536,7 +537,7 @@ impl Writer<'_> {
                 Lock::KeyShare | Lock::Share => {
                     let transaction = self.transaction();
                     transaction.charge(key.len() + ROW_BYTES)?;
-                    transaction.share(table, &key, lock, self.within.command);
+                    transaction.share(table, &key, lock, self.transaction_ref.command);
                 }
                 Lock::NoKeyUpdate | Lock::Update => {
                     self.lock(table, &key, free.newest, lock == Lock::Update)?;
@@ -570,9 +571,11 @@ impl Writer<'_> {
         LockableRow {
             newest,
             is_own: row.is_some_and(|row| row.is_changed()),
-            is_again: row.is_some_and(|row| match self.within.first < self.within.command {
-                true => row.is_written_since(self.within.first),
-                false => row.is_written_by(self.within.command),
+            is_again: row.is_some_and(|row| {
+                match self.transaction_ref.first < self.transaction_ref.command {
+                    true => row.is_written_since(self.transaction_ref.first),
+                    false => row.is_written_by(self.transaction_ref.command),
+                }
             }),
         }
     }
@@ -591,7 +594,7 @@ impl Writer<'_> {
         let mut rows = rows.borrow_mut();
         if rows.get(key).is_none() {
             transaction.charge(bytes)?;
-            rows.lock(key, newest, self.within.command);
+            rows.lock(key, newest, self.transaction_ref.command);
         }
         if is_whole {
             rows.hold_whole(key);
@@ -612,7 +615,10 @@ impl Writer<'_> {
         let free = self.free_for(table, key, Lock::Update).await?;
         let newest = free.newest;
         let is_new = |newest: &NewestVersion| newest.version > self.statement.snapshot;
-        if self.within.keeps_snapshot && !free.is_own && newest.as_ref().is_some_and(is_new) {
+        if self.transaction_ref.keeps_snapshot
+            && !free.is_own
+            && newest.as_ref().is_some_and(is_new)
+        {
             return Err(changed(false));
         }
         self.lock(table, key, newest.clone(), true)?;
@@ -638,7 +644,7 @@ impl Writer<'_> {
             None => self.take_id(table).await?,
         };
         let mut rows = rows.borrow_mut();
-        let (command, points) = (self.within.command, &self.within.points);
+        let (command, points) = (self.transaction_ref.command, &self.transaction_ref.points);
         transaction.release(rows.write(key, surrogate, after, command, points));
         if let Some(row) = rows.get(key) {
             let mut intents = table.intents.borrow_mut();
@@ -678,7 +684,7 @@ impl Writer<'_> {
         let mut rewriter = Rewriter::default();
         let (free, after) = loop {
             let free = self.free_for(table, &key, lock).await?;
-            if self.within.keeps_snapshot && !free.is_own {
+            if self.transaction_ref.keeps_snapshot && !free.is_own {
                 self.check_seen(row, free.newest.as_ref())?;
             }
             let now_us = self.state.now_us();
@@ -761,7 +767,10 @@ impl Writer<'_> {
             .newest
             .as_ref()
             .is_some_and(|row| row.version > snapshot);
-        match failure.code() == SqlState::UniqueViolation && self.within.keeps_snapshot && is_new {
+        match failure.code() == SqlState::UniqueViolation
+            && self.transaction_ref.keeps_snapshot
+            && is_new
+        {
             true => failure.retryable(),
             false => failure,
         }
@@ -796,7 +805,7 @@ impl Writer<'_> {
                 return Err(self.noted(table.collection().duplicate_key(&key), &free));
             }
             (Expected::Version { .. }, _)
-                if free.is_again && self.within.first < self.within.command =>
+                if free.is_again && self.transaction_ref.first < self.transaction_ref.command =>
             {
                 return Err(changed_by_routine(row.row.is_none()));
             }
@@ -808,7 +817,7 @@ impl Writer<'_> {
             (Expected::Version { surrogate, version }, Some(newest))
                 if newest.surrogate == surrogate && newest.version == version => {}
             (Expected::Version { .. }, newest) => {
-                let is_again = !self.within.keeps_snapshot;
+                let is_again = !self.transaction_ref.keeps_snapshot;
                 // The statement is run again, and finds the row locked for it.
                 if is_again && newest.is_some() {
                     self.lock(table, &key, free.newest, false)?;

@@ -360,8 +360,10 @@ impl State {
         chunk: StageRows,
         reply: &Reply,
     ) -> Result<()> {
-        if let Some(within) = &statement.within {
-            return self.stage_within(statement, within, chunk, reply).await;
+        if let Some(transaction_ref) = &statement.transaction_ref {
+            return self
+                .stage_within(statement, transaction_ref, chunk, reply)
+                .await;
         }
         self.read_only.check()?;
         self.check_schema_versions(statement)?;

@@ -40,7 +40,7 @@ impl State {
                 snapshot,
                 schema_versions: statement.schema_versions.clone(),
                 account: statement.account.clone(),
-                within: None,
+                transaction_ref: None,
             };
             Context::new(Arc::new(statement), self.clone(), reply.sink())
         };

@@ -104,8 +104,8 @@ impl State {
         batch: &mut WriteBatch,
         reply: &Reply,
     ) -> Result<()> {
-        if let Some(within) = &statement.within {
-            return Box::pin(self.write_within(statement, within, batch, reply)).await;
+        if let Some(transaction_ref) = &statement.transaction_ref {
+            return Box::pin(self.write_within(statement, transaction_ref, batch, reply)).await;
         }
         loop {
             self.read_only.check()?;

@@ -212,7 +212,7 @@ pub fn demand(node: &Node, user: &str, origin: Origin, certified: Option<&str>) 
         return check(&role).map(|()| Demand::Nothing(role));
     }
     // The same after a restart, as a user's own is.
-    let seed = authenticated(&node.facts.key_seed.to_le_bytes(), user.as_bytes());
+    let seed = authenticated(&node.config.key_seed.to_le_bytes(), user.as_bytes());
     Ok(Demand::Password(Asked {
         user: user.to_owned(),
         origin,

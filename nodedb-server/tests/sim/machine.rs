@@ -173,7 +173,7 @@ impl Machine {
             Core::new(config, ends, io, shared.clone(), Box::new(|| 0))
         });
         let cores_of: Vec<Core> = cores_of.collect();
-        let facts = NodeConfig {
+        let node_config = NodeConfig {
             cores,
             shards: SHARDS,
             key_seed: 7,
@@ -188,7 +188,7 @@ impl Machine {
         let fatal = over.clone();
         let is_alone = !self.is_replica;
         let fatal = Box::new(move |_: &Failure| fatal.store(is_alone, Ordering::Relaxed));
-        let node = Node::new(facts, clock, None, fatal);
+        let node = Node::new(node_config, clock, None, fatal);
         let tasks = Tasks::new(self.time.clone());
         let upcalls = std::mem::take(&mut ends.upcalls);
         let dispatcher = Dispatcher::of_ends(&mut ends, depths.streams, tasks.clone());

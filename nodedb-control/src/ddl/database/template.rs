@@ -182,7 +182,7 @@ async fn copy_rows(
     old: &Collection,
     new: &Collection,
 ) -> Result<()> {
-    let (types, facts) = (old.types(), &ddl.worker().node.facts);
+    let (types, config) = (old.types(), &ddl.worker().node.config);
     let write = |batch: &RecordBatch, at: usize| {
         let values = types
             .iter()
@@ -191,7 +191,7 @@ async fn copy_rows(
         let row = row::encode(&values.collect::<Result<Vec<_>>>()?, &types)?.into();
         let key = batch.column(types.len()).as_binary::<i32>().value(at);
         Ok(RowWrite {
-            shard: new.shard_of(key, facts.key_seed, facts.shards),
+            shard: new.shard_of(key, config.key_seed, config.shards),
             key: key.into(),
             action: RowAction::Insert {
                 row,
@@ -206,7 +206,7 @@ async fn copy_rows(
         let writes = (0..batch.num_rows())
             .map(|at| write(&batch, at))
             .collect::<Result<_>>()?;
-        entries::autocommit(&ddl.caller, new.id, writes).await
+        entries::autocommit(&ddl.context, new.id, writes).await
     })
     .await
 }

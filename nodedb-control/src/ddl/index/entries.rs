@@ -26,13 +26,13 @@ pub async fn fill(ddl: &DdlContext, collection: &Collection, index: &Index) -> R
         return Ok(());
     };
     let (command, hidden) = (&ddl.command, entries.collection.id);
-    let mut own = ddl.caller.clone();
+    let mut own = ddl.context.clone();
     own.command = Some(command.clone());
     for_each_batch(ddl, collection.id, entries.output(), async |batch| {
         let rows = entries.of_batch(&batch)?.into_iter();
         let writes: Vec<_> = rows.map(|(entry, _)| entry.insertion(&own)).collect();
         // A transaction with one snapshot would not see entries that are committed beside it.
-        let written = match command.within.keeps_snapshot {
+        let written = match command.transaction_ref.keeps_snapshot {
             true => put_hidden(&own, command, hidden, writes).await,
             false => autocommit(&own, hidden, writes).await,
         };
@@ -71,8 +71,8 @@ pub(in crate::ddl) async fn for_each_batch_in(
         explain: false,
         hints: Default::default(),
     });
-    let caller = ddl.reader();
-    for mut reader in read::ask(&caller, statement, &query).await {
+    let context = ddl.reader();
+    for mut reader in read::ask(&context, statement, &query).await {
         loop {
             match reader.next().await {
                 Some(Frame::Batch(batch)) => each(batch).await?,
@@ -103,7 +103,7 @@ pub fn not_unique(constraint: &str, failure: Failure) -> Failure {
 
 /// Writes rows of a collection that nobody knows yet, in as many commits as they need.
 pub async fn autocommit(
-    caller: &StatementContext,
+    context: &StatementContext,
     collection: CollectionId,
     mut writes: Vec<RowWrite>,
 ) -> Result<()> {
@@ -112,9 +112,9 @@ pub async fn autocommit(
     let is_large = |write: &mut RowWrite| matches!(&write.action, RowAction::Insert { row, .. } if row.len() > inline_max);
     let large: Vec<RowWrite> = writes.extract_if(.., is_large).collect();
     for write in large {
-        Box::pin(commit_large(caller, collection, write)).await?;
+        Box::pin(commit_large(context, collection, write)).await?;
     }
-    let (worker, dispatcher) = (&caller.worker, &caller.worker.dispatcher);
+    let (worker, dispatcher) = (&context.worker, &context.worker.dispatcher);
     let statement = &worker.system_statement(worker.node.clock.now());
     let all = dispatcher
         .scatter(writes)
@@ -135,7 +135,7 @@ pub async fn autocommit(
 
 /// Inserts a row that does not fit one frame of the log, by two-phase commit.
 async fn commit_large(
-    caller: &StatementContext,
+    context: &StatementContext,
     collection: CollectionId,
     write: RowWrite,
 ) -> Result<()> {
@@ -155,7 +155,7 @@ async fn commit_large(
         command: None,
         schema_versions: [].into(),
         actor: ActorId::SYSTEM,
-        ..caller.clone()
+        ..context.clone()
     };
     let row = StagedRow {
         shard,
@@ -163,12 +163,12 @@ async fn commit_large(
         expected: Expected::Absent,
         row: Some(row),
     };
-    two_phase::unhindered(caller, two_phase::commit(own, collection, vec![row])).await?;
+    two_phase::unhindered(context, two_phase::commit(own, collection, vec![row])).await?;
     // The outcome is logged in the background. The schema change must not end before that.
-    let until = caller.worker.node.clock.now();
+    let until = context.worker.node.clock.now();
     let (dispatcher, statement) = (
-        &caller.worker.dispatcher,
-        caller.worker.system_statement(until),
+        &context.worker.dispatcher,
+        context.worker.system_statement(until),
     );
     dispatcher
         .done(

@@ -102,7 +102,7 @@ impl Uses {
 
     /// The routines that may be called, and those that may be inlined into them.
     fn routines<'a>(&mut self, ddl: &DdlContext, catalog: &'a Snapshot) -> Vec<&'a Routine> {
-        let info = &ddl.caller.info;
+        let info = &ddl.context.info;
         let seen = ddl.catalog().along(&info.path, info.role);
         let is_in_reach = |name: &RelationName| match name.is_temporary() {
             true => info.path.temporary.as_deref() == Some(name.schema()),
@@ -154,7 +154,12 @@ fn plain(text: &str) -> String {
 /// happened since `before`, the catalog at the start of the statement.
 pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
     let mut uses = Uses::default();
-    for change in ddl.command.open.schema.since(ddl.command.within.command) {
+    for change in ddl
+        .command
+        .transaction
+        .schema
+        .since(ddl.command.transaction_ref.command)
+    {
         uses.add(&change);
     }
     // A table may inline the new body of a function that the statement has replaced.
@@ -173,7 +178,7 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
     super::inlined::hold_types(ddl, before, &[&routines[..], &replaced].concat(), stop).await?;
     routines.retain(|own| !uses.own.contains(&own.id));
     let owners = routines.iter().map(|own| (own.access.owner, &own.name));
-    before.check_trusted(&ddl.caller.info, owners)?;
+    before.check_trusted(&ddl.context.info, owners)?;
     let mut extensions = before.extensions();
     extensions.retain(|own| uses.has_package(own.package) && !uses.own.contains(&own.package.id));
 
@@ -227,7 +232,12 @@ pub fn refuse_temporary(ddl: &DdlContext) -> Result<()> {
     let routines: Vec<_> = routines.collect();
     let is_temporary = |id: &CollectionId| routines.iter().any(|own| own.id == *id);
     let (mut uses, mut is_found) = (Uses::default(), false);
-    for change in ddl.command.open.schema.since(ddl.command.within.command) {
+    for change in ddl
+        .command
+        .transaction
+        .schema
+        .since(ddl.command.transaction_ref.command)
+    {
         match &change {
             Change::MakeCollection(table) | Change::ChangeCollection(table)
                 if !table.name.is_temporary() =>

@@ -83,7 +83,7 @@ pub async fn create(ddl: &DdlContext, new: &CreateExtension, stop: &mut Stop) ->
         let hint = "It needs the privilege CREATE on the database.";
         return Err(Failure::new(SqlState::InsufficientPrivilege, message).with_hint(hint));
     }
-    let owner = ddl.caller.info.role;
+    let owner = ddl.context.info.role;
     ddl.keep_role(owner, stop).await?;
     namespace::share(ddl, &schema, stop).await?;
     let extension = Extension::new(package, &schema, owner);

@@ -41,7 +41,11 @@ pub(super) async fn hold_types(
     routines: &[&Routine],
     stop: &mut Stop,
 ) -> Result<()> {
-    let changes = ddl.command.open.schema.since(ddl.command.within.command);
+    let changes = ddl
+        .command
+        .transaction
+        .schema
+        .since(ddl.command.transaction_ref.command);
     for old in before.all_types() {
         let names_it = |own: &&Routine| is_quoted_sql(own) && mentions(own, &old.name);
         let changes_it = |change: &Change| matches!(change, Change::PutObject(own) | Change::DropObject(own) if own.header().id == old.id);
@@ -58,7 +62,12 @@ pub(super) async fn hold_types(
 /// The names that a statement has given or taken away. `None` if it has changed an extension, which has many.
 fn changed_names(ddl: &DdlContext, before: &Snapshot) -> Option<BTreeSet<RelationName>> {
     let mut all = BTreeSet::new();
-    for change in ddl.command.open.schema.since(ddl.command.within.command) {
+    for change in ddl
+        .command
+        .transaction
+        .schema
+        .since(ddl.command.transaction_ref.command)
+    {
         let table = |id| before.collection_by_id(id).map(|own| own.name.clone());
         let names = match &change {
             Change::PutObject(Object::Extension(_)) | Change::DropObject(Object::Extension(_)) => {

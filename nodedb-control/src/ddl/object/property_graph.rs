@@ -78,7 +78,7 @@ async fn create(ddl: &DdlContext, statement: &CreateGraph, stop: &mut Stop) -> R
             "a temporary table in a property graph",
         ));
     }
-    view.access = Access::of(ddl.caller.info.role);
+    view.access = Access::of(ddl.context.info.role);
     view.id = match super::reserve(ddl, &name, stop).await {
         Err(failure) if failure.code() == SqlState::DuplicateTable => {
             return exists(failure, statement.if_not_exists);

@@ -98,7 +98,7 @@ async fn create(
 /// Checks that the role may create a routine of this name, and keeps others from doing so until the commit.
 async fn lock_name(ddl: &DdlContext, name: &RelationName, stop: &mut Stop) -> Result<()> {
     ddl.may_create_in(name.schema())?;
-    ddl.keep_role(ddl.caller.info.role, stop).await?;
+    ddl.keep_role(ddl.context.info.role, stop).await?;
     namespace::share(ddl, name.schema(), stop).await?;
     ddl.take(locks::routine_name(name), stop).await
 }
@@ -108,13 +108,13 @@ fn check_body(
     routine: &Arc<Routine>,
     path: Option<Arc<SearchPath>>,
 ) -> Result<()> {
-    let own = || (routine.form != Form::Quoted).then(|| ddl.caller.info.path.clone());
+    let own = || (routine.form != Form::Quoted).then(|| ddl.context.info.path.clone());
     let Some(path) = path.or_else(own) else {
         return Ok(());
     };
     let session = SessionInfo {
         path,
-        ..SessionInfo::clone(&ddl.caller.info)
+        ..SessionInfo::clone(&ddl.context.info)
     };
     let check = |context: &BindContext<'_>| {
         let context = BindContext {

@@ -122,7 +122,12 @@ pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> 
     let known = known.fold(Snapshot::clone(&now), |all, old| {
         all.with_object(Object::Type(old.clone()))
     });
-    for change in ddl.command.open.schema.since(ddl.command.within.command) {
+    for change in ddl
+        .command
+        .transaction
+        .schema
+        .since(ddl.command.transaction_ref.command)
+    {
         match &change {
             Change::MakeCollection(table) | Change::ChangeCollection(table) => {
                 uses.extend(
@@ -232,7 +237,7 @@ async fn create(
         id,
         name,
         body,
-        access: Access::of(ddl.caller.info.role),
+        access: Access::of(ddl.context.info.role),
         comments: Default::default(),
     };
     super::insert(ddl, Object::Type(Arc::new(new))).await?;
@@ -462,7 +467,11 @@ pub async fn check_cascaded(
     before: &Arc<Snapshot>,
     stop: &mut Stop,
 ) -> Result<()> {
-    let changes = ddl.command.open.schema.since(ddl.command.within.command);
+    let changes = ddl
+        .command
+        .transaction
+        .schema
+        .since(ddl.command.transaction_ref.command);
     if !changes
         .iter()
         .any(|change| matches!(change, Change::DropObject(_)))

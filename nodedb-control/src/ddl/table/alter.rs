@@ -99,7 +99,7 @@ pub(in crate::ddl) async fn alter_if(
         operation,
         Operation::RenameColumn { .. } | Operation::Rename(_)
     ) {
-        ddl.command.open.check_settled(collection.id)?;
+        ddl.command.transaction.check_settled(collection.id)?;
     }
     if ends_expiry(&collection, &operation)? {
         // Expired rows that are still stored would become visible again. A rewrite copies only the others.
@@ -377,7 +377,7 @@ impl DdlContext {
 
     /// The rights of a statement that validates the rows of a table which the role owns.
     pub(super) fn validating(&self, table: &RelationName) -> RunAs {
-        RunAs::role_of(&self.caller).with_table(table)
+        RunAs::role_of(&self.context).with_table(table)
     }
 
     /// The first row of such a statement, over the newest committed rows.
@@ -403,7 +403,7 @@ impl DdlContext {
         who: Authority,
         bind: impl FnOnce(&BindContext<'_>) -> Result<T>,
     ) -> Result<T> {
-        self.bind_with(who, self.caller.worker.node.files.get().cloned(), bind)
+        self.bind_with(who, self.context.worker.node.files.get().cloned(), bind)
     }
 
     pub(crate) fn bind_with<T>(
@@ -435,11 +435,11 @@ impl DdlContext {
             catalog: Arc::new(SessionCatalog {
                 snapshot,
                 settings: Vec::new(),
-                sessions: self.caller.worker.node.sessions.clone(),
+                sessions: self.context.worker.node.sessions.clone(),
                 files,
                 who: Arc::new(who),
             }),
-            session: &self.caller.info,
+            session: &self.context.info,
             text: "",
         };
         nodedb_types::budget::scope(|| bind(&context))
@@ -496,7 +496,7 @@ impl DdlContext {
             // A pending check finds its foreign key by name, so no key may get a name until the check has run.
             let is_known = |name: &String| old.references.iter().any(|key| key.name == *name);
             if !changed.references.iter().all(|key| is_known(&key.name)) {
-                self.command.open.check_settled(old.id)?;
+                self.command.transaction.check_settled(old.id)?;
             }
             self.redefine(old.of_cores(), changed.of_cores()).await?;
             if let (Some(old), Some(new)) = (old.history(), changed.history()) {
@@ -809,7 +809,7 @@ pub(super) async fn refers(ddl: &DdlContext, of: &Collection, reference: &Refere
 
 /// The foreign key's values in a row that refers to nothing, if there is one.
 pub async fn first_orphan(
-    caller: &StatementContext,
+    context: &StatementContext,
     of: &Collection,
     to: &Collection,
     reference: &Reference,
@@ -822,7 +822,7 @@ pub async fn first_orphan(
         orphans(of, &Sql::relation(&of.name), reference, to)
     );
     let run_as = RunAs::owner_of(of).with_table(&to.name);
-    run_as.first_row(caller, &query).await
+    run_as.first_row(context, &query).await
 }
 
 /// The foreign keys to a table for which `is_meant` holds.

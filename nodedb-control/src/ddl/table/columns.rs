@@ -126,7 +126,7 @@ pub async fn add(
     let is_volatile = has_sequence || of_rows?;
     super::history::refuse_volatile(collection, is_volatile)?;
     // Rows that the transaction has written itself do not get what the definition says.
-    let is_written = ddl.command.open.has_table_lock(collection.id, false);
+    let is_written = ddl.command.transaction.has_table_lock(collection.id, false);
     if changed.key != collection.key {
         change_key(ddl, collection, changed, stop).await?;
     } else if is_volatile

@@ -164,7 +164,7 @@ async fn recompute(
         return Err(Failure::unsupported(what)
             .with_detail("Primary keys, foreign keys and partition keys are not computed again."));
     }
-    ddl.command.open.check_settled(table.id)?;
+    ddl.command.transaction.check_settled(table.id)?;
     // The texts of these columns are the same, but their meaning is new.
     let mut unchanged = Collection::clone(table);
     for at in columns {

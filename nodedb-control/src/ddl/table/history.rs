@@ -79,7 +79,7 @@ pub async fn add(
     let is_written = known.is_some_and(|known| {
         [known.id, table.id]
             .iter()
-            .any(|id| ddl.command.open.has_table_lock(*id, false))
+            .any(|id| ddl.command.transaction.has_table_lock(*id, false))
     });
     let (since_us, given) = match source {
         None if is_written => {
@@ -111,7 +111,7 @@ pub async fn add(
         None => [
             time(PENDING_US),
             Sql::integer(PENDING_COMMIT),
-            Sql::string(&ddl.caller.info.user),
+            Sql::string(&ddl.context.info.user),
         ],
     };
     let (catalog, history) = (ddl.catalog(), history_of(&changed)?);
@@ -307,7 +307,7 @@ async fn with_history(
 /// Stores a definition from [`with_history`], and gives the history the table's indexes.
 async fn publish(ddl: &DdlContext, table: Collection, stop: &mut Stop) -> Result<()> {
     for index in ddl.catalog().indexes_by_age(table.id) {
-        let (mut index, job) = (Index::clone(index), change::index_job(&ddl.caller, index));
+        let (mut index, job) = (Index::clone(index), change::index_job(&ddl.context, index));
         let built = async {
             index.properties.history = change::history_index_id(ddl, &table).await?;
             change::build_on_history(ddl, &table, &index, &job, stop).await
@@ -367,7 +367,7 @@ async fn copy(
     values: &Values,
     stop: &mut Stop,
 ) -> Result<()> {
-    let (node, who) = (&ddl.worker().node, (ddl.caller.info.role, ddl.database()));
+    let (node, who) = (&ddl.worker().node, (ddl.context.info.role, ddl.database()));
     let job = node.jobs.start(
         "write history",
         to.name.to_string(),
@@ -442,7 +442,7 @@ pub(super) async fn check_keys(ddl: &DdlContext, table: &Collection) -> Result<(
 /// Writes the copies of versions that the transaction has made, and returns the other rows. These versions must get the
 /// timestamp of its own commit, so they cannot be committed beside it.
 pub(super) async fn write_pending(
-    caller: &StatementContext,
+    context: &StatementContext,
     to: &Collection,
     rows: Vec<RowWrite>,
 ) -> Result<Vec<RowWrite>> {
@@ -454,9 +454,9 @@ pub(super) async fn write_pending(
     });
     if !pending.is_empty() {
         // The shared lock tells later schema changes that the transaction has rows in the table.
-        table::share(caller, to.table_id()).await?;
+        table::share(context, to.table_id()).await?;
     }
-    put_hidden(caller, caller.require_command()?, to.id, pending).await?;
+    put_hidden(context, context.require_command()?, to.id, pending).await?;
     Ok(committed)
 }
 

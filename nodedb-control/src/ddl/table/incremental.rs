@@ -202,7 +202,7 @@ pub(super) fn may_have_written(
     let mut tables = reads
         .iter()
         .filter_map(|(name, _)| catalog.collection(name));
-    tables.any(|table| ddl.command.open.has_table_lock(table.id, false))
+    tables.any(|table| ddl.command.transaction.has_table_lock(table.id, false))
 }
 
 /// Creates the consumer of a new view, and returns its id. It locks the sources, so it needs the privilege of triggers.

@@ -259,18 +259,23 @@ async fn apply_difference(
     let run_as = RunAs::owner_of(view).with_table(&new.name);
     let catalog = Arc::new(Snapshot::clone(&ddl.catalog()).with_collection(Arc::new(new)));
     let plan = |statement: &Sql| {
-        let mut caller = ddl.reader();
-        let plan = run_as.plan_over(catalog.clone(), &mut caller, &statement.tree()?, Vec::new());
-        plan.map(|plan| (caller, plan))
+        let mut context = ddl.reader();
+        let plan = run_as.plan_over(
+            catalog.clone(),
+            &mut context,
+            &statement.tree()?,
+            Vec::new(),
+        );
+        plan.map(|plan| (context, plan))
     };
     // Both of two identical rows would match the existing one, and the unique index would not notice them.
-    let (caller, duplicates) = plan(&sql!(
+    let (context, duplicates) = plan(&sql!(
         "SELECT 1 FROM {} WHERE {} GROUP BY {} HAVING count(*) > 1 LIMIT 1",
         new_rows,
         Sql::join(" AND ", keys().map(|c| sql!("{} IS NOT NULL", c))),
         Sql::list(all().map(|c| sql!("{}::text", c))),
     ))?;
-    let duplicates = read::collect(caller, duplicates).await?;
+    let duplicates = read::collect(context, duplicates).await?;
     if duplicates.iter().any(|batch| batch.num_rows() > 0) {
         let message = format!(
             "new data for materialized view \"{}\" contains duplicate rows without any null columns",
@@ -293,13 +298,13 @@ async fn apply_difference(
     );
     for statement in [delete, insert] {
         let planned = || match plan(&statement)? {
-            (caller, Plan::Write(plan)) => Ok((caller, *plan)),
+            (context, Plan::Write(plan)) => Ok((context, *plan)),
             _ => Err(Failure::internal("a write became a read")),
         };
-        let (caller, first) = planned()?;
+        let (context, first) = planned()?;
         let again = async || planned().map(|(_, plan)| plan);
-        let command = caller.require_command()?;
-        Box::pin(staged::write(&caller, command, first, again)).await?;
+        let command = context.require_command()?;
+        Box::pin(staged::write(&context, command, first, again)).await?;
     }
     Ok(())
 }

@@ -376,13 +376,13 @@ impl Subject<'_> {
             false => Sql::list(self.names(&trial.reads)),
         };
         let select = sql!("SELECT {} FROM {}", columns, self.from);
-        let mut caller = self.ddl.reader();
+        let mut context = self.ddl.reader();
         let run_as = self.ddl.validating(&self.collection.name);
-        let plan = run_as.plan(&mut caller, &select, Vec::new())?;
+        let plan = run_as.plan(&mut context, &select, Vec::new())?;
         let mut failing = 0;
-        let limits = caller.limits.clone();
-        let mut batches = read::start(caller, plan).await?;
-        while let Some(batch) = limits.guard(batches.next()).await? {
+        let deadline = context.deadline.clone();
+        let mut batches = read::start(context, plan).await?;
+        while let Some(batch) = deadline.guard(batches.next()).await? {
             let batch: RecordBatch = batch?;
             failing += trial.failing(&batch)?;
         }

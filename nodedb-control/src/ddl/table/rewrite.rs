@@ -103,7 +103,7 @@ pub(super) async fn rebuild(
     stop: &mut Stop,
 ) -> Result<()> {
     // A deferred check would not find the collection that replaces this one.
-    ddl.command.open.check_settled(old.id)?;
+    ddl.command.transaction.check_settled(old.id)?;
     super::sync::rewrite(old, &mut new, !matches!(rows, Rows::None))?;
     ddl.fit_to_engine(&mut new)?;
     let catalog = ddl.catalog();
@@ -112,7 +112,7 @@ pub(super) async fn rebuild(
         check_snapshot(ddl)?;
     }
     crate::ddl::stream::check_key_is_shown(&catalog, old.id, &new)?;
-    let deferred = &ddl.command.open.deferred;
+    let deferred = &ddl.command.transaction.deferred;
     if has_rows && deferred.has_async_events(old.id) {
         let what = format!(
             "rewriting table \"{}\" with pending events of an async trigger",
@@ -140,7 +140,7 @@ pub(super) async fn rebuild(
             "rewrite table",
             name,
             now,
-            (ddl.caller.info.role, ddl.database()),
+            (ddl.context.info.role, ddl.database()),
             1,
         );
         let filled = Box::pin(async {
@@ -200,7 +200,7 @@ pub(super) async fn fill(
     let counted = ddl.first_row(&old.name, &count).await?;
     let total = counted.map_or(0, |row| row.column(0).as_primitive::<Int64Type>().value(0));
     // The role may read and write all of the table for this. Whatever else an expression needs is its own matter.
-    let own = Access::of(ddl.caller.info.role);
+    let own = Access::of(ddl.context.info.role);
     // Keys that refer to others, or are referred to, stay; who changes them looks at them afterwards.
     let mut source = Collection {
         name: old.name.beside(SOURCE),
@@ -260,7 +260,7 @@ pub(super) async fn fill(
         rest,
     );
     let insert = insert.tree()?;
-    let run_as = RunAs::role_of(&ddl.caller);
+    let run_as = RunAs::role_of(&ddl.context);
     copy(ddl, &run_as, catalog, &insert, new, |done| {
         job.report(0, done, done.max(total as u64));
     })
@@ -278,17 +278,17 @@ pub(super) async fn copy(
     new: &Collection,
     report: impl Fn(u64),
 ) -> Result<u64> {
-    let mut caller = ddl.reader();
+    let mut context = ddl.reader();
     if new.consumer().is_some() {
         // Later changes of an incremental view are computed in the default formats.
-        Arc::make_mut(&mut caller.info).style.formats = Formats::default();
+        Arc::make_mut(&mut context.info).style.formats = Formats::default();
     }
-    if let Some(routines) = &caller.routines {
+    if let Some(routines) = &context.routines {
         routines.restrict_to(run_as.role());
     }
-    let policies = caller.worker.node.policy_changes.epoch();
-    let planned = run_as.plan_over(catalog, &mut caller, insert, Vec::new());
-    caller.policies = policies;
+    let policies = context.worker.node.policy_changes.epoch();
+    let planned = run_as.plan_over(catalog, &mut context, insert, Vec::new());
+    context.policies = policies;
     let Plan::Write(plan) = planned? else {
         return Err(Failure::internal("a write became a read"));
     };
@@ -296,19 +296,19 @@ pub(super) async fn copy(
         return Err(Failure::internal("a copy of a table that is no plain one"));
     };
     let mut done = 0;
-    let mut batches = read::start(caller.clone(), *read).await?;
+    let mut batches = read::start(context.clone(), *read).await?;
     while let Some(batch) = batches.next().await {
         let (batch, sink) = (batch?, sink.clone());
         let cost = cost_if(is_large(&batch), sink.cost());
         let fold = move || sink.fold(&batch);
-        let folded = caller.computer().run(cost, fold).await?;
+        let folded = context.computer().run(cost, fold).await?;
         let Folded::Writes(rows) = folded else {
             return Err(Failure::internal("a copy that changes rows"));
         };
         done += rows.len() as u64;
-        caller.wait_for_sequences().await?;
-        let rows = history::write_pending(&caller, new, rows).await?;
-        let written = autocommit(&caller, new.id, rows).await;
+        context.wait_for_sequences().await?;
+        let rows = history::write_pending(&context, new, rows).await?;
+        let written = autocommit(&context, new.id, rows).await;
         written.map_err(|failure| not_unique(&new.key_name(), failure))?;
         report(done);
     }
@@ -351,7 +351,7 @@ pub async fn create_as(
     let new = catalog.require(&name)?.clone();
     ddl.note(Change::FillCollection(new.id));
     // Its query reads what the role may read.
-    let run_as = RunAs::role_of(&ddl.caller);
+    let run_as = RunAs::role_of(&ddl.context);
     let copied = copy(ddl, &run_as, catalog, &insert, &new, |_| {});
     Ok((made, stop.unless(copied).await??))
 }
@@ -370,7 +370,7 @@ pub fn insert_of(table: &RelationName, query: Box<ast::Query>) -> Result<ast::St
 
 /// Refuses rows that are committed beside the transaction to one that would not see them.
 pub(super) fn check_snapshot(ddl: &DdlContext) -> Result<()> {
-    match ddl.command.within.keeps_snapshot {
+    match ddl.command.transaction_ref.keeps_snapshot {
         false => Ok(()),
         true => Err(Failure::unsupported(
             "rewriting a table in a transaction that keeps its snapshot",
@@ -516,7 +516,7 @@ pub async fn lock_to_truncate(
     }
     let mut at = 0;
     while at < tables.len() {
-        ddl.command.open.check_settled(tables[at])?;
+        ddl.command.transaction.check_settled(tables[at])?;
         let catalog = ddl.catalog();
         let partitions = catalog
             .collection_by_id(tables[at])

@@ -128,10 +128,10 @@ impl Target {
             Sql::relation(&self.table.name),
             rest
         );
-        let caller = session.caller([].into(), &session.limits());
+        let context = session.statement_context([].into(), &session.deadline());
         let mut rows = Vec::new();
         for batch in RunAs::owner_of(&self.table)
-            .query(&caller, &query, parameters)
+            .query(&context, &query, parameters)
             .await?
         {
             for row in 0..batch.num_rows() {
@@ -147,7 +147,7 @@ impl Target {
                         .collect::<Result<_>>()?,
                 );
             }
-            session.pace(&session.limits()).await?;
+            session.pace(&session.deadline()).await?;
         }
         Ok(rows)
     }
@@ -201,21 +201,21 @@ impl Target {
             if at == 1 {
                 session.set("lock_timeout", Some(FURTHER_LOCK_WAIT), false)?;
             }
-            session.pace(&session.limits()).await?;
+            session.pace(&session.deadline()).await?;
             let parameters =
                 [&row.key[..], &[Value::Vector(vector.to_vec()), text.into()]].concat();
-            let mut caller = session.caller([].into(), &session.limits());
-            let plan = |caller: &mut _| match run_as.plan_over(
+            let mut context = session.statement_context([].into(), &session.deadline());
+            let plan = |context: &mut _| match run_as.plan_over(
                 catalog.clone(),
-                caller,
+                context,
                 &update,
                 parameters.clone(),
             )? {
                 Plan::Write(plan) => Ok(*plan),
                 _ => Err(Failure::internal("a write became a read")),
             };
-            let (outer, first) = (caller.clone(), plan(&mut caller)?);
-            Box::pin(write::write(&caller, first, async || {
+            let (outer, first) = (context.clone(), plan(&mut context)?);
+            Box::pin(write::write(&context, first, async || {
                 plan(&mut outer.clone())
             }))
             .await?;

@@ -46,7 +46,7 @@ impl Session {
     pub(in crate::session) async fn run_consumer_statement(
         &mut self,
         statement: &ConsumerStatement,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         self.check_leading("a statement about consumers")?;
         let worker = self.worker.clone();
@@ -83,12 +83,15 @@ impl Session {
                 (letter_columns(), utility::rows(&letter_columns(), rows)?)
             }
             ConsumerStatement::Wait(target) => {
-                if self.transaction().is_some_and(|open| open.has_row_locks()) {
+                if self
+                    .transaction()
+                    .is_some_and(|transaction| transaction.has_row_locks())
+                {
                     let message = "WAIT FOR CONSUMER cannot run in a transaction that has written or locked rows";
                     return Err(Failure::new(SqlState::ActiveTransaction, message)
                         .with_hint("Commit first: the consumer may need these rows."));
                 }
-                limits
+                deadline
                     .guard(self.wait_for_consumers(target.as_ref()))
                     .await??;
                 return Ok(Execution::done(Tag::Plain("WAIT")));
@@ -101,7 +104,7 @@ impl Session {
                 self.check_alone(TAG)?;
                 let consumer = self.own_consumer(target)?;
                 let altered = self
-                    .alter_consumer(&consumer, *action, letters, limits)
+                    .alter_consumer(&consumer, *action, letters, deadline)
                     .await;
                 // Also after a failure, since some dead letters may be gone.
                 stored::load(&worker, consumer.id).await?;
@@ -221,7 +224,7 @@ impl Session {
         consumer: &Definition,
         action: Action,
         letters: &[u32],
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Vec<Failure>> {
         let node = &self.worker.node;
         let edit = match action {
@@ -247,13 +250,13 @@ impl Session {
             // It changes nothing, but the audit log gets its row.
             Action::Retry | Action::Discard => Edit::Forget(0),
         };
-        let by = By::new(self.caller([].into(), limits), self.activity());
+        let by = By::new(self.statement_context([].into(), deadline), self.activity());
         let object = format!("{} {}", consumer.kind.name(), consumer.name);
         by.autocommit(TAG, &object, CONSUMERS, edit.of(consumer.id)?)
             .await?;
         match action {
             Action::Retry | Action::Discard => {
-                limits
+                deadline
                     .guard(self.remove_letters(consumer, letters, action == Action::Retry))
                     .await?
             }

@@ -83,8 +83,8 @@ impl Planned {
                 tables: Vec::new(),
             }),
         };
-        let limits = session.limits();
-        session.invoke(call, &limits, None, false).await.map(drop)
+        let deadline = session.deadline();
+        session.invoke(call, &deadline, None, false).await.map(drop)
     }
 
     /// A stored row of `then`, with the present columns. One that was added since is NULL.
@@ -109,7 +109,7 @@ impl Planned {
 }
 
 async fn fires(session: &Session, trigger: &PlannedTrigger, old: &Row, new: &Row) -> Result<bool> {
-    let computer = Computer::new(session.worker.clone(), session.limits());
+    let computer = Computer::new(session.worker.clone(), session.deadline());
     computer
         .fires(trigger, old.as_deref(), new.as_deref())
         .await
@@ -159,7 +159,7 @@ impl Handler for AsyncTrigger {
             let Some(trigger) = planned.of(event_of(event)) else {
                 continue;
             };
-            session.pace(&session.limits()).await?;
+            session.pace(&session.deadline()).await?;
             let old = planned.row(&change.table, &event.before)?;
             let new = planned.row(&change.table, &event.after)?;
             if !fires(session, trigger, &old, &new).await? {

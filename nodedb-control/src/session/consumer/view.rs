@@ -198,11 +198,12 @@ impl IncrementalView {
 
     async fn maintain(&self, session: &Session, from: &Position) -> Result<Applied> {
         let (worker, consumer) = (&session.worker, &self.shared.consumer);
-        let open = session.transaction();
-        let open = open.ok_or_else(|| Failure::internal("a batch without a transaction"))?;
-        let snapshot = open.snapshot().snapshot();
+        let transaction = session.transaction();
+        let transaction =
+            transaction.ok_or_else(|| Failure::internal("a batch without a transaction"))?;
+        let snapshot = transaction.snapshot().snapshot();
         let (analysis, state) = (self.shared.analysis(worker)?, State::of(from));
-        open.check_filled(&analysis.query.schema_versions)?;
+        transaction.check_filled(&analysis.query.schema_versions)?;
         let mut collector = Collector::new(session, &analysis, state);
         if state.meaning != analysis.meaning || self.method == Method::AllRows {
             collector.give_up();
@@ -270,18 +271,18 @@ async fn recompute(
         condition
     );
     for statement in [delete, insert] {
-        let mut caller = session.caller([].into(), &session.limits());
+        let mut context = session.statement_context([].into(), &session.deadline());
         let tree = statement.tree()?;
         let Plan::Write(plan) =
-            run_as.plan_over(catalog.clone(), &mut caller, &tree, parameters.to_vec())?
+            run_as.plan_over(catalog.clone(), &mut context, &tree, parameters.to_vec())?
         else {
             return Err(Failure::internal("a write became a read"));
         };
-        let open = &caller.require_command()?.open;
-        open.check_filled(&caller.schema_versions)?;
+        let transaction = &context.require_command()?.transaction;
+        transaction.check_filled(&context.schema_versions)?;
         // The runner repeats the whole batch.
         let again = async || Err(crate::transaction::changed_meanwhile());
-        Box::pin(write::write(&caller, *plan, again)).await?;
+        Box::pin(write::write(&context, *plan, again)).await?;
     }
     Ok(())
 }

@@ -21,7 +21,7 @@ impl Session {
         copy: &CopyTo,
         text: &str,
         path: &str,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         if !self.who().is_superuser {
             let message = "must be superuser to COPY to a file";
@@ -33,7 +33,7 @@ impl Session {
         let files = files.ok_or_else(|| Failure::unsupported("COPY to a file on this server"))?;
         let prepared = self.prepare_copy_query(copy, text).await?;
         let parameters = Arc::default();
-        let run = Box::pin(self.run_counted(&prepared, &parameters, limits.clone()));
+        let run = Box::pin(self.run_counted(&prepared, &parameters, deadline.clone()));
         let mut execution = run.await?;
         let columns = execution.columns.clone().ok_or_else(|| {
             let message = "COPY query must have a RETURNING clause";

@@ -15,9 +15,9 @@ impl CopyIn {
             return budget::scope(|| self.maker.make(values).map(drop));
         }
         // Defaults and checks can take any time.
-        self.caller.limits.check()?;
+        self.context.deadline.check()?;
         budget::scope(|| self.maker.begin(values))?;
-        let (computer, complete) = (self.caller.computer(), || {
+        let (computer, complete) = (self.context.computer(), || {
             self.maker.complete(values).map(drop)
         });
         if let Some(done) = computer.attempt(Cost::Unknown, complete).await {
@@ -31,7 +31,12 @@ impl CopyIn {
             maker.complete(&mut given)?;
             Ok(maker)
         };
-        self.maker = Box::pin(offload(&self.caller.worker, &self.caller.limits, complete)).await?;
+        self.maker = Box::pin(offload(
+            &self.context.worker,
+            &self.context.deadline,
+            complete,
+        ))
+        .await?;
         Ok(())
     }
 
@@ -53,7 +58,7 @@ impl CopyIn {
         };
         let is_made;
         (self.input, self.columns, self.maker, is_made) =
-            offload(&self.caller.worker, &self.caller.limits, work).await?;
+            offload(&self.context.worker, &self.context.deadline, work).await?;
         if !is_made {
             return Ok(());
         }

@@ -113,7 +113,7 @@ impl CopyIn {
         if changed.is_empty() {
             return Ok(());
         }
-        let mut held = Held::new(self.caller.account());
+        let mut held = Held::new(self.context.account());
         for (at, (shard, old)) in self.held.iter().enumerate() {
             if let Some(row) = changed.get(&at).map_or(Some(old.row), Option::as_deref) {
                 let (key, values) = (old.key, None);
@@ -216,18 +216,18 @@ impl Merging {
 
     /// Writes the rows that are pending.
     pub async fn flush(&mut self, copy: &mut CopyIn) -> Result<()> {
-        let worker = copy.caller.worker.clone();
+        let worker = copy.context.worker.clone();
         let pending = std::mem::take(&mut self.pending).into_values();
         let parts = worker.dispatcher.scatter(pending.map(|(_, write)| write));
         let rows: Vec<RowWrite> = parts.into_iter().flat_map(|(_, rows)| rows).collect();
         // So many rows are locked core after core.
         for rows in rows.chunks(Pace::CORE_BY_CORE_ROWS_MAX) {
             // A statement of its own sees what earlier ones have written.
-            copy.caller.command = copy.caller.command.as_ref().map(|command| command.again());
+            copy.context.command = copy.context.command.as_ref().map(|command| command.again());
             let written = copy.write_keyed(rows.to_vec()).await;
             written.map_err(|failure| copy.redacted(failure))?;
         }
-        (self.bytes, self.memory) = (0, Charge::new(copy.caller.account()));
+        (self.bytes, self.memory) = (0, Charge::new(copy.context.account()));
         Ok(())
     }
 }

@@ -150,7 +150,7 @@ impl<'a> LiveQueries<'a> {
         let worker = self.session.worker.clone();
         let (node, runtime) = (&worker.node, &worker.runtime);
         runtime.yield_now().await;
-        let limits = Deadline {
+        let deadline = Deadline {
             cancel: self.session.cancel().clone(),
             deadline_ns: None,
             runtime: runtime.clone(),
@@ -168,9 +168,9 @@ impl<'a> LiveQueries<'a> {
                 }
             };
             let due_ns = self.due.first().map(|(ns, _)| *ns);
-            limits.guard(until(&**runtime, due_ns, news)).await?;
+            deadline.guard(until(&**runtime, due_ns, news)).await?;
         }
-        limits.check()?;
+        deadline.check()?;
         if node.shutdown.has_begun() {
             return Err(shutdown::terminated());
         }

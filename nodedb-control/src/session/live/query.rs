@@ -90,7 +90,9 @@ fn is_ordered(prepared: &Prepared) -> bool {
 
 /// Begins a step of computing, with the limits of a statement.
 fn computer(session: &Session) -> Computer {
-    session.caller([].into(), &session.limits()).computer()
+    session
+        .statement_context([].into(), &session.deadline())
+        .computer()
 }
 
 fn check_size(rows: usize) -> Result<()> {
@@ -248,25 +250,27 @@ impl LiveQuery {
 
     /// Reads the result in the session's transaction.
     async fn read(&mut self, session: &mut Session) -> Result<(Vec<RecordBatch>, Charge)> {
-        let open = session.transaction();
-        let open = open.ok_or_else(|| Failure::internal("a live query without a transaction"))?;
-        self.snapshot = open.snapshot().snapshot();
+        let transaction = session.transaction();
+        let transaction =
+            transaction.ok_or_else(|| Failure::internal("a live query without a transaction"))?;
+        self.snapshot = transaction.snapshot().snapshot();
         let prepared = &self.binding.prepared;
         let mut execution = match &self.binding.plan.rows {
             None => session.run(prepared, &self.parameters).await?,
             Some(rows) => {
-                let (bound, limits) = (bound_of(prepared)?, session.limits());
+                let (bound, deadline) = (bound_of(prepared)?, session.deadline());
                 session.check_filled(bound)?;
-                let mut caller = session.caller(bound.schema_versions().clone(), &limits);
-                caller.policies = self.policies;
+                let mut context =
+                    session.statement_context(bound.schema_versions().clone(), &deadline);
+                context.policies = self.policies;
                 let (rows, environment) = (rows.clone(), session.environment());
                 let plan = move || rows.plan(&environment);
-                let plan = caller.computer().run(Cost::Unknown, plan).await?;
-                let rows = read::start(caller, plan).await?;
+                let plan = context.computer().run(Cost::Unknown, plan).await?;
+                let rows = read::start(context, plan).await?;
                 Execution::streaming(
                     self.hasher.columns.clone(),
                     Tag::Rows("SELECT"),
-                    limits,
+                    deadline,
                     rows,
                 )
             }

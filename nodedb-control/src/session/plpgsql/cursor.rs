@@ -129,8 +129,10 @@ impl RowReader {
     }
 
     /// The next row of one of the session's cursors.
-    pub async fn fetch_next(session: &mut Session, name: &str, limits: &Deadline) -> Result<Row> {
-        let execution = session.fetch(name, Forward(Some(1)), false, limits).await?;
+    pub async fn fetch_next(session: &mut Session, name: &str, deadline: &Deadline) -> Result<Row> {
+        let execution = session
+            .fetch(name, Forward(Some(1)), false, deadline)
+            .await?;
         RowReader::new(execution, None)?.next_row().await
     }
 }
@@ -177,7 +179,7 @@ impl Machine<'_> {
                     items: Items::Cursor { name, .. },
                     ..
                 } => {
-                    self.session.hold_cursor(name, &self.limits).await?;
+                    self.session.hold_cursor(name, &self.deadline).await?;
                 }
                 _ => {}
             }
@@ -241,7 +243,7 @@ impl Machine<'_> {
             kind,
             &ready.prepared,
             &ready.parameters,
-            &self.limits,
+            &self.deadline,
         );
         let declared = Box::pin(declared).await;
         self.frame.invalidate();
@@ -273,7 +275,7 @@ impl Machine<'_> {
         };
         let execution = self
             .session
-            .fetch(&name, direction, targets.is_empty(), &self.limits)
+            .fetch(&name, direction, targets.is_empty(), &self.deadline)
             .await?;
         self.row_count = match execution.tag {
             Tag::Changed(_, rows) => rows,

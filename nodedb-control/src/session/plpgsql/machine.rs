@@ -33,7 +33,7 @@ pub(super) struct Machine<'a> {
     pub session: &'a mut Session,
     pub code: &'a Compiled,
     pub frame: Frame<'a>,
-    pub limits: Deadline,
+    pub deadline: Deadline,
     pub stack: Vec<Control<'a>>,
     /// The step that runs. Inner routines read it for their contexts.
     pub at: Rc<Cell<usize>>,
@@ -119,7 +119,7 @@ impl<'a> Machine<'a> {
             .set_position(Rc::new(move || own.context(step.get())));
         Ok(Machine {
             frame: Frame::new(code, Charge::new(session.inner.account()?)),
-            limits: session.limits(),
+            deadline: session.deadline(),
             session,
             code,
             stack: Vec::new(),
@@ -161,7 +161,7 @@ impl<'a> Machine<'a> {
         self.work += 1;
         if self.work >= WORK_PER_CHECK {
             self.work = 0;
-            self.session.pace(&self.limits).await?;
+            self.session.pace(&self.deadline).await?;
         }
         match action {
             Action::Assign(target, id) => {
@@ -426,7 +426,7 @@ impl<'a> Machine<'a> {
             }
             Items::Rows(reader) => reader.next_row().await?,
             Items::Cursor { name, .. } => {
-                RowReader::fetch_next(self.session, name, &self.limits).await?
+                RowReader::fetch_next(self.session, name, &self.deadline).await?
             }
             Items::Range { .. } => return Err(Failure::internal("a range in the wrong place")),
         };
@@ -482,7 +482,8 @@ impl<'a> Machine<'a> {
 
     /// Leaves blocks until one has a handler for the failure, undoes that block, and returns the handler's first step.
     async fn catch(&mut self, failure: Failure) -> Result<usize> {
-        let is_stopped = failure.code() == SqlState::QueryCanceled || self.limits.check().is_err();
+        let is_stopped =
+            failure.code() == SqlState::QueryCanceled || self.deadline.check().is_err();
         let may_catch = !failure.retry() && !is_stopped;
         while let Some(control) = self.stack.pop() {
             let (handlers, savepoint) = match control {
@@ -520,7 +521,7 @@ impl<'a> Machine<'a> {
                 return Ok(handler.start);
             }
         }
-        match self.limits.check() {
+        match self.deadline.check() {
             Err(why) if failure.code() != why.code() => Err(why),
             _ => Err(failure),
         }
@@ -537,7 +538,7 @@ impl<'a> Machine<'a> {
         self.hold_loops().await?;
         self.frame.invalidate();
         self.session
-            .end_and_begin(commits, chain, &self.limits)
+            .end_and_begin(commits, chain, &self.deadline)
             .await
     }
 }

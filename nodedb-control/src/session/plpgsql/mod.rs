@@ -39,7 +39,7 @@ use machine::Machine;
 
 impl Session {
     /// Runs a `DO` block, in a transaction of its own if there is none.
-    pub(super) async fn run_do(&mut self, block: &Do, limits: &Deadline) -> Result<Execution> {
+    pub(super) async fn run_do(&mut self, block: &Do, deadline: &Deadline) -> Result<Execution> {
         let parse = |source: &str| plpgsql::parse(source, &Signature::anonymous());
         let (body, _memory) = match budget::attempt(|| parse(&block.body)) {
             Some(body) => (body?, None),
@@ -49,7 +49,7 @@ impl Session {
             }
         };
         let run = async move |session: &mut Session, may_commit| {
-            let _nested = session.enter_routine(limits, None)?;
+            let _nested = session.enter_routine(deadline, None)?;
             let code = Compiled::new(session, Arc::new(body), ANONYMOUS.to_owned(), Vec::new())?;
             let code = Rc::new(code);
             Machine::new(session, &code, may_commit)?
@@ -57,7 +57,7 @@ impl Session {
                 .await
                 .map(drop)
         };
-        self.in_transaction(limits, run).await?;
+        self.in_transaction(deadline, run).await?;
         Ok(Execution::done(Tag::Plain("DO")))
     }
 }

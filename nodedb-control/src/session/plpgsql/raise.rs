@@ -117,7 +117,7 @@ impl Machine<'_> {
                 .fold(report, Failure::with_context);
             self.session.notify_client(level, report);
             if self.session.notices().is_filling() {
-                self.limits.runtime.yield_now().await;
+                self.deadline.runtime.yield_now().await;
             }
         }
         Ok(())

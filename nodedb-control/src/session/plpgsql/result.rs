@@ -210,7 +210,7 @@ impl<'a> Machine<'a> {
             self.add_row(value)?;
             self.row_count += 1;
             if self.row_count.is_multiple_of(PACE_ROWS) {
-                self.session.pace(&self.limits).await?;
+                self.session.pace(&self.deadline).await?;
             }
         }
         self.frame.set_found(self.row_count > 0);

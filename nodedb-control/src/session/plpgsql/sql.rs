@@ -60,7 +60,9 @@ fn syntax(message: impl Into<String>) -> Failure {
 impl Machine<'_> {
     fn is_valid(&self, plan: &Plan) -> bool {
         let is_valid = self.session.is_current(&plan.prepared)
-            && plan.session.is_none_or(|id| id == self.session.place.id)
+            && plan
+                .session
+                .is_none_or(|id| id == self.session.registered.id)
             && plan
                 .shapes
                 .iter()
@@ -125,7 +127,7 @@ impl Machine<'_> {
             shapes: slots.map(|slot| (slot, frame.shape(slot))).collect(),
             session: bound
                 .is_some_and(|bound| bound.is_of_session())
-                .then_some(self.session.place.id),
+                .then_some(self.session.registered.id),
             checked: Cell::new(frame.epoch),
             prepared: prepared.clone(),
         });

@@ -36,13 +36,18 @@ impl Session {
         bound: &Arc<Bound>,
         columns: Option<Arc<[ResultColumn]>>,
         parameters: &Arc<[Value]>,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         let run = async |session: &mut Session, may_commit| {
-            let done = session.run_to_end(bound, parameters, limits).await?;
+            let done = session.run_to_end(bound, parameters, deadline).await?;
             if let Some(procedure) = bound.procedure() {
-                let call =
-                    session.call_procedure(procedure, &done.returning, columns, limits, may_commit);
+                let call = session.call_procedure(
+                    procedure,
+                    &done.returning,
+                    columns,
+                    deadline,
+                    may_commit,
+                );
                 return Box::pin(call).await;
             }
             Ok(match bound.command() {
@@ -54,7 +59,7 @@ impl Session {
                 command => session.written(command, columns, done),
             })
         };
-        self.in_transaction(limits, run).await
+        self.in_transaction(deadline, run).await
     }
 
     /// Runs a statement in the open transaction. It runs again after it has waited for an advisory lock.
@@ -62,45 +67,47 @@ impl Session {
         &mut self,
         bound: &Arc<Bound>,
         parameters: &Arc<[Value]>,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Done> {
-        let open = self.transaction().cloned();
-        let open = open.ok_or_else(|| Failure::internal("a call outside of a transaction"))?;
+        let transaction = self.transaction().cloned();
+        let transaction =
+            transaction.ok_or_else(|| Failure::internal("a call outside of a transaction"))?;
         self.check_filled(bound)?;
-        let _tables = open.use_tables(bound.schema_versions().iter().map(|(id, _)| *id));
+        let _tables = transaction.use_tables(bound.schema_versions().iter().map(|(id, _)| *id));
         let sequences = self.sequence_calls(bound, false);
         let locking = sequences.as_ref().filter(|_| bound.takes_locks());
         // The statements of routines note their own.
         let policies = self.preparing.policies.get();
         let done = loop {
-            let undo_point = open.cursor_at(open.last_command() + 1);
-            let mut caller = self.caller(bound.schema_versions().clone(), limits);
-            caller.policies = policies;
-            caller.sequences.clone_from(&sequences);
+            let undo_point = transaction.cursor_at(transaction.last_command() + 1);
+            let mut context = self.statement_context(bound.schema_versions().clone(), deadline);
+            context.policies = policies;
+            context.sequences.clone_from(&sequences);
             let done = self
-                .attempt(bound, parameters, caller.clone(), sequences.as_ref())
+                .attempt(bound, parameters, context.clone(), sequences.as_ref())
                 .await;
             let has_waited = match locking.filter(|_| done.is_err()) {
-                Some(calls) => Box::pin(calls.locks.wait(&caller)).await?,
+                Some(calls) => Box::pin(calls.locks.wait(&context)).await?,
                 None => false,
             };
             if has_waited || done.as_ref().is_err_and(Failure::retry) {
-                Box::pin(open.undo(&undo_point, false)).await?;
+                Box::pin(transaction.undo(&undo_point, false)).await?;
             }
             if !has_waited {
                 break done;
             }
         };
         if let Some(calls) = locking {
-            open.keep_advisory(calls.locks.finish());
+            transaction.keep_advisory(calls.locks.finish());
         }
         let done = done?;
         if let Some(calls) = sequences.filter(|_| bound.notifies()) {
-            let command = open.command(self.settings.patience());
-            open.outbox
-                .notify(command.within.command, calls.notifications.take(), || {
-                    self.account()
-                })?;
+            let command = transaction.command(self.settings.lock_timeouts());
+            transaction.outbox.notify(
+                command.transaction_ref.command,
+                calls.notifications.take(),
+                || self.account(),
+            )?;
         }
         Ok(done)
     }
@@ -109,25 +116,25 @@ impl Session {
         &mut self,
         bound: &Arc<Bound>,
         parameters: &Arc<[Value]>,
-        mut caller: StatementContext,
+        mut context: StatementContext,
         sequences: Option<&Arc<Calls>>,
     ) -> Result<Done> {
-        let (worker, limits) = (self.worker.clone(), caller.limits.clone());
+        let (worker, deadline) = (self.worker.clone(), context.deadline.clone());
         let mut environment = self.environment();
         environment.sequences = sequences.map(|calls| calls.clone() as _);
         if let Some(calls) = sequences.filter(|_| bound.notifies()) {
             calls.notifications.take();
             calls.notifications.open(self.account());
         }
-        let planner = Planner::new(&worker, bound, parameters, &limits, sequences);
-        let requests = caller.open_channel();
+        let planner = Planner::new(&worker, bound, parameters, &deadline, sequences);
+        let requests = context.open_channel();
         let writes = bound.writes_before();
         if !writes.is_empty() {
             self.check_parts(bound, &writes)?;
             let parts = Planned::new(planner, environment, writes.len());
-            let work = Box::pin(write::writable_cte::run(&caller, &parts));
-            let done = self.serving(requests, &limits, work).await?;
-            return caller.wait_for_sequences().await.map(|()| done);
+            let work = Box::pin(write::writable_cte::run(&context, &parts));
+            let done = self.serving(requests, &deadline, work).await?;
+            return context.wait_for_sequences().await.map(|()| done);
         }
         let plan = planner.plan(&environment).await?;
         match &plan {
@@ -140,21 +147,21 @@ impl Session {
                 Plan::Write(write) => {
                     // A routine may have used the values of sequences, so they are not given back.
                     let again = async || written_again(planner.plan(&environment).await?);
-                    Box::pin(write::write(&caller, *write, again)).await?
+                    Box::pin(write::write(&context, *write, again)).await?
                 }
-                Plan::Lock(lock) => Box::pin(write::row_locks::select(&caller, &lock)).await?,
-                plan => Box::pin(collect(&caller, plan)).await?,
+                Plan::Lock(lock) => Box::pin(write::row_locks::select(&context, &lock)).await?,
+                plan => Box::pin(collect(&context, plan)).await?,
             };
-            caller.wait_for_sequences().await.map(|()| done)
+            context.wait_for_sequences().await.map(|()| done)
         });
-        self.serving(requests, &limits, work).await
+        self.serving(requests, &deadline, work).await
     }
 
     /// Awaits `work`, and runs the routines that it asks for meanwhile.
     pub(in crate::session) async fn serving<T>(
         &mut self,
         mut requests: Requests,
-        limits: &Deadline,
+        deadline: &Deadline,
         work: impl Future<Output = T>,
     ) -> T {
         let mut work = pin!(work);
@@ -165,9 +172,13 @@ impl Session {
                 Either::Right((Some(request), _)) => request,
                 Either::Right((None, _)) => return work.await,
             };
-            let before = self.transaction().map(|open| open.last_command());
-            let results = Box::pin(self.serve(calls, &requests, limits)).await;
-            let after = self.transaction().map(|open| open.last_command());
+            let before = self
+                .transaction()
+                .map(|transaction| transaction.last_command());
+            let results = Box::pin(self.serve(calls, &requests, deadline)).await;
+            let after = self
+                .transaction()
+                .map(|transaction| transaction.last_command());
             if let Some(last) = after.filter(|_| after != before) {
                 requests.shared.last_inner.set(last);
             }
@@ -180,7 +191,7 @@ impl Session {
         &mut self,
         calls: Vec<Invocation>,
         requests: &Requests,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Vec<Returned>> {
         let scope = Restricted::enter(self, requests.shared.restricted_to.get())?;
         let mut results = Vec::with_capacity(calls.len());
@@ -188,7 +199,7 @@ impl Session {
         let mut memory = (calls.len() > 1).then(|| Charge::new(scope.session.account()));
         for call in calls {
             let reading = requests.shared.reading();
-            let returned = scope.session.invoke(call, limits, reading, false).await?;
+            let returned = scope.session.invoke(call, deadline, reading, false).await?;
             if let Some(memory) = &mut memory {
                 memory.add(returned.bytes())?;
             }
@@ -203,7 +214,7 @@ impl Session {
         procedure: &ProcedureCall,
         given: &[RecordBatch],
         columns: Option<Arc<[ResultColumn]>>,
-        limits: &Deadline,
+        deadline: &Deadline,
         may_commit: bool,
     ) -> Result<Execution> {
         let callee = procedure.callee.clone();
@@ -217,7 +228,7 @@ impl Session {
             trigger: None,
             role: None,
         };
-        let returned = self.invoke(call, limits, None, may_commit).await;
+        let returned = self.invoke(call, deadline, None, may_commit).await;
         let returned = returned.map_err(Failure::without_retry)?;
         let Some(columns) = columns.filter(|columns| !columns.is_empty()) else {
             return Ok(Execution::done(Tag::Plain("CALL")));
@@ -244,10 +255,10 @@ impl StatementContext {
 }
 
 /// All rows of a query, charged to its statement.
-async fn collect(caller: &StatementContext, plan: Plan) -> Result<Done> {
-    let mut memory = Charge::new(caller.account());
-    let (mut rows, mut returning) = (read::start(caller.clone(), plan).await?, Vec::new());
-    while let Some(batch) = caller.limits.guard(rows.next()).await?.transpose()? {
+async fn collect(context: &StatementContext, plan: Plan) -> Result<Done> {
+    let mut memory = Charge::new(context.account());
+    let (mut rows, mut returning) = (read::start(context.clone(), plan).await?, Vec::new());
+    while let Some(batch) = context.deadline.guard(rows.next()).await?.transpose()? {
         memory.add(batch.get_array_memory_size())?;
         returning.push(batch);
     }

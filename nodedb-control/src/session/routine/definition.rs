@@ -15,7 +15,7 @@ impl Session {
         &mut self,
         statement: &RoutineStatement,
         tag: &'static str,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Execution> {
         let (mut statement, mut settings) = (statement.clone(), self.settings.clone());
         match &mut statement {
@@ -37,7 +37,7 @@ impl Session {
         let task = move |ddl, mut stop| async move {
             routine::run(&ddl, statement, path, &mut stop).await
         };
-        self.change_schema(tag, limits, task).await
+        self.change_schema(tag, deadline, task).await
     }
 }
 

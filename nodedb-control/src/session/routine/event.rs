@@ -60,10 +60,10 @@ impl Session {
         function: EventFunction,
         call: &Invocation,
         reading: Option<Command>,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Returned> {
         use EventFunction as F;
-        self.pace(limits).await?;
+        self.pace(deadline).await?;
         let called = format!("{}()", call.callee.routine.name);
         if matches!(function, F::Publish | F::ConsumeTopic | F::ConsumeStream) {
             self.check_unrestricted(&called)?;
@@ -72,7 +72,7 @@ impl Session {
         let rows = match (function, &call.arguments[..]) {
             (F::Publish, [topic, key, value]) => {
                 let topic = self.catalog().relation_in(name(topic)?)?;
-                self.publisher(&topic, limits)
+                self.publisher(&topic, deadline)
                     .await?
                     .publish(key.clone(), value.clone())?;
                 return Ok(Returned::Value(pseudo::void()));
@@ -80,7 +80,7 @@ impl Session {
             (F::Stream | F::StreamJson, [stream, since]) => {
                 let since = non_negative(since, "SINCE")?.map(CommitTs);
                 let until = reading.map(|command| command.snapshot());
-                let changes = limits
+                let changes = deadline
                     .guard(Changes::open(self, name(stream)?, since, until))
                     .await??;
                 return Ok(self.send_changes(changes, function, row_type(call)?));
@@ -91,13 +91,17 @@ impl Session {
                     Value::Interval(time) => (time.span() * 1000).clamp(0, WAIT_NS_MAX) as u64,
                     _ => 0,
                 };
-                let member = Member::new(self, limits, (name(group)?, limit), reading)?;
+                let member = Member::new(self, deadline, (name(group)?, limit), reading)?;
                 match function {
                     F::ConsumeTopic => member.consume_topic(name(source)?, wait_ns).await?,
                     _ => member.consume_stream(name(source)?, wait_ns).await?,
                 }
             }
-            _ => limits.guard(self.list(function, reading, limits)).await??,
+            _ => {
+                deadline
+                    .guard(self.list(function, reading, deadline))
+                    .await??
+            }
         };
         records(row_type(call)?, rows).map(Returned::Set)
     }
@@ -106,11 +110,11 @@ impl Session {
         &self,
         function: EventFunction,
         reading: Option<Command>,
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Vec<Vec<Value>>> {
-        let mut caller = self.caller([].into(), limits);
-        caller.command = reading.or(caller.command);
-        let (statement, _snapshot) = caller.snapshot();
+        let mut context = self.statement_context([].into(), deadline);
+        context.command = reading.or(context.command);
+        let (statement, _snapshot) = context.snapshot();
         let listing = Listing {
             worker: &self.worker,
             statement,

@@ -16,7 +16,7 @@ impl Session {
         &mut self,
         function: Internal,
         arguments: &[Value],
-        limits: &Deadline,
+        deadline: &Deadline,
     ) -> Result<Value> {
         let microseconds = match (function, arguments) {
             (Internal::Sleep, [Value::Float8(seconds)]) => seconds * 1e6,
@@ -25,7 +25,7 @@ impl Session {
                 end.saturating_sub(now_us(&self.worker.node.clock)) as f64
             }
             (Internal::Embed, [Value::Text(model), Value::Text(text)]) => {
-                return limits.guard(self.embed(model, text)).await?;
+                return deadline.guard(self.embed(model, text)).await?;
             }
             (Internal::SetConfig, [name, value, is_local]) => {
                 self.check_unrestricted("set_config()")?;
@@ -36,7 +36,7 @@ impl Session {
         // A negative time and NaN become 0.
         let duration_ns = (microseconds * 1e3).clamp(0.0, SLEEP_NS_MAX) as u64;
         let runtime = &self.worker.runtime;
-        limits
+        deadline
             .guard(runtime.sleep_until(runtime.now_ns() + duration_ns))
             .await?;
         Ok(pseudo::void())

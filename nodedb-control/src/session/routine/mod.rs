@@ -38,12 +38,12 @@ const ARGUMENT_COPIES: usize = 2;
 pub(super) type Definer = Option<(RoleId, Arc<str>)>;
 
 impl Session {
-    /// Runs one call in the session's transaction. `caller`: the command under which the calling statement reads.
+    /// Runs one call in the session's transaction. `calling_command`: the command under which the calling statement reads.
     pub(super) async fn invoke(
         &mut self,
         call: Invocation,
-        limits: &Deadline,
-        caller: Option<Command>,
+        deadline: &Deadline,
+        calling_command: Option<Command>,
         may_commit: bool,
     ) -> Result<Returned> {
         let routine = call.callee.routine.clone();
@@ -72,10 +72,17 @@ impl Session {
         if let Language::Internal(Internal::Event(function)) = routine.language {
             let scope = Scope::enter(session, &routine)?;
             let session = &mut *scope.session;
-            return Box::pin(session.run_event_function(function, &call, caller, limits)).await;
+            return Box::pin(session.run_event_function(
+                function,
+                &call,
+                calling_command,
+                deadline,
+            ))
+            .await;
         }
-        let _nested = session.enter_routine(limits, caller.filter(|_| !routine.is_volatile()))?;
-        session.pace(limits).await?;
+        let _nested =
+            session.enter_routine(deadline, calling_command.filter(|_| !routine.is_volatile()))?;
+        session.pace(deadline).await?;
         if let Some(trigger) = &call.trigger {
             session.inner.mark_trigger(trigger.depth);
         }
@@ -98,7 +105,8 @@ impl Session {
             Language::Sql => Box::pin(session.run_sql(&call.callee, call.arguments)).await,
             Language::PlPgSql => Box::pin(session.run_plpgsql(call, may_commit)).await,
             Language::Internal(function) => {
-                let value = Box::pin(session.run_internal(function, &call.arguments, limits)).await;
+                let value =
+                    Box::pin(session.run_internal(function, &call.arguments, deadline)).await;
                 value.map(Returned::Value)
             }
         }

@@ -80,7 +80,7 @@ impl Session {
     async fn result(&self, callee: &Callee, mut execution: Execution) -> Result<Vec<Value>> {
         let conversion = self.conversion(callee, execution.columns.as_deref())?;
         let conversion = conversion.map(std::sync::Arc::new);
-        let computer = Computer::new(self.worker.clone(), self.limits());
+        let computer = Computer::new(self.worker.clone(), self.deadline());
         let (mut values, mut memory) = (Vec::new(), Charge::new(self.inner.account()?));
         while let Some(batch) = execution.next().await? {
             let rows = match callee.routine.returns_set {

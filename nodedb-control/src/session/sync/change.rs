@@ -304,15 +304,15 @@ impl Session {
                 rows.push(write::sync::stamps_entry(stamps_key, &stamps).put()?);
             }
         }
-        let caller = self.next_command();
-        write::sync::put(&caller, caller.require_command()?, rows).await
+        let context = self.next_command();
+        write::sync::put(&context, context.require_command()?, rows).await
     }
 
     /// A synced table whose definition stays until the transaction ends.
     async fn entered_table(&self, name: &str) -> Result<Arc<Collection>> {
         loop {
-            let (found, caller) = (self.synced_table(name)?, self.next_command());
-            table::share(&caller, found.id).await?;
+            let (found, context) = (self.synced_table(name)?, self.next_command());
+            table::share(&context, found.id).await?;
             let entered = self.synced_table(name)?;
             if entered.id == found.id {
                 return Ok(entered);

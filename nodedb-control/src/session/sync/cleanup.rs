@@ -106,7 +106,7 @@ impl BackgroundJob for SyncCleanup {
                     .await?;
                 }
                 if self.after.is_empty() {
-                    self.shard = (self.shard + 1) % worker.node.facts.shards;
+                    self.shard = (self.shard + 1) % worker.node.config.shards;
                     if self.shard == 0 {
                         break;
                     }

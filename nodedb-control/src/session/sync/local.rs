@@ -236,10 +236,10 @@ impl Local {
     async fn lock(&mut self) -> Result<()> {
         loop {
             self.begin()?;
-            let (caller, mut locked) = (self.session.next_command(), Ok(()));
+            let (context, mut locked) = (self.session.next_command(), Ok(()));
             for table in &self.tables {
                 if locked.is_ok() {
-                    locked = table::take(&caller, caller.require_command()?, table.id).await;
+                    locked = table::take(&context, context.require_command()?, table.id).await;
                 }
             }
             match locked {
@@ -252,7 +252,7 @@ impl Local {
                 Err(failure) if failure.code() == SqlState::LockNotAvailable => {}
                 locked => return locked,
             }
-            drop(caller);
+            drop(context);
             self.session.roll_back_block().await;
             let runtime = &self.session.worker.runtime;
             runtime
@@ -379,8 +379,8 @@ impl Local {
     }
 
     async fn put(&self, rows: Vec<RowWrite>) -> Result<()> {
-        let caller = self.session.next_command();
-        write::sync::put(&caller, caller.require_command()?, rows).await
+        let context = self.session.next_command();
+        write::sync::put(&context, context.require_command()?, rows).await
     }
 
     async fn store(&self, records: Vec<(String, Option<String>)>) -> Result<()> {
@@ -512,7 +512,7 @@ impl Local {
         statement: &Sql,
         parameters: Vec<Value>,
     ) -> Result<()> {
-        let (caller, run_as) = (self.session.next_command(), RunAs::owner_of(table));
-        Box::pin(run_as.write(&caller, statement, parameters, &mut WholeStatement)).await
+        let (context, run_as) = (self.session.next_command(), RunAs::owner_of(table));
+        Box::pin(run_as.write(&context, statement, parameters, &mut WholeStatement)).await
     }
 }

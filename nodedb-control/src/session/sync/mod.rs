@@ -86,7 +86,7 @@ fn may_write(who: &Authority, table: &Collection) -> bool {
 impl Session {
     /// The context of a new statement in the session's transaction.
     fn next_command(&self) -> StatementContext {
-        self.caller([].into(), &self.limits())
+        self.statement_context([].into(), &self.deadline())
     }
 
     /// The table that a message names. Fails with 55000 if it is not synced.

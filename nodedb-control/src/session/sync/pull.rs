@@ -77,7 +77,7 @@ impl Session {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T> {
         match is_large {
-            true => offload(&self.worker, &self.limits(), move || Ok(work())).await,
+            true => offload(&self.worker, &self.deadline(), move || Ok(work())).await,
             false => Ok(work()),
         }
     }
@@ -194,9 +194,9 @@ impl Session {
                 .copies
                 .iter()
                 .map(|copy| due_ns(copy, catalog_version, false));
-            let mut limits = self.limits();
-            limits.deadline_ns = None;
-            if limits
+            let mut deadline = self.deadline();
+            deadline.deadline_ns = None;
+            if deadline
                 .guard(until(&**runtime, due.chain([deadline_ns]).min(), news))
                 .await?
                 == Some(false)

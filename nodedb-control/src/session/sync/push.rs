@@ -150,8 +150,12 @@ impl Session {
             .await?;
         self.write_system(SYNC, vec![lock]).await?;
         let mut account = self.account_of(replica).await?;
-        let open = self.next_command().require_command()?.open.clone();
-        open.deferred.replay.replica.replace(Some(replica.clone()));
+        let transaction = self.next_command().require_command()?.transaction.clone();
+        transaction
+            .deferred
+            .replay
+            .replica
+            .replace(Some(replica.clone()));
         let stored = account.ledger.parts();
         // The oldest part expires first. The reply then tells the replica to begin again.
         if stored > 0 && self.held_part(replica, 0, Data::Without).await?.is_none() {
@@ -269,19 +273,19 @@ impl Session {
         last: &Part<'_>,
         is_relaxed: bool,
     ) -> Result<()> {
-        let open = self.next_command().require_command()?.open.clone();
-        open.deferred.replay.is_relaxed.set(is_relaxed);
+        let transaction = self.next_command().require_command()?.transaction.clone();
+        transaction.deferred.replay.is_relaxed.set(is_relaxed);
         for number in 0..held {
             let entry = self.held_part(replica, number, Data::With).await?;
             self.merge_part(replica, &entry.ok_or_else(expired)?.parse()?)
                 .await?;
         }
         self.merge_part(replica, last).await?;
-        let caller = self.next_command();
-        write::unique::write_postponed(&caller, caller.require_command()?).await?;
-        drop(caller);
-        let limits = self.limits();
-        Box::pin(self.run_deferred(true, &limits)).await
+        let context = self.next_command();
+        write::unique::write_postponed(&context, context.require_command()?).await?;
+        drop(context);
+        let deadline = self.deadline();
+        Box::pin(self.run_deferred(true, &deadline)).await
     }
 
     async fn merge_part(&mut self, replica: &str, part: &Part<'_>) -> Result<()> {

@@ -223,7 +223,7 @@ impl Source {
                 .flat_map(|all| all.iter())
                 .map(|column| column.data_type),
         );
-        let (limits, mut rows) = (session.limits(), Vec::new());
+        let (deadline, mut rows) = (session.deadline(), Vec::new());
         let (statement, _snapshot) = session.next_command().snapshot();
         while let Some(batch) = execution.next().await? {
             for from in (0..batch.num_rows()).step_by(PAGE_ROWS) {
@@ -264,10 +264,10 @@ impl Source {
                     Ok(Vec::from_iter(page.iter().zip(&keys).map(row)))
                 };
                 rows.extend(match bytes > ROW_BYTES_MAX {
-                    true => offload(&session.worker, &limits, render).await?,
+                    true => offload(&session.worker, &deadline, render).await?,
                     false => budget::scope(render)?,
                 });
-                limits.check()?;
+                deadline.check()?;
             }
         }
         Ok(rows)

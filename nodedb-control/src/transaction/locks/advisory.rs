@@ -104,7 +104,7 @@ impl StatementLocks {
 
     /// Waits for the lock that has stopped the last run. Returns true if the statement must run again, and false if it
     /// failed for another reason.
-    pub async fn wait(&self, caller: &StatementContext) -> Result<bool> {
+    pub async fn wait(&self, context: &StatementContext) -> Result<bool> {
         let Some(missing) = self.done().missing.take() else {
             return Ok(false);
         };
@@ -112,8 +112,8 @@ impl StatementLocks {
         let name = owner.txn().unwrap_or(owner.name());
         let (node, key) = (self.mine.node.clone(), (self.mine.database, missing.key));
         let work = wait(node, owner.clone(), key, missing.is_shared);
-        let work = with_lock_timeout(caller, async { Ok(work.await) });
-        let held = unless_in_cycle(caller, name, caller.patience, work).await;
+        let work = with_lock_timeout(context, async { Ok(work.await) });
+        let held = unless_in_cycle(context, name, context.lock_timeouts, work).await;
         if name == owner.name() {
             // It waits no longer, and there is no transaction that would end.
             self.mine.node.victims.remove(name);

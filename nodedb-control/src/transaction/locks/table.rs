@@ -53,9 +53,9 @@ pub(crate) struct UnderWay(Option<Sent>);
 type Sent = (Rc<dyn Any>, Arc<Statement>, Rc<dyn Runtime>);
 
 impl UnderWay {
-    pub fn new(caller: &StatementContext, statement: &Arc<Statement>) -> UnderWay {
-        let runtime = &caller.worker.runtime;
-        let held = caller.shared.as_ref();
+    pub fn new(context: &StatementContext, statement: &Arc<Statement>) -> UnderWay {
+        let runtime = &context.worker.runtime;
+        let held = context.shared.as_ref();
         UnderWay(held.map(|held| (held.clone(), statement.clone(), runtime.clone())))
     }
 
@@ -106,13 +106,13 @@ async fn enter(
 
 /// Fails with 55P03 if the wait exceeds `lock_timeout`.
 pub(super) async fn with_lock_timeout<T>(
-    caller: &StatementContext,
+    context: &StatementContext,
     work: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    let Some(timeout) = caller.patience.lock_timeout_ns else {
+    let Some(timeout) = context.lock_timeouts.lock_timeout_ns else {
         return work.await;
     };
-    let runtime = &caller.worker.runtime;
+    let runtime = &context.worker.runtime;
     let alarm = runtime.sleep_until(runtime.now_ns().saturating_add(timeout));
     match select(std::pin::pin!(work), alarm).await {
         Either::Left((done, _)) => done,
@@ -127,8 +127,8 @@ pub(super) async fn with_lock_timeout<T>(
 pub(crate) const OF_DEFINITIONS: u32 = 1 << 30;
 
 /// Such an id may occur in several databases, so each database scatters them in its own way. Two may share a lock.
-fn in_database(caller: &StatementContext, id: CollectionId) -> CollectionId {
-    let database = caller.worker.database().0 - DatabaseId::DEFAULT.0;
+fn in_database(context: &StatementContext, id: CollectionId) -> CollectionId {
+    let database = context.worker.database().0 - DatabaseId::DEFAULT.0;
     match id.0 & OF_DEFINITIONS {
         0 => id,
         _ => CollectionId(id.0 ^ database.wrapping_mul(0x9E37_79B1) >> 4),
@@ -136,16 +136,16 @@ fn in_database(caller: &StatementContext, id: CollectionId) -> CollectionId {
 }
 
 /// Takes the shared lock of a table. A transaction keeps it; without one, the lock is returned.
-pub async fn share(caller: &StatementContext, collection: CollectionId) -> Result<Option<Held>> {
-    let (command, collection) = (caller.command.as_ref(), in_database(caller, collection));
-    if command.is_some_and(|command| command.open.has_table_lock(collection, false)) {
+pub async fn share(context: &StatementContext, collection: CollectionId) -> Result<Option<Held>> {
+    let (command, collection) = (context.command.as_ref(), in_database(context, collection));
+    if command.is_some_and(|command| command.transaction.has_table_lock(collection, false)) {
         return Ok(None);
     }
-    let node = &caller.worker.node;
-    let who = command.map_or(NO_TRANSACTION, |command| command.within.txn);
+    let node = &context.worker.node;
+    let who = command.map_or(NO_TRANSACTION, |command| command.transaction_ref.txn);
     let is_free = node
         .relations
-        .enter(collection, (who, caller.session), false)
+        .enter(collection, (who, context.session), false)
         .is_ok();
     let held = match is_free {
         true => Held {
@@ -154,11 +154,13 @@ pub async fn share(caller: &StatementContext, collection: CollectionId) -> Resul
             who,
             is_exclusive: false,
         },
-        false => Box::pin(wait_to_share(caller, collection, who)).await?,
+        false => Box::pin(wait_to_share(context, collection, who)).await?,
     };
     match command {
         Some(command) => {
-            command.open.keep_table_lock(command.within.command, held);
+            command
+                .transaction
+                .keep_table_lock(command.transaction_ref.command, held);
             Ok(None)
         }
         None => Ok(Some(held)),
@@ -166,35 +168,35 @@ pub async fn share(caller: &StatementContext, collection: CollectionId) -> Resul
 }
 
 async fn wait_to_share(
-    caller: &StatementContext,
+    context: &StatementContext,
     collection: CollectionId,
     who: TxnId,
 ) -> Result<Held> {
     let entered = enter(
-        caller.worker.node.clone(),
+        context.worker.node.clone(),
         collection,
-        (who, caller.session),
+        (who, context.session),
         false,
     );
-    let entered = with_lock_timeout(caller, entered);
-    match &caller.command {
-        Some(command) => unless_deadlocked(caller, command, entered).await,
-        None => caller.limits.guard(entered).await?,
+    let entered = with_lock_timeout(context, entered);
+    match &context.command {
+        Some(command) => unless_deadlocked(context, command, entered).await,
+        None => context.deadline.guard(entered).await?,
     }
 }
 
 /// Takes the shared lock of the table that a plan writes or locks rows of. Fails with 40001 (retry) if the catalog has
 /// changed since planning.
 pub(crate) async fn enter_planned(
-    caller: &StatementContext,
+    context: &StatementContext,
     collection: CollectionId,
 ) -> Result<Option<Held>> {
-    let held = share(caller, collection).await?;
-    let version = match &caller.command {
-        Some(command) => command.open.catalog_version(),
-        None => caller.worker.catalog.version(),
+    let held = share(context, collection).await?;
+    let version = match &context.command {
+        Some(command) => command.transaction.catalog_version(),
+        None => context.worker.catalog.version(),
     };
-    match caller.catalog_version == version {
+    match context.catalog_version == version {
         true => Ok(held),
         false => Err(Failure::new(
             SqlState::SerializationFailure,
@@ -205,20 +207,22 @@ pub(crate) async fn enter_planned(
 
 /// Takes the exclusive lock of a table until the transaction ends.
 pub async fn take(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     collection: CollectionId,
 ) -> Result<()> {
-    let collection = in_database(caller, collection);
-    if !command.open.has_table_lock(collection, true) {
+    let collection = in_database(context, collection);
+    if !command.transaction.has_table_lock(collection, true) {
         let entered = enter(
-            caller.worker.node.clone(),
+            context.worker.node.clone(),
             collection,
-            (command.within.txn, caller.session),
+            (command.transaction_ref.txn, context.session),
             true,
         );
-        let held = unless_deadlocked(caller, command, with_lock_timeout(caller, entered)).await?;
-        command.open.keep_table_lock(command.within.command, held);
+        let held = unless_deadlocked(context, command, with_lock_timeout(context, entered)).await?;
+        command
+            .transaction
+            .keep_table_lock(command.transaction_ref.command, held);
     }
     Ok(())
 }

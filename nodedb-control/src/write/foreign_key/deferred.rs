@@ -31,11 +31,11 @@ struct Queued {
 
 /// Queues a check if its constraint is deferred, and returns it otherwise.
 pub(super) fn defer(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     check: Check,
 ) -> Result<Option<Check>> {
-    let deferred = &command.open.deferred;
+    let deferred = &command.transaction.deferred;
     let (Check::Present { reference, .. } | Check::Unused { reference, .. }) = &check;
     if !deferred.is_deferred(&reference.name, reference.timing) {
         return Ok(Some(check));
@@ -51,7 +51,7 @@ pub(super) fn defer(
         keys,
         removed_from,
     };
-    deferred.push(caller, command.within.command, Rc::new(queued))?;
+    deferred.push(context, command.transaction_ref.command, Rc::new(queued))?;
     Ok(None)
 }
 
@@ -66,25 +66,25 @@ impl DeferredCheck for Queued {
 
     fn run<'a>(
         &'a self,
-        caller: &'a StatementContext,
+        context: &'a StatementContext,
         command: &'a Command,
         is_commit: bool,
     ) -> LocalBoxFuture<'a, Result<bool>> {
         Box::pin(async move {
-            let catalog = command.open.catalog();
+            let catalog = command.transaction.catalog();
             // A table or a constraint that was dropped since needs no check.
             if let Some(of) = catalog.collection_by_id(self.table)
                 && let Some(reference) = of.references.iter().find(|r| r.name == self.constraint)
             {
                 if !is_commit
                     && command
-                        .open
+                        .transaction
                         .deferred
                         .is_deferred(&reference.name, reference.timing)
                 {
                     return Ok(false);
                 }
-                run(caller, command, of, reference, self).await?;
+                run(context, command, of, reference, self).await?;
             }
             Ok(true)
         })
@@ -93,7 +93,7 @@ impl DeferredCheck for Queued {
 
 /// Fails with 23503 if a row refers to one of the keys and no row has it.
 async fn run(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     of: &Arc<Collection>,
     reference: &Reference,
@@ -101,14 +101,14 @@ async fn run(
 ) -> Result<()> {
     // Most new references hold, and the search for their rows may have to read the whole table.
     if queued.removed_from.is_none() {
-        return present_if_used(caller, command, of, reference, &queued.keys).await;
+        return present_if_used(context, command, of, reference, &queued.keys).await;
     }
-    let keys = still(caller, command, of, reference, &queued.keys).await?;
-    match present(caller, command, of, reference, &keys).await {
+    let keys = still(context, command, of, reference, &queued.keys).await?;
+    match present(context, command, of, reference, &keys).await {
         // The message names the statement's own side of the foreign key.
         Err(failure) if failure.code() == SqlState::ForeignKeyViolation => {
-            let to = target(&command.open.catalog(), reference)?;
-            unused(caller, command, &to, of, reference, queued.keys.clone()).await?;
+            let to = target(&command.transaction.catalog(), reference)?;
+            unused(context, command, &to, of, reference, queued.keys.clone()).await?;
             Err(failure)
         }
         present => present,
@@ -117,16 +117,16 @@ async fn run(
 
 /// Like [`present`], but a key may be missing if no row refers to it any more.
 pub(super) async fn present_if_used(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     of: &Arc<Collection>,
     reference: &Reference,
     keys: &[Vec<Value>],
 ) -> Result<()> {
-    match present(caller, command, of, reference, keys).await {
+    match present(context, command, of, reference, keys).await {
         Err(failure) if failure.code() == SqlState::ForeignKeyViolation => {
-            let used = still(caller, command, of, reference, keys).await?;
-            present(caller, command, of, reference, &used).await
+            let used = still(context, command, of, reference, keys).await?;
+            present(context, command, of, reference, &used).await
         }
         present => present,
     }
@@ -135,33 +135,33 @@ pub(super) async fn present_if_used(
 /// Fails with 23503 if a row refers to a removed key that another row of the referenced table has too. That can happen while
 /// a relaxed replay postpones unique entries. A referential action would then also change the rows that refer to the other row (W4).
 pub(super) async fn refuse_shared_keys(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     of: &Collection,
     reference: &Reference,
     removed: &[RemovedKey],
 ) -> Result<()> {
-    let to = target(&command.open.catalog(), reference)?;
+    let to = target(&command.transaction.catalog(), reference)?;
     let gone = removed.iter().filter(|key| !key.is_there);
     let keys = Vec::from_iter(gone.map(|key| key.before.clone()));
     let to_itself = Reference {
         columns: reference.to_columns.clone(),
         ..reference.clone()
     };
-    let shared = still(caller, command, &to, &to_itself, &keys).await?;
-    unused(caller, command, &to, of, reference, shared).await
+    let shared = still(context, command, &to, &to_itself, &keys).await?;
+    unused(context, command, &to, of, reference, shared).await
 }
 
 /// Those of some keys that rows refer to now.
 async fn still(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     of: &Arc<Collection>,
     reference: &Reference,
     keys: &[Vec<Value>],
 ) -> Result<Vec<Vec<Value>>> {
-    let (caller, command) = newest(caller, command);
-    let catalog = command.open.catalog();
+    let (context, command) = newest(context, command);
+    let catalog = command.transaction.catalog();
     let mut found = Vec::new();
     let to = target(&catalog, reference)?;
     for keys in keys.chunks(threshold(KEYS_AT_A_TIME, 2)) {
@@ -174,7 +174,7 @@ async fn still(
             condition
         );
         for batch in RunAs::owner_of(of)
-            .query(&caller, &query, rows.parameters)
+            .query(&context, &query, rows.parameters)
             .await?
         {
             for row in 0..batch.num_rows() {

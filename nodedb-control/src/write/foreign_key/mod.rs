@@ -62,7 +62,7 @@ pub(super) enum Check {
 /// The foreign key stage for one write. Referential actions run through `writer`. Checks that must wait for the end of
 /// the statement are added to `checks`.
 pub(super) async fn enforce(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     written: &Written,
     changes: &[Change],
@@ -80,12 +80,12 @@ pub(super) async fn enforce(
             });
         }
     }
-    let referred = referring(caller, command, written, changes).await?;
+    let referred = referring(context, command, written, changes).await?;
     if referred.is_empty() {
         return Ok(());
     }
     let in_use = command
-        .open
+        .transaction
         .use_tables(referred.iter().map(|(of, ..)| of.id));
     for (of, reference, removed) in &referred {
         for (action, removed) in by_action(reference, removed) {
@@ -103,9 +103,9 @@ pub(super) async fn enforce(
                 }
                 ReferenceAction::Restrict => {
                     let keys = removed.into_iter().map(|removed| removed.before).collect();
-                    match command.open.deferred.replay.is_relaxed.get() {
+                    match command.transaction.deferred.replay.is_relaxed.get() {
                         true => checks.push(unused(keys)),
-                        false => Box::pin(check(caller, command, unused(keys))).await?,
+                        false => Box::pin(check(context, command, unused(keys))).await?,
                     }
                 }
                 _ => {
@@ -123,20 +123,23 @@ pub(super) async fn enforce(
                         let keys = removed.iter().filter(|removed| !removed.is_there);
                         checks.push(unused(keys.map(|removed| removed.before.clone()).collect()));
                     }
-                    if command.open.deferred.replay.is_relaxed.get() && !reference.is_to(&to.key) {
+                    if command.transaction.deferred.replay.is_relaxed.get()
+                        && !reference.is_to(&to.key)
+                    {
                         Box::pin(deferred::refuse_shared_keys(
-                            caller, command, of, reference, &removed,
+                            context, command, of, reference, &removed,
                         ))
                         .await?;
                     }
                     // One command number for all chunks, so that none sees the changes of another.
-                    let (caller, _) = newest(caller, command);
-                    let is_unique = is_in_unique_key(&command.open.catalog(), of, reference);
+                    let (context, _) = newest(context, command);
+                    let is_unique = is_in_unique_key(&command.transaction.catalog(), of, reference);
                     for keys in chunks(&removed, is_unique) {
                         let mut rows = Referring::new(of, reference, to);
                         let statement = rows.action(action, keys)?;
                         let owner = RunAs::owner_of(of);
-                        Box::pin(owner.write(&caller, &statement, rows.parameters, writer)).await?;
+                        Box::pin(owner.write(&context, &statement, rows.parameters, writer))
+                            .await?;
                     }
                 }
             }
@@ -148,19 +151,19 @@ pub(super) async fn enforce(
 /// Runs a check, or queues it for the commit if its constraint is deferred. `has_nested`: later writes of the statement may
 /// have changed the referencing rows again.
 pub(super) async fn check_or_defer(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     due: Check,
     has_nested: bool,
 ) -> Result<()> {
-    match deferred::defer(caller, command, due)? {
+    match deferred::defer(context, command, due)? {
         Some(Check::Present {
             of,
             reference,
             keys,
         }) if has_nested => {
             Box::pin(deferred::present_if_used(
-                caller,
+                context,
                 command,
                 &of,
                 &reference,
@@ -168,7 +171,7 @@ pub(super) async fn check_or_defer(
             ))
             .await
         }
-        Some(now) => Box::pin(check(caller, command, now)).await,
+        Some(now) => Box::pin(check(context, command, now)).await,
         None => Ok(()),
     }
 }
@@ -178,13 +181,13 @@ type Referred = (Arc<Collection>, Reference, Vec<RemovedKey>);
 
 /// The foreign keys that refer to keys which a write has removed. Takes the shared locks of their tables.
 async fn referring(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     written: &Written,
     changes: &[Change],
 ) -> Result<Vec<Referred>> {
     loop {
-        let catalog = command.open.catalog();
+        let catalog = command.transaction.catalog();
         let mut all = Vec::new();
         for (of, reference) in catalog.references_to(written.collection.id) {
             // A statement on the partitioned table takes care of it, and can move rows.
@@ -196,13 +199,13 @@ async fn referring(
             let removed = removed(written, changes, reference)?;
             if !removed.is_empty() {
                 for table in std::iter::once(of).chain(catalog.descendants(of)) {
-                    Box::pin(table::share(caller, table.id)).await?;
+                    Box::pin(table::share(context, table.id)).await?;
                 }
                 all.push((of.clone(), reference.clone(), removed));
             }
         }
         // A schema change may have replaced a table during a lock wait.
-        if command.open.catalog_version() == catalog.version() {
+        if command.transaction.catalog_version() == catalog.version() {
             return Ok(all);
         }
     }
@@ -536,44 +539,44 @@ impl<'a> Referring<'a> {
 }
 
 /// The next statement of the transaction, which reads what is committed by now.
-fn newest(caller: &StatementContext, command: &Command) -> (StatementContext, Command) {
+fn newest(context: &StatementContext, command: &Command) -> (StatementContext, Command) {
     let command = command.again().at_newest();
-    let mut caller = caller.clone();
-    caller.command = Some(command.clone());
-    (caller, command)
+    let mut context = context.clone();
+    context.command = Some(command.clone());
+    (context, command)
 }
 
-async fn check(caller: &StatementContext, command: &Command, check: Check) -> Result<()> {
+async fn check(context: &StatementContext, command: &Command, check: Check) -> Result<()> {
     match check {
         Check::Present {
             of,
             reference,
             keys,
-        } => present(caller, command, &of, &reference, &keys.into_values()).await,
+        } => present(context, command, &of, &reference, &keys.into_values()).await,
         Check::Unused {
             to,
             of,
             reference,
             keys,
             ..
-        } => unused(caller, command, &to, &of, &reference, keys).await,
+        } => unused(context, command, &to, &of, &reference, keys).await,
     }
 }
 
 /// Locks the rows that a foreign key refers to; 23503 when one of them is not there.
 async fn present(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     of: &Arc<Collection>,
     reference: &Reference,
     keys: &[Vec<Value>],
 ) -> Result<()> {
-    let catalog = command.open.catalog();
+    let catalog = command.transaction.catalog();
     let to = target(&catalog, reference)?;
     let (collection, order) = referred(&catalog, &to, reference)?;
-    let dispatcher = &caller.worker.dispatcher;
-    let statement = &caller.within_statement();
-    let facts = &caller.worker.node.facts;
+    let dispatcher = &context.worker.dispatcher;
+    let statement = &context.within_statement();
+    let config = &context.worker.node.config;
     let index = catalog
         .indexes_of(to.id)
         .find(|index| index.unique.is_some_and(|own| own.entries == collection));
@@ -585,10 +588,10 @@ async fn present(
     }
     let rows = wanted.keys().cloned().map(|key| {
         let shard = match collection == to.id {
-            true => to.shard_of(&key, facts.key_seed, facts.shards),
-            false => shard_of(caller, &key),
+            true => to.shard_of(&key, config.key_seed, config.shards),
+            false => shard_of(context, &key),
         };
-        command.open.enter(shard);
+        command.transaction.enter(shard);
         let read = None;
         LockRow { shard, key, read }
     });
@@ -612,7 +615,7 @@ async fn present(
             }
             Ok(None)
         });
-    let missing = unless_deadlocked(caller, command, all).await?;
+    let missing = unless_deadlocked(context, command, all).await?;
     match missing.into_iter().flatten().next() {
         Some(key) => Err(not_present(of, reference, &to, wanted[&key])),
         None => Ok(()),
@@ -661,14 +664,14 @@ pub(crate) fn not_present(
 
 /// 23503 when a row refers to one of the keys.
 async fn unused(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     to: &Collection,
     of: &Collection,
     reference: &Reference,
     keys: Vec<Vec<Value>>,
 ) -> Result<()> {
-    let (caller, _) = newest(caller, command);
+    let (context, _) = newest(context, command);
     for keys in keys.chunks(threshold(KEYS_AT_A_TIME, 2)) {
         let mut rows = Referring::new(of, reference, to);
         let (table, condition) = (Sql::relation(&of.name), rows.is_one_of(keys.iter()));
@@ -679,7 +682,7 @@ async fn unused(
             condition
         );
         let found = RunAs::owner_of(of)
-            .query(&caller, &query, rows.parameters)
+            .query(&context, &query, rows.parameters)
             .await?;
         let Some(batch) = found.iter().find(|batch| batch.num_rows() > 0) else {
             continue;

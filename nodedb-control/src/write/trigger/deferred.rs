@@ -20,7 +20,7 @@ struct Queued {
 }
 
 fn is_deferred(command: &Command, trigger: &Trigger) -> bool {
-    let deferred = &command.open.deferred;
+    let deferred = &command.transaction.deferred;
     trigger
         .constraint
         .is_some_and(|timing| deferred.is_deferred(&trigger.name, timing))
@@ -28,7 +28,7 @@ fn is_deferred(command: &Command, trigger: &Trigger) -> bool {
 
 /// Queues the call of a trigger that is deferred at present. Returns any other call.
 pub(super) fn defer(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     mut call: Invocation,
 ) -> Result<Option<Invocation>> {
@@ -38,9 +38,9 @@ pub(super) fn defer(
     else {
         return Ok(Some(call));
     };
-    let role = call.role.unwrap_or(caller.info.role);
+    let role = call.role.unwrap_or(context.info.role);
     let queued = Rc::new(Queued { data, role });
-    (command.open.deferred).push(caller, command.within.command, queued)?;
+    (command.transaction.deferred).push(context, command.transaction_ref.command, queued)?;
     Ok(None)
 }
 
@@ -60,13 +60,13 @@ impl DeferredCheck for Queued {
 
     fn run<'a>(
         &'a self,
-        caller: &'a StatementContext,
+        context: &'a StatementContext,
         command: &'a Command,
         is_commit: bool,
     ) -> LocalBoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             // The trigger may have been renamed or dropped since, and its function replaced.
-            let catalog = command.open.catalog();
+            let catalog = command.transaction.catalog();
             let table = catalog.collection_by_id(self.data.table.id);
             let mut triggers = table.into_iter().flat_map(|table| &table.triggers);
             let Some(trigger) = triggers.find(|trigger| trigger.id == self.data.definition.id)
@@ -88,7 +88,7 @@ impl DeferredCheck for Queued {
                     ..self.data.clone()
                 }),
             };
-            call(caller, invocation).await.map(|_| true)
+            call(context, invocation).await.map(|_| true)
         })
     }
 }

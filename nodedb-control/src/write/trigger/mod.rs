@@ -61,8 +61,8 @@ pub(super) fn fire_alike(one: &Written, other: &Written) -> bool {
 }
 
 /// Whether the statement's writes fire triggers.
-pub(super) fn are_fired(caller: &StatementContext) -> bool {
-    caller.actor != ActorId::SYSTEM
+pub(super) fn are_fired(context: &StatementContext) -> bool {
+    context.actor != ActorId::SYSTEM
 }
 
 /// The call of a trigger's function, without rows. `role`: see [`Invocation::role`].
@@ -88,16 +88,16 @@ fn invocation(
 }
 
 /// Runs a trigger function. Returns the row that it has returned.
-async fn call(caller: &StatementContext, mut call: Invocation) -> Result<Option<Vec<Value>>> {
+async fn call(context: &StatementContext, mut call: Invocation) -> Result<Option<Vec<Value>>> {
     if let Some(data) = &mut call.trigger {
-        data.depth = caller.trigger_depth + 1;
+        data.depth = context.trigger_depth + 1;
     }
     // The outer statement was planned before a referencing table got its first trigger.
-    let routines = caller.routines.as_ref().ok_or_else(|| {
+    let routines = context.routines.as_ref().ok_or_else(|| {
         let message = "could not serialize access due to a concurrent change of a trigger";
         Failure::new(SqlState::SerializationFailure, message).without_retry()
     })?;
-    let _firing = super::sync::Firing::enter(caller, call.trigger.as_ref());
+    let _firing = super::sync::Firing::enter(context, call.trigger.as_ref());
     match routines.invoke(call).await? {
         Returned::Trigger(row) => Ok(row),
         _ => Err(Failure::internal("a trigger function has returned no row")),
@@ -106,7 +106,7 @@ async fn call(caller: &StatementContext, mut call: Invocation) -> Result<Option<
 
 /// Fires the statement triggers of one timing and event. `role`: see [`Invocation::role`].
 pub(crate) async fn for_statement(
-    caller: &StatementContext,
+    context: &StatementContext,
     table: &Arc<Collection>,
     triggers: &Triggers,
     (timing, event): (Timing, Event),
@@ -114,14 +114,14 @@ pub(crate) async fn for_statement(
     role: Option<RoleId>,
 ) -> Result<()> {
     for trigger in triggers.of(timing, false, event) {
-        if !caller.computer().fires(trigger, None, None).await? {
+        if !context.computer().fires(trigger, None, None).await? {
             continue;
         }
         let mut invocation = invocation(table, trigger, role);
         if let Some(data) = &mut invocation.trigger {
             data.tables = transitions.named_by(&trigger.definition);
         }
-        if call(caller, invocation).await?.is_some() && timing == Timing::Before {
+        if call(context, invocation).await?.is_some() && timing == Timing::Before {
             let message = "BEFORE STATEMENT trigger cannot return a value";
             return Err(Failure::new(SqlState::TriggerProtocolViolated, message));
         }
@@ -174,7 +174,7 @@ fn transition_tables(written: &Written, triggers: &Triggers, event: Event) -> Re
 
 /// Fires the `AFTER` triggers of a write. `is_last`: no later write of the statement does the same to this table.
 pub(super) async fn after(
-    caller: &StatementContext,
+    context: &StatementContext,
     command: &Command,
     written: &Written,
     triggers: &Triggers,
@@ -193,8 +193,8 @@ pub(super) async fn after(
             values(&change.after),
         );
         for trigger in triggers.of(Timing::After, true, event) {
-            caller.limits.check()?;
-            if !caller.computer().fires(trigger, old, new).await? {
+            context.deadline.check()?;
+            if !context.computer().fires(trigger, old, new).await? {
                 continue;
             }
             let mut invocation = invocation(table, trigger, written.role);
@@ -205,8 +205,8 @@ pub(super) async fn after(
                     .map(|(_, all)| all.named_by(&trigger.definition))
                     .unwrap_or_default();
             }
-            if let Some(now) = deferred::defer(caller, command, invocation)? {
-                call(caller, now).await?;
+            if let Some(now) = deferred::defer(context, command, invocation)? {
+                call(context, now).await?;
             }
         }
     }
@@ -214,7 +214,7 @@ pub(super) async fn after(
         // Transition tables have the rows of this write only, so their triggers cannot wait for a later one.
         if is_last || tables.old.is_some() || tables.new.is_some() {
             let firing = (Timing::After, *event);
-            for_statement(caller, table, triggers, firing, tables, written.role).await?;
+            for_statement(context, table, triggers, firing, tables, written.role).await?;
         }
     }
     Ok(())

@@ -38,7 +38,7 @@ pub(in crate::write) struct Write<'a> {
 
 /// A write in progress.
 struct Writer<'a> {
-    caller: &'a StatementContext,
+    context: &'a StatementContext,
     command: &'a Command,
     plan: Write<'a>,
     sink: RowSink,
@@ -53,20 +53,20 @@ impl<'a> Write<'a> {
     /// The entries of unique indexes are up to date afterwards.
     pub async fn run(
         self,
-        caller: &'a StatementContext,
+        context: &'a StatementContext,
         command: &'a Command,
         rows: RowByRow,
     ) -> Result<(Done, Vec<Change>)> {
-        let (batches, _memory) = read_all(caller, rows.input).await?;
+        let (batches, _memory) = read_all(context, rows.input).await?;
         let is_instead = self.triggers.are_instead();
         let mut writer = Writer {
-            caller,
+            context,
             command,
             plan: self,
             sink: rows.sink,
             written: HashSet::new(),
             done: Done::default(),
-            memory: Charge::new(caller.account()),
+            memory: Charge::new(context.account()),
             changes: Vec::new(),
         };
         if !is_instead {
@@ -74,7 +74,7 @@ impl<'a> Write<'a> {
         }
         for batch in &batches {
             for row in 0..batch.num_rows() {
-                caller.limits.check()?;
+                context.deadline.check()?;
                 match is_instead {
                     true => writer.instead(batch, row).await?,
                     false => writer.row(batch, row).await?,
@@ -88,22 +88,22 @@ impl<'a> Write<'a> {
 
 /// All rows of an input, with their memory.
 pub(in crate::write) async fn read_all(
-    caller: &StatementContext,
+    context: &StatementContext,
     input: Input,
 ) -> Result<(Vec<RecordBatch>, Charge)> {
-    let mut memory = Charge::new(caller.account());
+    let mut memory = Charge::new(context.account());
     let plan = match input {
         Input::Ready(batches) => return Ok((batches, memory)),
         Input::Read(plan) => *plan,
     };
-    let (mut stream, mut batches) = (read::start(caller.clone(), plan).await?, Vec::new());
-    while let Some(batch) = caller.limits.guard(stream.next()).await? {
+    let (mut stream, mut batches) = (read::start(context.clone(), plan).await?, Vec::new());
+    while let Some(batch) = context.deadline.guard(stream.next()).await? {
         let batch = batch?;
         memory.add(batch.get_array_memory_size())?;
-        check_size(caller, memory.bytes())?;
+        check_size(context, memory.bytes())?;
         batches.push(batch);
     }
-    caller.wait_for_sequences().await?;
+    context.wait_for_sequences().await?;
     Ok((batches, memory))
 }
 
@@ -120,7 +120,7 @@ impl Writer<'_> {
             }
         }
         lock_read(
-            self.caller,
+            self.context,
             self.command,
             &self.plan.target,
             deleted,
@@ -128,7 +128,7 @@ impl Writer<'_> {
         )
         .await?;
         lock_read(
-            self.caller,
+            self.context,
             self.command,
             &self.plan.target,
             updated,
@@ -144,17 +144,17 @@ impl Writer<'_> {
             .plan
             .triggers
             .of(timing, true, row.event)
-            .filter(|_| are_fired(self.caller))
+            .filter(|_| are_fired(self.context))
         {
             let (old, new) = (row.old.as_deref(), row.new.as_deref());
-            if !self.caller.computer().fires(trigger, old, new).await? {
+            if !self.context.computer().fires(trigger, old, new).await? {
                 continue;
             }
-            let mut invocation = invocation(table, trigger, self.caller.nested_role());
+            let mut invocation = invocation(table, trigger, self.context.nested_role());
             if let Some(data) = &mut invocation.trigger {
                 (data.old, data.new) = (row.old.clone(), row.new.clone());
             }
-            let Some(mut returned) = call(self.caller, invocation).await? else {
+            let Some(mut returned) = call(self.context, invocation).await? else {
                 return Ok(false);
             };
             if let Some(new) = &mut row.new {
@@ -172,7 +172,7 @@ impl Writer<'_> {
         &self,
         work: impl Fn() -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        self.caller.computer().run(self.sink.cost(), work).await
+        self.context.computer().run(self.sink.cost(), work).await
     }
 
     /// A row of a view, which its triggers write.
@@ -203,7 +203,7 @@ impl Writer<'_> {
         let fold = move || sink.fold(&batch, at, row.new.as_deref());
         match self.compute(fold).await? {
             // The statement's own command finds out if a trigger has changed the row since it was read.
-            Folded::Staged(staged) if existing.is_some() => self.stage(self.caller, staged).await,
+            Folded::Staged(staged) if existing.is_some() => self.stage(self.context, staged).await,
             Folded::Staged(staged) => self.stage(&self.next_command(), staged).await,
             Folded::Writes(writes) => self.insert(writes).await,
         }
@@ -213,16 +213,16 @@ impl Writer<'_> {
     fn next_command(&self) -> StatementContext {
         StatementContext {
             command: Some(self.command.again()),
-            ..self.caller.clone()
+            ..self.context.clone()
         }
     }
 
     /// One row of an INSERT, which `ON CONFLICT` may turn into an update.
     async fn insert(&mut self, writes: Vec<RowWrite>) -> Result<()> {
-        let (caller, table) = (self.next_command(), &self.plan.target.collection);
+        let (context, table) = (self.next_command(), &self.plan.target.collection);
         let (is_unchecked, checks) = (self.sink.leaves_upserts_unchecked(), self.plan.checks);
         if let Some(checks) = checks {
-            check_queries::proposed(&caller, checks, &writes).await?;
+            check_queries::proposed(&context, checks, &writes).await?;
         }
         // RETURNING must not see a row that triggers and checks have not passed.
         let returning = self.plan.target.returning.clone().filter(|_| !is_unchecked);
@@ -231,7 +231,7 @@ impl Writer<'_> {
             returning,
         };
         let mut staged = decided(
-            &caller,
+            &context,
             &first,
             self.plan.watched,
             self.plan.arbiters.clone(),
@@ -240,7 +240,7 @@ impl Writer<'_> {
         )
         .await?;
         let (command, unchanged) = (
-            caller.require_command()?,
+            context.require_command()?,
             std::mem::take(&mut staged.unchanged),
         );
         let old = staged
@@ -256,7 +256,7 @@ impl Writer<'_> {
             return Err(affected_twice());
         }
         lock_read(
-            &caller,
+            &context,
             command,
             &self.plan.target,
             unchanged,
@@ -264,22 +264,22 @@ impl Writer<'_> {
         )
         .await?;
         match (is_update, is_unchecked) {
-            (false, false) => self.stage(&caller, staged).await,
+            (false, false) => self.stage(&context, staged).await,
             // The statement's own command finds out if a trigger has written the row.
-            (true, false) => match self.stage(self.caller, staged).await {
+            (true, false) => match self.stage(self.context, staged).await {
                 Err(failure) if failure.code() == SqlState::TriggeredDataChangeViolation => {
                     Err(affected_twice())
                 }
                 other => other,
             },
-            (_, true) => self.upsert(&caller, staged, writes).await,
+            (_, true) => self.upsert(&context, staged, writes).await,
         }
     }
 
     /// One row of an `ON CONFLICT DO UPDATE` with `BEFORE UPDATE` triggers. `staged`: what it would do without them.
     async fn upsert(
         &mut self,
-        caller: &StatementContext,
+        context: &StatementContext,
         mut staged: Staged,
         writes: Vec<RowWrite>,
     ) -> Result<()> {
@@ -293,10 +293,10 @@ impl Writer<'_> {
                 Some(row),
             ) => {
                 let (command, read) = (
-                    caller.require_command()?,
+                    context.require_command()?,
                     version_of(row).into_iter().collect(),
                 );
-                lock_read(caller, command, target, read, Lock::NoKeyUpdate).await?;
+                lock_read(context, command, target, read, Lock::NoKeyUpdate).await?;
                 let mut row = Candidate {
                     event: Event::Update,
                     old: Some(old.values),
@@ -309,35 +309,35 @@ impl Writer<'_> {
                 let (old, new) = (row.old.unwrap_or_default(), row.new.unwrap_or_default());
                 let upserted = move || sink.upserted(&key, &old, new.clone());
                 let write = self.compute(upserted).await?;
-                (vec![write], self.caller)
+                (vec![write], self.context)
             }
-            (Some(_), _) => (writes, caller),
+            (Some(_), _) => (writes, context),
             (None, _) => return Ok(()),
         };
         // The same command reads the same versions again.
-        let staged = decided(caller, target, watched, None, None, writes).await?;
+        let staged = decided(context, target, watched, None, None, writes).await?;
         self.stage(writer, staged).await
     }
 
     /// Writes one row, its unique entries and its versions.
-    async fn stage(&mut self, caller: &StatementContext, staged: Staged) -> Result<()> {
-        let command = caller.require_command()?;
+    async fn stage(&mut self, context: &StatementContext, staged: Staged) -> Result<()> {
+        let command = context.require_command()?;
         if let Some(checks) = self.plan.checks {
-            check_queries::staged(caller, checks, self.plan.kind, &staged.rows).await?;
+            check_queries::staged(context, checks, self.plan.kind, &staged.rows).await?;
         }
         command.check_seen(&staged.rows)?;
         let keys = staged.rows.iter().map(|row| row.key.clone());
         self.written.extend(keys);
-        staged::stage(caller, command, &self.plan.target, staged.rows).await?;
+        staged::stage(context, command, &self.plan.target, staged.rows).await?;
         unique::update_all(
-            caller,
+            context,
             command,
             (&self.plan.target.collection, self.plan.watched),
             &staged.changes,
         )
         .await?;
         Box::pin(crate::write::history::record(
-            caller,
+            context,
             command,
             &self.plan.target.collection,
             &staged.changes,

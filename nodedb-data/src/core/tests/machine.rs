@@ -266,7 +266,7 @@ impl Node {
             snapshot,
             schema_versions: [].into(),
             account: Arc::new(MemoryAccount::new(64 << 20)),
-            within: None,
+            transaction_ref: None,
         })
     }
 

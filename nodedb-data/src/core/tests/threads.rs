@@ -98,7 +98,7 @@ impl Server {
             snapshot: self.clock.now(),
             schema_versions: [].into(),
             account: Arc::new(MemoryAccount::new(1 << 20)),
-            within: None,
+            transaction_ref: None,
         });
         let request = Request {
             statement,

@@ -223,22 +223,22 @@ impl Transaction {
 impl State {
     /// Answers `Op::Load`.
     pub async fn load(&self, statement: &Statement, load: LoadRows, reply: &Reply) -> Result<()> {
-        let Some(within) = &statement.within else {
+        let Some(transaction_ref) = &statement.transaction_ref else {
             return Err(Failure::internal(
                 "rows are loaded outside of a transaction",
             ));
         };
         // Control counts on it that this core knows the transaction from now on.
-        let writer = self.writer(statement, within, reply);
+        let writer = self.writer(statement, transaction_ref, reply);
         let transaction = writer.transaction().clone();
         let loaded = &transaction.loaded;
         let _place = loaded.queue.enter().await;
         writer.check()?;
         self.read_only.check()?;
         self.check_schema_versions(statement)?;
-        if loaded.command.get() != within.command {
+        if loaded.command.get() != transaction_ref.command {
             self.seal(&transaction).await?;
-            loaded.command.set(within.command);
+            loaded.command.set(transaction_ref.command);
         }
         let relation = &load.relation;
         for (shard, rows) in load.shards {
@@ -536,11 +536,13 @@ impl State {
     /// Whether the request is about a collection into which its transaction has loaded rows that statements
     /// do not see yet.
     pub fn has_loaded_rows(&self, statement: &Statement, op: &Op) -> bool {
-        let Some(within) = &statement.within else {
+        let Some(transaction_ref) = &statement.transaction_ref else {
             return false;
         };
         let open = self.open.borrow();
-        let loaded = open.get(&within.txn).map(|t| t.loaded.tables.borrow());
+        let loaded = open
+            .get(&transaction_ref.txn)
+            .map(|t| t.loaded.tables.borrow());
         let Some(collection) = op.collection() else {
             return false;
         };
@@ -549,10 +551,10 @@ impl State {
 
     /// Makes what the transaction has loaded rows of the usual kind.
     pub async fn materialize_loads(&self, statement: &Statement) -> Result<()> {
-        let Some(within) = &statement.within else {
+        let Some(transaction_ref) = &statement.transaction_ref else {
             return Ok(());
         };
-        let found = self.open.borrow().get(&within.txn).cloned();
+        let found = self.open.borrow().get(&transaction_ref.txn).cloned();
         let Some(transaction) = found else {
             return Ok(());
         };
@@ -589,7 +591,7 @@ impl State {
             let parts = self.rows_of(&chunk).await?;
             transaction.values.borrow_mut().extend(chunk.values.take());
             let command = loaded.chunks.borrow()[0].command;
-            self.materialize_rows(&transaction, &parts, command, within)
+            self.materialize_rows(&transaction, &parts, command, transaction_ref)
                 .await;
             drop(parts);
             loaded.chunks.borrow_mut().remove(0);
@@ -600,7 +602,7 @@ impl State {
         let rest: Vec<Part> = loaded.rows.take().into_values().collect();
         loaded.size.take();
         let command = loaded.command.get();
-        self.materialize_rows(&transaction, &rest, command, within)
+        self.materialize_rows(&transaction, &rest, command, transaction_ref)
             .await;
         self.drop_parts(rest).await;
         self.release_loads(&transaction, 0).await;
@@ -612,7 +614,7 @@ impl State {
         transaction: &Rc<Transaction>,
         parts: &[Part],
         command: CommandNumber,
-        within: &TransactionRef,
+        transaction_ref: &TransactionRef,
     ) {
         for part in parts {
             let own = transaction.enter_table(&part.table);
@@ -621,7 +623,13 @@ impl State {
                     let (key, id) = (&effect.key, effect.surrogate);
                     let mut rows = own.borrow_mut();
                     rows.lock(key, None, command);
-                    rows.write(key, id, Some(effect.after.clone()), command, &within.points);
+                    rows.write(
+                        key,
+                        id,
+                        Some(effect.after.clone()),
+                        command,
+                        &transaction_ref.points,
+                    );
                     if let Some(row) = rows.get(key) {
                         let mut intents = part.table.intents.borrow_mut();
                         // The id counts once.

@@ -108,7 +108,7 @@ impl Session {
                 snapshot,
                 schema_versions: [].into(),
                 account: Arc::new(MemoryAccount::new(memory)),
-                within: None,
+                transaction_ref: None,
             }),
         }
     }

@@ -40,7 +40,7 @@ pub(super) async fn evaluate(
     let mut values = Vec::new();
     for part in casts.chunks(VALUES_AT_A_TIME) {
         ddl.worker().runtime.yield_now().await;
-        ddl.caller.limits.check()?;
+        ddl.context.deadline.check()?;
         let query = sql!(
             "SELECT {}",
             Sql::list(part.iter().map(|(cast, ..)| cast.clone()))

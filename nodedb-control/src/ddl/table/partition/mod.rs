@@ -293,7 +293,7 @@ async fn check_rows(ddl: &DdlContext, name: &RelationName, is_default: bool) -> 
         let (check, batch) = (check.clone(), batch.clone());
         let holds = move || check.holds(&batch);
         match ddl
-            .caller
+            .context
             .computer()
             .run(nodedb_planner::plan::Cost::Unknown, holds)
             .await?
@@ -331,7 +331,7 @@ async fn detach(
     parent
         .references
         .iter()
-        .try_for_each(|key| ddl.command.open.check_settled(key.to))?;
+        .try_for_each(|key| ddl.command.transaction.check_settled(key.to))?;
     let mut changed = Collection::clone(&*ddl.table(name, is_partition, stop).await?);
     changed.properties.partition = None;
     ddl.replace(changed).await?;

@@ -119,10 +119,10 @@ impl PendingRows {
             isolation: Some(Isolation::RepeatableRead),
             ..Modes::default()
         })?;
-        let open = session
+        let transaction = session
             .transaction()
             .ok_or_else(|| Failure::internal("a scan without a transaction"))?;
-        let snapshot = open.snapshot().snapshot();
+        let snapshot = transaction.snapshot().snapshot();
         let target = Target::find(&session.catalog(), consumer.id)?;
         let (table, before) = (
             &target.table,

@@ -250,10 +250,10 @@ impl<'a> Collector<'a> {
         plan: Plan,
         mut each: impl FnMut(&RecordBatch) -> Result<bool>,
     ) -> Result<()> {
-        let limits = session.limits();
-        let caller = session.caller(query.schema_versions.clone(), &limits);
-        let mut rows = read::start(caller, plan).await?;
-        while let Some(batch) = limits.guard(rows.next()).await? {
+        let deadline = session.deadline();
+        let context = session.statement_context(query.schema_versions.clone(), &deadline);
+        let mut rows = read::start(context, plan).await?;
+        while let Some(batch) = deadline.guard(rows.next()).await? {
             if !each(&batch?)? {
                 break;
             }
